@@ -173,7 +173,7 @@ class Tokens:
         return bearer
 
     def known_now(self, hashed: str) -> Bearer | None:
-        """Return the bearer if that needs no waiting; the same object as long as its permissions are unchanged."""
+        """Return the bearer if it is available without waiting: the same object until its permissions change."""
         if hashed and hashed == self._own_hash:
             return self._own_bearer
         found = self._backend.query_now("acl.resolve", self._params(hashed))

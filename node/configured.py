@@ -54,8 +54,8 @@ class ConfiguredAgent:
         self._applied: ConsulAgent | None = None
         self._checks_of: dict[str, list[ConfiguredCheck]] = {}
         """Checks by the ID of their service, which a program may register, deregister and register again."""
-        self._there: set[str] = set()
-        """Which of those services were registered at the last check."""
+        self._present: set[str] = set()
+        """Which of those services were registered when last seen."""
         self._tasks = Tasks("configuration")
         self._stop = agent.local.listen(self._changed)
 
@@ -99,9 +99,9 @@ class ConfiguredAgent:
             if service_id := check.definition.service_id:
                 self._checks_of.setdefault(service_id, []).append(check)
         await self._register_checks(own)
-        self._there = {service_id for service_id in self._checks_of if service_id in self._agent.local.services}
+        self._present = {service_id for service_id in self._checks_of if service_id in self._agent.local.services}
         for service_id, its_checks in self._checks_of.items():
-            if service_id in self._there:
+            if service_id in self._present:
                 await self._register_checks(its_checks)
             else:
                 names = ", ".join(check.check_id() for check in its_checks)
@@ -113,9 +113,9 @@ class ConfiguredAgent:
         if kind != "service" or name not in self._checks_of:
             return
         if name not in self._agent.local.services:
-            self._there.discard(name)
-        elif name not in self._there:
-            self._there.add(name)
+            self._present.discard(name)
+        elif name not in self._present:
+            self._present.add(name)
             self._tasks.spawn(self._register_checks(self._checks_of[name]))
 
     async def _register_checks(self, checks: Iterable[ConfiguredCheck]) -> None:
@@ -125,7 +125,7 @@ class ConfiguredAgent:
                     f"check {check.check_id()}", self._agent.registrations.register_check(check.definition)
                 )
 
-    async def begin_cluster(self, wanted: ConsulAgent) -> None:
+    async def initialize_cluster(self, wanted: ConsulAgent) -> None:
         """Write the initial entries and settings of a new cluster, without overwriting existing ones."""
         with using_token(wanted.initial_token or wanted.tokens.get("default", "")):
             for entry in wanted.entries:

@@ -183,7 +183,7 @@ class NodeProcess:
         """Apply the Consul configuration's registrations and settings to the running agent."""
         await configured.apply(wanted)
         if wanted.server:
-            await configured.begin_cluster(wanted)
+            await configured.initialize_cluster(wanted)
 
     async def reload(self) -> Changes:
         """Reread the configuration, and apply what needs no restart. Raises NodeError, without changing anything."""

@@ -155,9 +155,9 @@ def _move(old: Path, own: Path) -> None:
 
 
 def _reject_consul_directory(directory: Path, name: str) -> None:
-    if consuls := [part for part in _CONSUL_FILES if (directory / part).exists()]:
+    if consul_files := [part for part in _CONSUL_FILES if (directory / part).exists()]:
         raise WrongState(
-            f"{directory} holds Consul data ({', '.join(consuls)}), which {name} cannot read: choose another "
+            f"{directory} holds Consul data ({', '.join(consul_files)}), which {name} cannot read: choose another "
             "data_dir, and migrate the data with `lictor import`"
         )
 

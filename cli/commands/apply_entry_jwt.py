@@ -1,7 +1,7 @@
 """The top-level ``JWT`` of ``service-intentions`` entries in ``lictor apply``, ``export`` and ``import``.
 
-These commands write intentions one by one. The entry's JWT is a row of its own, which a file gives as an entry that
-may have no ``Sources``.
+These commands write intentions one by one. The entry's JWT is a separate row. In a file it is written as an entry,
+with or without ``Sources``.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def _can_store(api: Api, service: str) -> bool:
 
 
 def _final(wanted: DesiredState, before: Jwts, *, prune: bool) -> Jwts:
-    """Return the top-level JWTs afterwards. Pruning keeps a JWT that every source in the files requires."""
+    """Return the resulting top-level JWTs. Pruning keeps a JWT that every source in the files requires."""
     sources = _sources(wanted.rows)
     kept = {
         name: jwt if not prune or _shared_jwt(sources.get(name, ())) == jwt else None for name, jwt in before.items()

@@ -104,32 +104,34 @@ class _Reader:
         return response.json() or []
 
     def take(
-        self, kind: str, path: str, read: Callable[[Any], Row], whole: Callable[[Any], Any] = lambda row: row
+        self, kind: str, path: str, read: Callable[[Any], Row], fetch_details: Callable[[Any], Any] = lambda row: row
     ) -> None:
-        """Add the objects that an endpoint lists. ``whole`` fetches the fields that the list omits."""
+        """Add the objects that an endpoint lists. ``fetch_details`` fetches the fields that the list omits."""
         if (rows := self.rows(kind, path)) is not None:
-            self._found.take(kind, map(whole, rows), read)
+            self._found.take(kind, map(fetch_details, rows), read)
 
 
 def _read_access(reader: _Reader, found: Content) -> None:
     policies = reader.rows(POLICY, "/v1/acl/policies")
     if policies is None:
         return
-    whole = [reader.rows(POLICY, f"/v1/acl/policy/{quote(row['ID'])}") for row in policies if not is_builtin(row)]
-    found.take(POLICY, [row for row in whole if row], policy_of)
+    fetch_details = [
+        reader.rows(POLICY, f"/v1/acl/policy/{quote(row['ID'])}") for row in policies if not is_builtin(row)
+    ]
+    found.take(POLICY, [row for row in fetch_details if row], policy_of)
     reader.take(ROLE, "/v1/acl/roles", role_of)
 
-    def whole_token(row: Mapping[str, Any]) -> Any:
+    def token_details(row: Mapping[str, Any]) -> Any:
         """Older versions of Consul list tokens without their secrets."""
         if row.get("SecretID") or not row.get("AccessorID"):
             return row
         return reader.rows(TOKEN, f"/v1/acl/token/{quote(row['AccessorID'])}") or row
 
-    def whole_method(row: Mapping[str, Any]) -> Any:
+    def method_details(row: Mapping[str, Any]) -> Any:
         return reader.rows(METHOD, f"/v1/acl/auth-method/{quote(row['Name'])}") or row
 
-    reader.take(TOKEN, "/v1/acl/tokens", token_row, whole_token)
-    reader.take(METHOD, "/v1/acl/auth-methods", method_row, whole_method)
+    reader.take(TOKEN, "/v1/acl/tokens", token_row, token_details)
+    reader.take(METHOD, "/v1/acl/auth-methods", method_row, method_details)
     reader.take(RULE, "/v1/acl/binding-rules", rule_row)
 
 
@@ -141,7 +143,7 @@ def _read_nodes(reader: _Reader, found: Content) -> None:
     found.agents = agent_nodes(checks)
     external = [node for node in nodes if node["Node"] not in found.agents]
 
-    def whole(node: Mapping[str, Any]) -> Any:
+    def fetch_details(node: Mapping[str, Any]) -> Any:
         services = reader.rows(NODE, f"/v1/catalog/node-services/{quote(node['Node'])}") or {}
         return node_row(
             node,
@@ -149,4 +151,4 @@ def _read_nodes(reader: _Reader, found: Content) -> None:
             [check for check in checks if check["Node"] == node["Node"]],
         )
 
-    found.take(NODE, external, whole)
+    found.take(NODE, external, fetch_details)

@@ -1,7 +1,7 @@
 """Tracks the instances that an upstream no longer routes to. No I/O.
 
-Calls in flight continue when routing changes. The agent reports when their instances are deregistered, so after it
-restarts it has to be sent these instances again.
+Calls in flight continue when routing changes. The agent reports when their instances are deregistered, so they
+must be sent to it again after it restarts.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class FormerInstances:
 
 
 def _removed(before: SidecarUpstream, after: SidecarUpstream) -> Iterator[Endpoint]:
-    """Yield the instances that are on a list of ``before`` and not on the same one of ``after``."""
+    """Yield the instances that were removed from any instance list between ``before`` and ``after``."""
     lists = [(before.endpoints, after.endpoints)]
     changed = changed_items(before.targets, after.targets)
     lists += [(before.targets[id], each or ()) for id, each in changed.items() if id in before.targets]

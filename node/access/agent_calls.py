@@ -16,7 +16,7 @@ import msgspec
 from node import verbs as v
 from node.access.commands import RunQuery, needs_of
 from node.access.needs import ANY, Need, first_unmet, lacks
-from node.access.readable import keys_seen
+from node.access.readable import visible_keys
 from node.acl_tokens import Tokens, key_of
 from node.errors import Refused
 from node.external.verbs import AGENT_VERBS, ListExternal
@@ -88,7 +88,7 @@ class AgentCalls:
             await self._require(node, token, [Need("key", READ, str(params.get("key", "")))])
         elif name in _KEYS and not str(params.get("prefix", "")).startswith(_SHARED):
             authorizer = (await self._tokens.resolve(token or "")).authorizer
-            seen = keys_seen(authorizer, params)
+            seen = visible_keys(authorizer, params)
             return None if authorizer.everything else lambda value: [row for row in value or () if seen(row)]
         elif name in ("acl.list", "acl.token"):
             bearer = await self._tokens.resolve(token or "")

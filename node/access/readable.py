@@ -18,7 +18,7 @@ from raftstate.acl import READ, WRITE, Authorizer
 from raftstate.acl.rules import INTENTION
 from raftstate.model.wire import consul_name
 
-Seen = Callable[[Any], bool]
+IsVisible = Callable[[Any], bool]
 """Whether a token may read a row."""
 
 
@@ -28,14 +28,14 @@ class Rule:
 
     resources: tuple[str, ...] = ()
     """A token that may read all of these resources sees the whole result."""
-    rows: Callable[[Authorizer, Mapping[str, Any]], Seen] | None = None
+    rows: Callable[[Authorizer, Mapping[str, Any]], IsVisible] | None = None
     """Takes the token's authorizer and the query's parameters, and returns a predicate for visible rows. A value that
     is not a list is a single row."""
     value: Callable[[Authorizer, Mapping[str, Any], Any], Any] | None = None
     """For a value that is not made of rows: returns its visible part."""
     needs: Need | None = None
     """The permission without which the query is rejected."""
-    unlisted: Callable[[Authorizer], Seen] | None = None
+    unlisted: Callable[[Authorizer], IsVisible] | None = None
     """Returns a predicate for rows that are omitted from lists without reporting the result as filtered."""
 
     def passes(self, token: Authorizer, params: Mapping[str, Any]) -> bool:
@@ -56,7 +56,7 @@ def _field(row: Any, attribute: str) -> Any:
 def _by(resource: str, attribute: str) -> Rule:
     """Rows that require read permission on the resource named in one of their fields."""
 
-    def rows(token: Authorizer, params: Mapping[str, Any]) -> Seen:
+    def rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
         return lambda row: token.allows(resource, _field(row, attribute), READ)
 
     return Rule((resource,), rows)
@@ -70,23 +70,23 @@ def sees_instance(token: Authorizer, node: str, service: str) -> bool:
 _BOTH = ("node", "service")
 
 
-def _flat(token: Authorizer, params: Mapping[str, Any]) -> Seen:
+def _flat(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """Flat rows that combine an instance with its node, and check rows."""
     return lambda row: sees_instance(token, _field(row, "node"), _field(row, "service_name"))
 
 
-def _health(token: Authorizer, params: Mapping[str, Any]) -> Seen:
-    def seen(row: Any) -> bool:
+def _health(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    def is_visible(row: Any) -> bool:
         service = _field(row, "service")
         return sees_instance(token, _field(service, "node"), _field(service, "service"))
 
-    return seen
+    return is_visible
 
 
-def _for_readers_of_the_service(rows: Callable[[Authorizer, Mapping[str, Any]], Seen]) -> Rule:
+def _for_readers_of_the_service(rows: Callable[[Authorizer, Mapping[str, Any]], IsVisible]) -> Rule:
     """A service's proxies are also visible to tokens that may read that service."""
 
-    def of_readable(token: Authorizer, params: Mapping[str, Any]) -> Seen:
+    def of_readable(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
         if token.allows("service", str(params.get("service", "")), READ):
             return rows(token, params)
         return lambda row: False
@@ -109,7 +109,7 @@ def _node_and_services(token: Authorizer, params: Mapping[str, Any], value: Any)
     return value | {"Services": services} if isinstance(value, dict) else replace(value, services=services)
 
 
-def _intentions(token: Authorizer, params: Mapping[str, Any]) -> Seen:
+def _intentions(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """An intention is visible to a token that may read the intentions of its source or its destination."""
 
     def side(service: str | None, name: str) -> bool:
@@ -133,30 +133,30 @@ def _reference(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
     return {"Service": service if colon else reference, "Instance": instance, "Exists": False}
 
 
-def _revocations(token: Authorizer, params: Mapping[str, Any]) -> Seen:
+def _revocations(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """Operators see all revocations; readers of a service see those of the service and its instances."""
     if token.allows("operator", "", READ):
         return lambda row: True
 
-    def seen(row: Any) -> bool:
+    def is_visible(row: Any) -> bool:
         value = _field(row, "value") if _field(row, "kind") == "service" else ""
         service = _field(row, "service") or value
         return bool(service) and token.allows("service", service, READ)
 
-    return seen
+    return is_visible
 
 
-def keys_seen(token: Authorizer, params: Mapping[str, Any]) -> Seen:
+def visible_keys(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """Return a predicate for the visible KV keys or entries."""
     return lambda row: token.allows("key", row if isinstance(row, str) else _field(row, "key"), READ)
 
 
-def _config(token: Authorizer, params: Mapping[str, Any]) -> Seen:
-    def seen(row: Any) -> bool:
+def _config(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    def is_visible(row: Any) -> bool:
         need = config_need(row["Kind"], row["Name"], READ)
         return need is None or need.met(token)
 
-    return seen
+    return is_visible
 
 
 def _has_name(query: Any) -> bool:
@@ -164,14 +164,14 @@ def _has_name(query: Any) -> bool:
     return bool(_field(query, "name") or _field(_field(query, "template"), "type"))
 
 
-def _queries(token: Authorizer, params: Mapping[str, Any]) -> Seen:
+def _queries(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """Prepared queries are filtered by name; one without a name can be read by its ID."""
     if token.allows("acl", "", WRITE):
         return lambda row: True
     return lambda row: not _has_name(row) or token.allows("query", _field(row, "name"), READ)
 
 
-def _unlisted_queries(token: Authorizer) -> Seen:
+def _unlisted_queries(token: Authorizer) -> IsVisible:
     """Queries without a name are listed only for tokens that may write tokens."""
     manages = token.allows("acl", "", WRITE)
     return lambda row: not (manages or _has_name(row))
@@ -184,7 +184,7 @@ _NODES = _by("node", "node")
 _CHECKS = _INSTANCES = Rule(_BOTH, _flat)
 _HEALTH = Rule(_BOTH, _health)
 _INTENTIONS = Rule((INTENTION,), _intentions)
-_KEYS = Rule(("key",), keys_seen)
+_KEYS = Rule(("key",), visible_keys)
 _CONFIG = Rule(("service", INTENTION, "mesh", "operator"), _config)
 _SESSIONS = _by("session", "node")
 

@@ -45,14 +45,14 @@ class HttpOptions:
 
 
 class Rendered:
-    """LRU cache of JSON bodies, each valid while the rows it was made of are unchanged."""
+    """LRU cache of JSON bodies, each valid while the rows it was rendered from are unchanged."""
 
     def __init__(self, entries_max: int = 512, bytes_max: int = 1 << 20) -> None:
         self._entries_max, self._bytes_max = entries_max, bytes_max
         self._held: dict[str, tuple[Any, bytes]] = {}
 
     def get(self, key: str, raw: Any) -> bytes | None:
-        """Return the body cached under this key if it was made of equal rows (``raw``).
+        """Return the body cached under this key if it was rendered from equal rows (``raw``).
 
         Rows are replaced, never changed, so equal rows are mostly identical and quickly compared.
         """
@@ -63,7 +63,7 @@ class Rendered:
         return existing[1]
 
     def put(self, key: str, raw: Any, body: bytes) -> None:
-        """Cache a body that was made of these rows."""
+        """Cache a body that was rendered from these rows."""
         if len(body) <= self._bytes_max:
             self._held[key] = (raw, body)
             if len(self._held) > self._entries_max:

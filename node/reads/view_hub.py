@@ -120,7 +120,7 @@ class _View:
         self.readers = 0
         """Subscribers in this process."""
         self.fed: set[_FedSubscriber] = set()
-        self.stop_listening: Stop = _nothing
+        self.stop_listening: Stop = _noop
         self.touched = False
         """Whether a refresh is scheduled."""
         self.owed = 0
@@ -145,7 +145,7 @@ class _View:
 
     def end(self) -> None:
         """Stop listening, and drop the callback, which refers to this view."""
-        stop, self.stop_listening = self.stop_listening, _nothing
+        stop, self.stop_listening = self.stop_listening, _noop
         stop()
 
     def whole(self) -> ViewEvent:
@@ -196,7 +196,7 @@ class _View:
         return True
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass
 
 

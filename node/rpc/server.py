@@ -114,8 +114,8 @@ class Feed:
 
     def __init__(self, connection: ServerConnection, number: int) -> None:
         self._connection, self._number = connection, number
-        self.on_close: Callable[[], None] = _nothing
-        self.on_writable: Callable[[], None] = _nothing
+        self.on_close: Callable[[], None] = _noop
+        self.on_writable: Callable[[], None] = _noop
 
     @property
     def writable(self) -> bool:
@@ -128,7 +128,7 @@ class Feed:
 
     def closed(self) -> None:
         """Notify the source that the stream has ended, and break the reference cycle with it."""
-        on_close, self.on_close, self.on_writable = self.on_close, _nothing, _nothing
+        on_close, self.on_close, self.on_writable = self.on_close, _noop, _noop
         on_close()
 
     def fail(self, error: NodeError) -> None:
@@ -149,7 +149,7 @@ class Reply:
         self._connection.end_direct(self._number, outcome)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     pass
 
 

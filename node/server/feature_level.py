@@ -58,7 +58,7 @@ class FeatureLevel:
     # -- writes ----------------------------------------------------------------------------------------------------
 
     def lacking(self, command: Command | msgspec.Raw) -> Needed | None:
-        """Return what a command needs, if the cluster has not reached that level."""
+        """Return the level that a command needs, if the cluster has not reached it."""
         if self._at_own_level:
             return None
         reached = self.reached

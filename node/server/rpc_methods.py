@@ -75,7 +75,7 @@ class ServerRpc:
             access,
         )
         self._beats: set[str] = set()
-        self._beaten = asyncio.Event()
+        self._has_beats = asyncio.Event()
         self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
         self.clock = HostClock()
         self.crowded: Callable[[], bool] = lambda: False
@@ -103,7 +103,7 @@ class ServerRpc:
 
     def start(self) -> None:
         """Start forwarding heartbeats to the leader."""
-        self._tasks.spawn(self._pass_on())
+        self._tasks.spawn(self._forward_heartbeats())
 
     async def stop(self) -> None:
         """Stop forwarding heartbeats."""
@@ -112,7 +112,7 @@ class ServerRpc:
     async def apply(self, call: Call) -> bytes:
         """Handle a write."""
         request = decode(call.body, ApplyRequest)
-        _for_agents_too(call, command_name(request.command), SERVERS_ONLY)
+        _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
         if (access := self._access_of(call)) is not None:
             await access.write(call.peer.node, request.token, _command(request.command))
         return await self._backend.writes.apply_raw(request, call.left_s())
@@ -122,7 +122,7 @@ class ServerRpc:
         if not self._backend.replica.is_leader:
             return False
         request = decode(call.body, ApplyRequest)
-        _for_agents_too(call, command_name(request.command), SERVERS_ONLY)
+        _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
         if (access := self._access_of(call)) is not None:
             if not access.knows(request.token):
                 return False
@@ -132,7 +132,7 @@ class ServerRpc:
     async def query(self, call: Call) -> bytes:
         """Handle a read; only the leader serves a forwarded read."""
         request = decode(call.body, QueryRequest)
-        _for_agents_too(call, request.name, QUERIES_SERVERS_ONLY)
+        _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
         if request.forwarded:
             return await self._backend.query_leader(request, forwarded=True)
         mode = protocol.read_mode(request.mode)
@@ -171,7 +171,7 @@ class ServerRpc:
 
     def _subscription(self, call: Call) -> SubscribeRequest:
         request = decode(call.body, SubscribeRequest)
-        _for_agents_too(call, request.name, QUERIES_SERVERS_ONLY)
+        _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
         if (access := self._access_of(call)) is not None:
             access.follow(request.token, request.name)
         return request
@@ -202,7 +202,7 @@ class ServerRpc:
     async def operator(self, call: Call) -> bytes:
         """Run a verb."""
         request = decode(call.body, OperatorRequest)
-        _for_agents_too(call, request.verb, VERBS_SERVERS_ONLY)
+        _check_servers_only(call, request.verb, VERBS_SERVERS_ONLY)
         if request.verb == Block.verb:
             raise BadRequest("faults must be set through each node's own API, not over RPC")
         access = self._access_of(call)
@@ -219,8 +219,10 @@ class ServerRpc:
             await access.operate(call.peer.node, request.token, request.verb)
         if access is not None and request.verb == OpenKeys.verb:
             await access.sign(call.peer.node, request.token, str(request.params.get("gateway", "")), "")
-        spoken = request.verb == ShareLimits.verb and call.peer.role != SERVER  # servers forward it to the leader
-        if spoken or request.verb in (REPORT, OpenKeys.verb):  # an agent may act only for itself
+        is_limit_report = (
+            request.verb == ShareLimits.verb and call.peer.role != SERVER
+        )  # servers forward it to the leader
+        if is_limit_report or request.verb in (REPORT, OpenKeys.verb):  # an agent may act only for itself
             request = msgspec.structs.replace(request, params={**request.params, "node": call.peer.node})
         if request.verb in AGENT_VERBS:
             request = msgspec.structs.replace(request, params={**request.params, "by": call.peer.node})
@@ -303,13 +305,13 @@ class ServerRpc:
         if row is not None and row.id and node_id and row.id != node_id:
             return
         self._beats.add(node)
-        self._beaten.set()
+        self._has_beats.set()
 
-    async def _pass_on(self) -> None:
+    async def _forward_heartbeats(self) -> None:
         while True:
-            await self._beaten.wait()
+            await self._has_beats.wait()
             await asyncio.sleep(BATCH_S)
-            self._beaten.clear()
+            self._has_beats.clear()
             beats, self._beats = sorted(self._beats), set()
             crowded = self.crowded()
             report = self._reports.due(asyncio.get_running_loop().time())
@@ -356,7 +358,7 @@ def _run_to_end(check: Coroutine[Any, Any, None]) -> None:
     raise RuntimeError("the ACL check unexpectedly awaited")
 
 
-def _for_agents_too(call: Call, asked: str, servers_only: frozenset[str]) -> None:
+def _check_servers_only(call: Call, asked: str, servers_only: frozenset[str]) -> None:
     """Raise Refused if a client agent makes a server-only request."""
     if call.peer.role != SERVER and asked in servers_only:
         raise Refused(

@@ -43,7 +43,7 @@ class Checks:
         self._withdrawn: dict[str, set[str]] = {}
         self._failed_on: dict[Name, set[CheckConnection]] = {}
         """Connections on which the failure of a withdrawn instance's check was sent."""
-        self._owing: dict[Name, set[CheckConnection]] = {}
+        self._unacknowledged: dict[Name, set[CheckConnection]] = {}
         """Connections with no new request since their held one failed: Envoy may not have acted yet."""
         self._acknowledged: dict[str, set[str]] = {}
         self._changed: dict[str, Callable[[], None]] = {}
@@ -67,10 +67,10 @@ class Checks:
         self._acknowledged[envoy] = self._acknowledged.get(envoy, set()) & now
         for one in before - now:
             self._failed_on.pop((envoy, one), None)
-            self._owing.pop((envoy, one), None)
+            self._unacknowledged.pop((envoy, one), None)
         for one in now - before:
             held = set(self._held.get((envoy, one), ()))
-            self._failed_on[envoy, one], self._owing[envoy, one] = set(), set(held)
+            self._failed_on[envoy, one], self._unacknowledged[envoy, one] = set(), set(held)
             for connection in held:
                 connection.end_hold()
 
@@ -109,8 +109,8 @@ class Checks:
 
     def _acted(self, name: Name, connection: CheckConnection) -> None:
         envoy, one = name
-        self._owing[name].discard(connection)
-        if self._owing[name] or one in self._acknowledged[envoy]:
+        self._unacknowledged[name].discard(connection)
+        if self._unacknowledged[name] or one in self._acknowledged[envoy]:
             return
         self._acknowledged[envoy].add(one)
         if (changed := self._changed.get(envoy)) is not None:

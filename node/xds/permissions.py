@@ -145,7 +145,7 @@ def _steps(permissions: tuple[Permission, ...], of_all: JwtRequirement | None) -
 
 
 def _first_match(steps: list[_Step]) -> list[Rule]:
-    """Return rules of which one matches if and only if the first step that a request meets allows it.
+    """Return rules of which one matches if and only if the first step that a request matches allows it.
 
     RBAC is unordered, so an allowing step must exclude all earlier denying ones. A long list is split in half, and
     the second half excludes the first only once. The size is then O(n log n), and the nesting stays shallow.

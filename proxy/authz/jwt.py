@@ -81,7 +81,7 @@ class _Provider:
     def __init__(self, provided: SidecarJwtProvider, clock: Callable[[], float]) -> None:
         self.given = provided
         self.locations = [TokenLocation(location) for location in provided.locations]
-        self.claim_headers = HeaderNames(self.made())
+        self.claim_headers = HeaderNames(self.claim_header_names())
         self._audiences = {normalized_audience(audience) for audience in provided.audiences}
         self._clock = clock
         self._kept: dict[bytes, _Verified] = {}
@@ -181,7 +181,7 @@ class _Provider:
                 added.append((header.name.lower().encode(), value))
         return added
 
-    def made(self) -> set[bytes]:
+    def claim_header_names(self) -> set[bytes]:
         """Return the names of the claim headers, with ``_`` replaced by ``-``."""
         return {folded(name.encode()) for name in self.given.forwarding.header_names}
 
@@ -215,7 +215,7 @@ class JwtVerifier:
         self.unable = unable
         self._assumes_valid = assumes_valid
         self._providers: dict[str, _Provider] = {}
-        self.made: frozenset[bytes] = frozenset()
+        self.claim_header_names: frozenset[bytes] = frozenset()
         """The claim headers, which callers must not set."""
         self.on_unknown_key: Callable[[], None] | None = None
         """Called when a provider's keys should be refreshed; :meth:`unknown_keys` returns which."""
@@ -232,8 +232,8 @@ class JwtVerifier:
             if existing is None or existing.given != provided:
                 existing = _Provider(provided, self._clock)
             self._providers[provided.name] = existing
-            built |= existing.made()
-        self.made = frozenset(built)
+            built |= existing.claim_header_names()
+        self.claim_header_names = frozenset(built)
         self._refreshes.use(providers)
 
     def unknown_keys(self) -> tuple[str, ...]:

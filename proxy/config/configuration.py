@@ -146,7 +146,7 @@ class Configuration:
 
     def _update_claim_headers(self, *, of_intentions: bool = True) -> set[str]:
         at_gateways = self.trust.claim_headers if self.trust is not None else ()
-        verified_here = self.tokens.made if of_intentions else frozenset()
+        verified_here = self.tokens.claim_header_names if of_intentions else frozenset()
         self.claim_headers = verified_here | {folded(name.encode()) for name in at_gateways}
         return {JWT}
 

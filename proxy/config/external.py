@@ -37,7 +37,7 @@ def _trust_of(service: str, of_gateway: CallerTrust | None) -> CallerTrust | Non
 
 
 def _requires_jwt(spec: ExternalService) -> bool:
-    """The providers are shared by all of a gateway's services, but must not turn one that speaks TCP into HTTP."""
+    """Whether the service requires a JWT. The gateway's shared providers must not switch a TCP service to HTTP."""
     return any(
         intention.jwt or any(permission.jwt for permission in intention.permissions) for intention in spec.intentions
     )

@@ -30,7 +30,7 @@ class InjectedFault:
 
 
 class FaultFilter(Filter):
-    """Applies the first fault that a request meets."""
+    """Applies the first fault that matches a request."""
 
     def __init__(
         self, entries: Iterable[RequestTests], random: Callable[[], float], clock: Callable[[], float]
@@ -40,7 +40,7 @@ class FaultFilter(Filter):
         self._faults = [InjectedFault(fault, entry) for entry in entries for fault in entry.faults]
 
     def pick(self, request: Request, caller: str) -> InjectedFault | None:
-        """Return the first fault that a request of the service ``caller`` meets, if any."""
+        """Return the first fault that matches a request from the service ``caller``, if any."""
         now = self._clock()
         for item in self._faults:
             fault = item.fault

@@ -32,7 +32,7 @@ class SlowClients:
         self._silent: dict[HttpAppConnection, float] = {}
         """New connections, with the time by which their first request must have begun; the earliest first."""
         self._watched: dict[HttpAppConnection, tuple[float, int]] = {}
-        """The others, with the time of the next check and the bytes that they had moved by the last one."""
+        """All other connections, with the time of their next check and their byte count at the last one."""
 
     def add(self, connection: HttpAppConnection, now: float) -> None:
         """Watch a new connection until it ends."""
@@ -53,20 +53,20 @@ class SlowClients:
             if connection.served is None:
                 connection.cut("it sent no request")
             else:
-                self._watch_on(connection, now)
+                self._keep_watching(connection, now)
         for connection, (_, before) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
             self._forget(connection)
-            if _waits_since(connection, now - PACE_S) and _moved(connection) - before < PACE_BYTES:
+            if _waits_since(connection, now - PACE_S) and _bytes_transferred(connection) - before < PACE_BYTES:
                 self._refused("slow-client")
                 connection.cut("its client is too slow")
             else:
-                self._watch_on(connection, now)
+                self._keep_watching(connection, now)
         memory = self._upstream.cluster.memory
         if memory.held * 2 > memory.limit:
             self._free(now)
 
-    def _watch_on(self, connection: HttpAppConnection, now: float) -> None:
-        self._watched[connection] = (now + PACE_S, _moved(connection))
+    def _keep_watching(self, connection: HttpAppConnection, now: float) -> None:
+        self._watched[connection] = (now + PACE_S, _bytes_transferred(connection))
 
     def _free(self, now: float) -> None:
         """End the waiting connections of the client that has the most of them."""
@@ -84,6 +84,6 @@ def _waits_since(connection: HttpAppConnection, then: float) -> bool:
     return served is not None and served.waiting_for_client(then)
 
 
-def _moved(connection: HttpAppConnection) -> int:
+def _bytes_transferred(connection: HttpAppConnection) -> int:
     served = connection.served
     return served.bytes_moved() if served is not None else 0

@@ -34,7 +34,7 @@ _header: Final = frames.HEADER.pack
 _DATA: Final = frames.DATA << 24
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Callback of a session that is over."""
 
 
@@ -278,7 +278,7 @@ class MuxCore:
         """Number of PONGs received."""
         self._goaway_ping = 0
         """Number of the ping that followed our GOAWAY."""
-        self.on_pong: Callable[[], None] = _nothing
+        self.on_pong: Callable[[], None] = _noop
         self.max_streams = max_streams
         self._acceptor = acceptor
         self._parser = frames.FrameParser()
@@ -404,7 +404,7 @@ class MuxCore:
 
     def release(self) -> None:
         """Release the session, which is over."""
-        self.on_pong = _nothing
+        self.on_pong = _noop
         self._acceptor = None
 
     # Called by streams

@@ -33,7 +33,7 @@ class Role(ABC):
         """Return the outcomes of the requests that the role has mirrored, by target service."""
 
     def admissions(self) -> Iterable[InboundCalls]:
-        """Return the admission of each service to which the role forwards calls from the mesh."""
+        """Return the inbound handler of each service to which the role forwards calls from the mesh."""
         return ()
 
     def drain(self) -> None:  # noqa: B027 - optional

@@ -173,7 +173,7 @@ class PlanRoute(RouteSettings):
     def add_header_changes(
         self, request: HeaderChange, response: HeaderChange, filters: RouteFilters | None = None
     ) -> None:
-        """Apply the header changes of a rule or a split. Responses meet them in reverse order."""
+        """Apply the header changes of a rule or a split. For responses, the order is reversed."""
         filters = filters or _NO_FILTERS
         if request:
             self.request_edits = (*self.request_edits, self._edits.of(request, filters.repeated_request_headers))

@@ -142,7 +142,7 @@ class RouteIndex:
 
     def __init__(self) -> None:
         self.only: IndexedMatch | None = None
-        """The match that every request meets, if hosts and paths make no difference."""
+        """The match that applies to every request, if hosts and paths make no difference."""
         self._routes: Mapping[str, GatewayRoute] = {}
         self._matches: dict[str, list[IndexedMatch]] = {}
         self._hosts: dict[str, _Host] = {}

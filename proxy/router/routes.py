@@ -1,6 +1,6 @@
 """Routing: from a plan to the route of a connection or request. Pure.
 
-At a gateway a request first meets a rule of the listener's routes, which picks a service. From there on it is routed
+At a gateway a request first matches a rule of the listener's routes, which picks a service. From there on it is routed
 as any call to that service is: by its router, its splitter and its resolver.
 
 Sources: Consul's service-router, service-splitter and service-resolver; where they are silent, what Envoy does with

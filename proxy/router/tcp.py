@@ -192,7 +192,7 @@ class TcpCall:
         now = time.monotonic()
         self._release_instance()
         if self._stream_full:
-            self.stream_flow(full=False)  # the last attempt's stream was full, not the next one's
+            self.stream_flow(full=False)  # the next attempt's stream starts out empty
         instance = self._picker.pick(now, self._tried, self._hash)
         if instance is None:
             self._fail(
@@ -344,7 +344,7 @@ class TcpCall:
         self.app.abort(StreamClosed(reason))
 
     def end(self) -> None:
-        """Release everything: the app's connection is closed. The last call on this object."""
+        """Release all resources once the app's connection has closed. No method is called after this one."""
         self._unaccepted = False
         self._drop_deadline()
         self._replay = []

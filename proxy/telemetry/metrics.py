@@ -118,7 +118,7 @@ class Snapshot(msgspec.Struct):
         return Snapshot(
             pairs=[(*pair[:4], 0, pair[5], pair[6]) for pair in self.pairs],
             counters=self.counters,
-            gauges=[sample for sample in self.gauges if sample[0].endswith(_GROWING)],
+            gauges=[sample for sample in self.gauges if sample[0].endswith(_MONOTONIC)],
         )
 
 
@@ -134,8 +134,8 @@ def _type(name: str) -> str:
     return "counter" if name.endswith("_total") else "histogram" if name.endswith(_HISTOGRAM) else "gauge"
 
 
-_GROWING = ("_total", "_bucket", "_sum", "_count")
-_LEAST = frozenset({
+_MONOTONIC = ("_total", "_bucket", "_sum", "_count")
+_MERGED_BY_MIN = frozenset({
     "lictor_audit_mode", "lictor_certificate_expiry_seconds", "lictor_certificate_issued_seconds", "lictor_ready",
     "lictor_public_certificate_expiry_seconds", "lictor_public_certificate_lifetime_seconds",
 })  # fmt: skip
@@ -159,7 +159,7 @@ def merged(snapshots: Iterable[Snapshot]) -> Snapshot:
             if known is None:
                 gauges[name, labels] = value
             else:
-                gauges[name, labels] = min(known, value) if name in _LEAST else known + value
+                gauges[name, labels] = min(known, value) if name in _MERGED_BY_MIN else known + value
     return Snapshot(
         pairs=[(*key, *counts) for key, counts in sorted(pairs.items())],
         counters=[(*key, value) for key, value in sorted(counters.items())],

@@ -64,7 +64,7 @@ class Worker:
             return
         # Before the listeners open: the app's first call must not find an upstream without instances.
         await proxy.apply(self._delta_decoder.apply_delta(first.update))
-        running = asyncio.ensure_future(proxy.run(_nothing()))
+        running = asyncio.ensure_future(proxy.run(_no_updates()))
         following = asyncio.ensure_future(self._follow())
         await asyncio.sleep(0)  # it serves from now on
         self._link.send(Applied(first.number))
@@ -108,7 +108,7 @@ class Worker:
         )
 
 
-async def _nothing() -> AsyncIterator[SidecarUpdate]:
+async def _no_updates() -> AsyncIterator[SidecarUpdate]:
     """Yield nothing: updates arrive through :meth:`Worker._follow`, which acknowledges each."""
     await asyncio.Event().wait()
     yield SidecarUpdate(version=0)

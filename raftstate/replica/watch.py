@@ -30,7 +30,7 @@ class Watches:
         return len(self._listeners)
 
     def notify(self, touched: Iterable[WatchKey]) -> None:
-        """Wake the watchers of what a command touched."""
+        """Wake the watchers of the keys that a command changed."""
         listeners = self._listeners
         if not listeners:
             return

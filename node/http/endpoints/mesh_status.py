@@ -205,8 +205,8 @@ async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHeal
 async def _classify_pairs(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tuple[Pairs, Pairs, Pairs]:
     """Classify the pairs whose calls were denied or audited.
 
-    Return those that the intentions now allow, those that have per-request permissions, and those that an intention
-    for exactly that pair denies.
+    Return those that the intentions now allow, those that have per-request permissions, and those denied by an
+    exact-match intention.
     """
     denied = [(pair["Source"], pair["Destination"]) for pair in pairs if pair["LastRefusal"] or pair["LastAudited"]]
     allowed, by_request, by_name = set(), set(), set()

@@ -61,7 +61,7 @@ class Http2Request(RequestHead):
         """Why a request that is well-formed as HTTP/2 is not served."""
         self.is_shared = False
         self._sent: FieldList | None = None
-        """The last result of :meth:`field_list`; what it was made of follows."""
+        """The last result of :meth:`field_list`. The next attributes are its inputs."""
         self._sent_headers = NO_HEADERS
         self._sent_target = self._sent_scheme = b""
 

@@ -1,4 +1,4 @@
-"""The kinds of configuration entries. Every list of kinds in Lictor is made of `KINDS`."""
+"""The kinds of configuration entries. Every list of kinds in Lictor is derived from `KINDS`."""
 
 from __future__ import annotations
 

@@ -367,7 +367,7 @@ async def replication(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 @routes.add("GET PUT POST DELETE", "/v1/acl/{path:.*}", access=OPEN, response=Never)
-async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
+async def unsupported(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Reject an unsupported ACL endpoint or method."""
     path = request.match_info["path"]
     if path in POST_ONLY or path.startswith("templated-policy/preview/"):

@@ -208,7 +208,7 @@ async def test_nobody_can_acknowledge_a_withdrawal_in_an_envoys_place() -> None:
             await until(lambda: checks.acknowledged("e") == {"one"})
             checks.forget("e")
             assert not checks._failed_on
-            assert not checks._owing
+            assert not checks._unacknowledged
             await hang_up(other.writer)
     finally:
         await listener.stop()
