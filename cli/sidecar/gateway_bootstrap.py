@@ -36,7 +36,7 @@ class GatewayBootstrap(msgspec.Struct, frozen=True):
     """The port on which a terminating gateway listens; 0 for the registered one."""
 
     def applied_to(self, args: Args) -> Args:
-        """Return the arguments with the connection flags that they lack."""
+        """Return the arguments with any missing connection flags added."""
         flags = dict(self.connection)
         if args.given("token-file"):
             flags.pop("token", None)

@@ -1,6 +1,6 @@
 """A sidecar's configuration from its registration and configuration entries, and the instances of a target. Pure.
 
-The registration takes precedence over ``service-defaults``, and that over ``proxy-defaults``.
+The registration takes precedence over ``service-defaults``, which takes precedence over ``proxy-defaults``.
 """
 
 from __future__ import annotations
@@ -41,10 +41,10 @@ _TIMES = ("interval", "base_ejection_time")
 Entry = Mapping[str, Any]
 
 
-def own_config(config: dict[str, Any], defaults: Entry | None, everyone: Entry | None) -> dict[str, Any]:
+def own_config(config: dict[str, Any], defaults: Entry | None, proxy_defaults: Entry | None) -> dict[str, Any]:
     """Return the configuration of a service's own sidecar."""
     values = {name: defaults[field] for field, name in _OWN_CONFIG.items() if defaults and defaults.get(field)}
-    general = everyone.get("Config") if everyone else None
+    general = proxy_defaults.get("Config") if proxy_defaults else None
     return {**plain_config(general or {}), **values, **config}
 
 
@@ -124,15 +124,15 @@ def protocol_of(config: Mapping[str, Any]) -> str:
     return value if isinstance(value, str) else ""
 
 
-def default_protocol(defaults: Entry | None, everyone: Entry | None) -> str:
+def default_protocol(defaults: Entry | None, proxy_defaults: Entry | None) -> str:
     """Return a service's protocol from ``service-defaults``, else from ``proxy-defaults``."""
-    general = everyone.get("Config") if everyone else None
+    general = proxy_defaults.get("Config") if proxy_defaults else None
     return protocol_of(defaults or {}) or protocol_of(general if isinstance(general, Mapping) else {})
 
 
-def mode_of(defaults: Entry | None, everyone: Entry | None) -> str:
+def mode_of(defaults: Entry | None, proxy_defaults: Entry | None) -> str:
     """Return a service's intention mode from ``service-defaults``, else from ``proxy-defaults``."""
-    for entry in (defaults, everyone):
+    for entry in (defaults, proxy_defaults):
         meta = entry.get("Meta") if entry else None
         mode = meta.get(MODE_KEY) if isinstance(meta, Mapping) else None
         if mode in MODES:
@@ -141,11 +141,11 @@ def mode_of(defaults: Entry | None, everyone: Entry | None) -> str:
 
 
 def exposed_paths(
-    registered: tuple[ExposedPath, ...], defaults: Entry | None, everyone: Entry | None
+    registered: tuple[ExposedPath, ...], defaults: Entry | None, proxy_defaults: Entry | None
 ) -> tuple[ExposedPath, ...]:
     """Return the paths that a sidecar exposes: the first list that is not empty."""
     try:
-        return registered or exposed_by(defaults).paths or exposed_by(everyone).paths
+        return registered or exposed_by(defaults).paths or exposed_by(proxy_defaults).paths
     except BadEntry:  # such entries are rejected when they are written
         return ()
 
@@ -163,7 +163,7 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, wanted: str =
     """Convert an instance to an endpoint for a sidecar.
 
     ``wanted`` is the destination service, which may be behind a terminating gateway. Raises
-    :class:`raftstate.model.filter.BadFilter` if it is and the target is a subset.
+    :class:`raftstate.model.filter.BadFilter` for a subset behind a gateway.
     """
     service, proxy = row.service, row.service.proxy
     status = row.status()

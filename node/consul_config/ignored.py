@@ -1,7 +1,7 @@
 """Warnings for settings that are accepted, although Lictor does not do what they ask for. Pure.
 
-Most keys in `node.consul_config.keys.NOT_NEEDED` only tune something that Lictor does differently. With some values
-they ask for a protection or a behavior that the operator then lacks, and these get a warning of their own.
+Most keys in `node.consul_config.keys.NOT_NEEDED` only tune something that Lictor does differently. Some
+values request a protection or behavior that Lictor does not provide, and these get their own warning.
 """
 
 from __future__ import annotations

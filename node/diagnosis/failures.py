@@ -26,7 +26,7 @@ ALL_COUNT, ALL_S, ALL_SHARE = 8, 4.0, 0.9
 """Failures that clients can cause are a problem only with this count, over this time, and as this share of
 a listener's calls."""
 SAME_FAILURES_S = 6.0
-"""A pair's counts cover a streak if they include a failure at most this long before its last one."""
+"""A streak is already in a pair's counters if they record a failure within this time of its last failure."""
 NO_CERTIFICATE = "no-certificate-here"
 _DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
 _TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code)

@@ -94,11 +94,11 @@ class Instances:
 
     def endpoints(self) -> Iterator[Target]:
         """Yield each host and port once: nearest first, and in random order at equal distance."""
-        return _drawn(self._places)
+        return _shuffled(self._places)
 
     def hosts(self) -> Iterator[Target]:
         """Like `endpoints`, but yield each address only once."""
-        return _drawn(self._hosts)
+        return _shuffled(self._hosts)
 
 
 def _by_distance(targets: Iterable[Target]) -> list[list[Target]]:
@@ -108,7 +108,7 @@ def _by_distance(targets: Iterable[Target]) -> list[list[Target]]:
     return [groups[distance] for distance in sorted(groups)]
 
 
-def _drawn(groups: list[list[Target]]) -> Iterator[Target]:
+def _shuffled(groups: list[list[Target]]) -> Iterator[Target]:
     """Shuffle each group lazily (Fisher-Yates), so only the targets that are used cost time."""
     for group in groups:
         moved: dict[int, Target] = {}

@@ -271,12 +271,12 @@ def _conform_struct(
         if conformed in _EMPTY:  # clients that know two names of a field may send the unused one empty
             conformed = earlier
         if earlier not in (conformed, *_EMPTY) and not tolerated(f"{name} is given twice; {LAST_WINS}"):
-            raise _Misread(f".{name}", f"it is given twice, here as {str(key)[:80]!r}")
+            raise _BadValue(f".{name}", f"it is given twice, here as {str(key)[:80]!r}")
         result[name] = conformed
     return result
 
 
-class _Misread(ValueError):
+class _BadValue(ValueError):
     """A value that cannot be parsed, and its path, such as ``.Checks[0].TTL``."""
 
     def __init__(self, at: str, text: str) -> None:
@@ -285,15 +285,15 @@ class _Misread(ValueError):
 
 
 def _within(at: str, value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
-    """Conform a part of a value. Raises _Misread."""
+    """Conform a part of a value. Raises _BadValue."""
     try:
         return _conform(value, hint, depth + 1, faults)
-    except _Misread as error:
-        raise _Misread(at + error.at, error.text) from None
+    except _BadValue as error:
+        raise _BadValue(at + error.at, error.text) from None
     except BadJson:
         raise
     except ValueError as error:
-        raise _Misread(at, str(error)) from None
+        raise _BadValue(at, str(error)) from None
 
 
 def _fault(key: str, value: Any, fields: dict[str, tuple[str, Any, bool]]) -> str:
@@ -315,7 +315,7 @@ def _fault(key: str, value: Any, fields: dict[str, tuple[str, Any, bool]]) -> st
 _Exact = Callable[[Any], bool]
 
 
-class _NotBySpelling(Exception):
+class _NeedsConversion(Exception):
     """This type needs conversion even if its keys are exact: it contains durations, or it is recursive."""
 
 
@@ -324,7 +324,7 @@ def _exact_for(kind: Any) -> _Exact | None:
     """Return a predicate for whether all of a value's keys are spelled as in ``kind``; None means always fold."""
     try:
         return _exact(kind, ()) or _always
-    except _NotBySpelling:
+    except _NeedsConversion:
         return None
 
 
@@ -337,13 +337,13 @@ def _exact(hint: Any, within: tuple[Any, ...]) -> _Exact | None:
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
         if DURATION in hint.__metadata__:
-            raise _NotBySpelling
+            raise _NeedsConversion
         return is_clean_host if hint.__metadata__[0] in (HOST, ADDRESS, TAGGED_ADDRESS) else None
     if origin in (types.UnionType, Union):
         return _exact(next((argument for argument in arguments if argument is not type(None)), Any), within)
     if _is_struct(hint):
         if hint in within:
-            raise _NotBySpelling
+            raise _NeedsConversion
         return _exact_struct(hint, (*within, hint))
     if origin in (list, tuple, set, frozenset) and (item := _exact(arguments[0], within)) is not None:
         return partial(_exact_items, item)

@@ -14,7 +14,7 @@ import msgspec
 
 from raftstate.model.input_warnings import tolerated, warn
 
-_INSTEAD = {
+_CHARACTER_HINTS = {
     "“": 'a typographic quote: write "',
     "”": 'a typographic quote: write "',
     "„": 'a typographic quote: write "',
@@ -41,9 +41,9 @@ def parse_json(text: str) -> Any:
     try:
         try:
             return json.loads(text, object_pairs_hook=_object, parse_constant=_refuse_constant, parse_float=_number)
-        except _Twice:
+        except _DuplicateKey:
             pairs = json.loads(text, object_pairs_hook=_Pairs, parse_constant=_refuse_constant, parse_float=_number)
-        return _without_repeats(pairs, "")
+        return _without_duplicates(pairs, "")
     except json.JSONDecodeError as error:
         at = _error_position(text, error)
         raise BadText(f"line {at.lineno}, column {at.colno}: {_cause(text, at)}") from None
@@ -81,7 +81,7 @@ def _decoded(data: bytes) -> Any:
         raise BadText(str(error)) from None
 
 
-class _Twice(Exception):
+class _DuplicateKey(Exception):
     """An object has a duplicate key."""
 
 
@@ -92,7 +92,7 @@ class _Pairs(list[tuple[str, Any]]):
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found = dict(pairs)
     if len(found) < len(pairs):
-        raise _Twice
+        raise _DuplicateKey
     return found
 
 
@@ -106,13 +106,13 @@ def _number(text: str) -> int | float:
     return int(value) if value.is_integer() and abs(value) < 1 << 53 else value
 
 
-def _without_repeats(value: Any, at: str) -> Any:
+def _without_duplicates(value: Any, at: str) -> Any:
     """Return a value with dicts in place of its `_Pairs`. Raises BadText for a key with conflicting values."""
     if isinstance(value, _Pairs):
         found: dict[str, Any] = {}
         for name, provided in value:
             path = f"{at}.{name[:80]}" if at else name[:80]
-            inner = _without_repeats(provided, path)
+            inner = _without_duplicates(provided, path)
             if found.get(name, inner) != inner:
                 if _METADATA.search(at):
                     warn(f"{path} is given twice; {LAST_WINS}")
@@ -121,7 +121,7 @@ def _without_repeats(value: Any, at: str) -> Any:
             found[name] = inner
         return found
     if isinstance(value, list):
-        return [_without_repeats(item, f"{at}[{position}]") for position, item in enumerate(value)]
+        return [_without_duplicates(item, f"{at}[{position}]") for position, item in enumerate(value)]
     return value
 
 
@@ -138,8 +138,8 @@ def _cause(text: str, error: json.JSONDecodeError) -> str:
     found = text[error.pos : error.pos + 1]
     if found in ("}", "]") and text[: error.pos].rstrip().endswith(","):
         return f"there is a comma before {found}: remove it"
-    if found in _INSTEAD:
-        return f"{found} is {_INSTEAD[found]}" if found.strip() else f"there is {_INSTEAD[found]}"
+    if found in _CHARACTER_HINTS:
+        return f"{found} is {_CHARACTER_HINTS[found]}" if found.strip() else f"there is {_CHARACTER_HINTS[found]}"
     if error.msg == "Extra data":
         return "unexpected data after the end of the JSON value"
     return error.msg if found else "unexpected end of input"

@@ -68,7 +68,7 @@ class _Rule:
     unmatched: Decision
     ambiguous: Decision
     invalid: Decision
-    asks: tuple[JwtRequirement, ...] = ()
+    requirements: tuple[JwtRequirement, ...] = ()
     """The JWT requirements for all requests, if the intention has no permissions."""
     by_path: bool = False
     by_method: bool = False
@@ -89,11 +89,13 @@ class _Rule:
         Most apps run their GET handler for HEAD, so HEAD also needs what GET needs, unless the permission names it.
         """
         if not self.by_method or request.method != "HEAD" or permission.methods:
-            return permission.asks
+            return permission.requirements
         of_get = self.first_covering(request.read_as("GET"))
         if of_get is None:
-            return permission.asks
-        return permission.asks + tuple([ask for ask in of_get.asks if ask not in permission.asks])
+            return permission.requirements
+        return permission.requirements + tuple(
+            [item for item in of_get.requirements if item not in permission.requirements]
+        )
 
     def denial_by(self, permission: CompiledPermission | None) -> Decision:
         return self.unmatched if permission is None else self.invalid if permission.problem else self.denied
@@ -137,7 +139,9 @@ class Policy:
         if rule is None:
             return self._default
         if not rule.permissions:
-            return self._with_token(rule.allowed, rule.asks, request) if rule.asks else rule.connection
+            return (
+                self._with_token(rule.allowed, rule.requirements, request) if rule.requirements else rule.connection
+            )
         if rule.by_path and request.ambiguity:
             return rule.ambiguous
         permission = rule.first_covering(request)
@@ -145,35 +149,39 @@ class Policy:
             return rule.denial_by(permission)
         overrides = overriding_methods(request.method, request.headers) if rule.by_method else []
         paths = request.other_paths if rule.by_path else ()
-        asks = rule.jwt_for(permission, request)
+        requirements = rule.jwt_for(permission, request)
         if overrides or paths:
-            return self._decide_readings(rule, asks, request, overrides, paths)
-        return self._with_token(rule.allowed, asks, request) if asks else rule.allowed
+            return self._decide_interpretations(rule, requirements, request, overrides, paths)
+        return self._with_token(rule.allowed, requirements, request) if requirements else rule.allowed
 
-    def _decide_readings(
+    def _decide_interpretations(
         self,
         rule: _Rule,
-        asks: tuple[JwtRequirement, ...],
+        requirements: tuple[JwtRequirement, ...],
         request: Request,
         overrides: list[str],
         paths: tuple[str, ...],
     ) -> Decision:
-        """Decide on a request that is allowed as it was sent, but that an app may execute as another."""
+        """Authorize the other ways in which an app may interpret a request that is allowed as sent."""
         if len(overrides) > OVERRIDES_MAX:
             return rule.denied
-        readings = [request.read_as(method) for method in overrides]
-        readings += [request.read_as(method, path) for method in [request.method, *overrides] for path in paths]
-        for position, reading in enumerate(readings):
-            permission = rule.first_covering(reading)
+        interpretations = [request.read_as(method) for method in overrides]
+        interpretations += [
+            request.read_as(method, path) for method in [request.method, *overrides] for path in paths
+        ]
+        for position, interpretation in enumerate(interpretations):
+            permission = rule.first_covering(interpretation)
             if permission is None or not permission.allow:
                 return rule.denial_by(permission) if position < len(overrides) else rule.ambiguous
-            asks += tuple([item for item in rule.jwt_for(permission, reading) if item not in asks])
-        return self._with_token(rule.allowed, asks, request) if asks else rule.allowed
+            requirements += tuple(
+                [item for item in rule.jwt_for(permission, interpretation) if item not in requirements]
+            )
+        return self._with_token(rule.allowed, requirements, request) if requirements else rule.allowed
 
-    def _with_token(self, allowed: Decision, asks: tuple[JwtRequirement, ...], request: Request) -> Decision:
+    def _with_token(self, allowed: Decision, requirements: tuple[JwtRequirement, ...], request: Request) -> Decision:
         """Return the decision for a request that is allowed if its JWT meets the requirements."""
         try:
-            edit = self._tokens.verify(request, asks)
+            edit = self._tokens.verify(request, requirements)
         except JwtRejected as error:
             reason = f"{allowed.reason}, but {error}"
             return Decision(False, allowed.intention, reason, allowed.permissions, error.reply(), key_wait=error.wait)
@@ -287,4 +295,4 @@ def _compile_for_all(intention: Intention, jwt: JwtRequirement, named: str) -> _
     )
     # No permission matches on the path, so it is forwarded unchanged.
     allowed = Decision(True, intention, f"matched intention: ALLOW {named}")
-    return _Rule(item, denied, (), allowed, denied, denied, denied, denied, asks=(jwt,))
+    return _Rule(item, denied, (), allowed, denied, denied, denied, denied, requirements=(jwt,))

@@ -34,7 +34,7 @@ class CompiledPermission:
     methods: frozenset[str]
     conditions: tuple[Condition, ...]
     problem: str = ""
-    asks: tuple[JwtRequirement, ...] = ()
+    requirements: tuple[JwtRequirement, ...] = ()
     """The JWT requirements for the requests that it allows."""
 
     def covers(self, request: Request) -> bool:
@@ -54,9 +54,9 @@ def compile_permission(permission: Permission, of_all: JwtRequirement | None = N
 
     ``of_all``: the JWT requirements of the permission's intention.
     """
-    asks = tuple(item for item in (of_all, permission.jwt) if item is not None)
+    requirements = tuple(item for item in (of_all, permission.jwt) if item is not None)
     try:
-        if permission.action not in (ALLOW, DENY, ALLOW_JWT) or (permission.action == ALLOW_JWT and not asks):
+        if permission.action not in (ALLOW, DENY, ALLOW_JWT) or (permission.action == ALLOW_JWT and not requirements):
             raise InvalidPermission(f"action {permission.action!r} is neither allow nor deny")
         allow = permission.action != DENY
         path = _path_condition(permission.http, every=allow)
@@ -65,7 +65,7 @@ def compile_permission(permission: Permission, of_all: JwtRequirement | None = N
         return CompiledPermission(False, frozenset(), (), problem=str(error))
     methods = frozenset(method.upper() for method in permission.http.methods)
     conditions = ((path,) if path else ()) + headers
-    return CompiledPermission(allow, methods, conditions, asks=asks if allow else ())
+    return CompiledPermission(allow, methods, conditions, requirements=requirements if allow else ())
 
 
 def check_permission(permission: Permission) -> str:

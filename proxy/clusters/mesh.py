@@ -123,7 +123,7 @@ class MeshCluster(Cluster):
 
 
 def _limits_config(spec: SidecarUpstream) -> dict[str, object]:
-    """Return the settings that have an upstream's limits. A gateway's TCP listener has those of its service."""
+    """Return the settings that contain an upstream's limits. A gateway's TCP listener uses its service's."""
     if spec.protocol not in HTTP_PROTOCOLS and spec.plan is not None:
         for target in spec.plan.targets.values():
             return spec.overrides.get(target.service, spec.config)

@@ -1,7 +1,8 @@
 """Sanitizes requests from outside the mesh, and tells the app who the client is.
 
-Apps may trust what a gateway says about a client, so such headers are removed from what the client sent. A trusted
-proxy's statements are kept. The host is normalized before anything is matched, so that route and app read the same.
+Apps may trust what a gateway says about a client, so such headers are removed from what the client sent. Those
+from a trusted proxy are kept. The host is normalized before anything is matched, so that the router and the app see
+the same host.
 
 Sources: RFC 9110 (7.2 Host, 7.4 and 15.5.20 misdirected requests), RFC 9113 (9.1.2).
 """
@@ -31,7 +32,7 @@ FORWARDING_HEADERS: Final = HeaderNames(
         b"x-authenticated-", b"x-ssl-", b"ssl-client-", b"x-client-cert",
     ),
 )  # fmt: skip
-"""Headers that apps may take for a proxy's statement about the client or the request."""
+"""Headers that apps may trust as information from a proxy about the client or the request."""
 _FROM_PROXY: Final = HeaderNames((b"forwarded", b"x-real-ip"), prefixes=(b"x-forwarded-", b"x-auth-request-"))
 _NEVER_FROM_PROXY: Final = HeaderNames(
     (b"x-forwarded-for", b"x-forwarded-proto"), prefixes=(b"x-forwarded-client-cert", b"x-forwarded-tls-client-cert")

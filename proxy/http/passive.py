@@ -141,7 +141,7 @@ class PassiveHttp2Counter:
 
     def __init__(self, counters: HttpCounters) -> None:
         self._counters = counters
-        self._requests, self._answers = _Frames(), _Frames()
+        self._requests, self._responses = _Frames(), _Frames()
         self._decoder = Decoder(HEAD_BYTES_MAX)
         self._started: dict[int, float] = {}
         """By stream: the start time of each request that has no response or, for gRPC, no status yet."""
@@ -168,7 +168,7 @@ class PassiveHttp2Counter:
 
     def answer(self, data: Data) -> bool:
         """See :meth:`PassiveHttpCounter.answer`."""
-        frames = self._answers.split(data)
+        frames = self._responses.split(data)
         if frames is None:
             return False
         for frame in frames:

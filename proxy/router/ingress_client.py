@@ -26,7 +26,7 @@ class IngressClient(Client):
         self.certificate_fields: list[Field] = self._tls.client_cert_headers() if self._tls is not None else []
         """Headers that describe the client's certificate."""
         self.forwarded_for: tuple[bytes, str, bytes] = (b"", "", b"")
-        """The authority, address and scheme for which the forwarded-headers filter has cached the next two."""
+        """The authority, address and scheme for which the forwarded-headers filter has cached its results."""
         self.host = b""
         self.forwarding_headers: Headers = NO_HEADERS
 

@@ -1,6 +1,6 @@
 """Routing: from a plan to the route of a connection or request. Pure.
 
-At a gateway a request first matches a rule of the listener's routes, which picks a service. From there on it is routed
+At a gateway a request first matches a rule of the listener's routes, which picks a service. From there it is routed
 as any call to that service is: by its router, its splitter and its resolver.
 
 Sources: Consul's service-router, service-splitter and service-resolver; where they are silent, what Envoy does with
@@ -83,7 +83,7 @@ class Routing:
             return self._only
         match = self._index.find(DecodedRequest(asked)) if self._plan.http_routes else None
         backend = match.backend(self._random) if match is not None else None
-        return self._route_from(self._entrance(backend), asked, match, backend)
+        return self._route_from(self._start_node(backend), asked, match, backend)
 
     def to_service(self, service: str, asked: RequestView) -> PlanRoute | None:
         """Return the route of a gateway's own request to a service; None if the plan does not include it."""
@@ -105,7 +105,7 @@ class Routing:
             if not selects_one_gateway_rule(self._index, request, match):
                 return False
             for backend in backends or (None,):
-                rules = self._nodes.rules(self._entrance(backend))
+                rules = self._nodes.rules(self._start_node(backend))
                 if rules is not None and not rules.unconditional:
                     forwarded = asked if match is None else self._as_forwarded(asked, match, backend)
                     if not selects_one_router_rule(rules, forwarded):
@@ -206,7 +206,7 @@ class Routing:
         if self._plan.http_routes and (match is None or len(match.rule.backends) > 1):
             return None
         backend = match.backend(self._random) if match is not None else None
-        name = self._entrance(backend)
+        name = self._start_node(backend)
         rules = self._nodes.rules(name)
         if rules is not None and not rules.unconditional:
             return None
@@ -214,7 +214,7 @@ class Routing:
         shares = self._nodes.shares(rule.next_node if rule is not None else name).shares
         return self._route(match, backend, rule, shares[0]) if len(shares) == 1 else None
 
-    def _entrance(self, backend: Backend | None) -> str:
+    def _start_node(self, backend: Backend | None) -> str:
         plan = self._plan
         return plan.start if backend is None else plan.entrances.get(backend.service, plan.start)
 

@@ -108,7 +108,7 @@ class _Compiler:
     def plan(self) -> Plan:
         service = self._service
         router: RouterEntry | None = self._entry(ROUTER, service)
-        start = self._route(router) if router is not None else self._entrance(service, "", ROUTER, service, "")
+        start = self._route(router) if router is not None else self._start_node(service, "", ROUTER, service, "")
         node = self._nodes[start]
         default = (
             isinstance(node, model.ResolverNode)
@@ -130,8 +130,8 @@ class _Compiler:
         own: DefaultsEntry | None = self._entry(DEFAULTS, service)
         if own is not None and own.protocol:
             return own.protocol
-        everyone: GlobalEntry | None = self._entry(GLOBAL, "global")
-        declared = settings_of(everyone.config).get("protocol", "") if everyone is not None else ""
+        proxy_defaults: GlobalEntry | None = self._entry(GLOBAL, "global")
+        declared = settings_of(proxy_defaults.config).get("protocol", "") if proxy_defaults is not None else ""
         return declared if isinstance(declared, str) else ""
 
     def _spend(self, steps: int) -> None:
@@ -156,7 +156,7 @@ class _Compiler:
                 f"requests can only be routed with the protocol {', '.join(model.HTTP_PROTOCOLS)}, but that of "
                 f"{service!r} is {self._protocol or 'tcp'!r}: write its service-defaults with Protocol first",
             )
-        last = self._entrance(service, "", ROUTER, service, "Routes")
+        last = self._start_node(service, "", ROUTER, service, "Routes")
         routes = [self._one_route(part, f"Routes[{number}]") for number, part in enumerate(entry.routes)]
         routes.append(Route(Match(path_prefix="/"), last))
         return self._add(f"router:{service}.default.default", model.RouterNode(tuple(routes)), ROUTER, service)
@@ -164,12 +164,12 @@ class _Compiler:
     def _one_route(self, part: RoutePart, at: str) -> Route:
         to = part.destination or Destination()
         service = to.service or self._service
-        node = self._entrance(service, to.service_subset, ROUTER, self._service, f"{at}.Destination")
+        node = self._start_node(service, to.service_subset, ROUTER, self._service, f"{at}.Destination")
         return route_to(node, replace(part.http, methods=tuple(method.upper() for method in part.http.methods)), to)
 
     # Splitter
 
-    def _entrance(self, service: str, subset: str, kind: str, name: str, at: str) -> str:
+    def _start_node(self, service: str, subset: str, kind: str, name: str, at: str) -> str:
         """Return the start node of a service or subset. ``kind``, ``name`` and ``at`` locate the reference."""
         if not subset and self._entry(SPLITTER, service) is not None:
             return self._splitter(service)
@@ -208,8 +208,8 @@ class _Compiler:
             nested = to != service and not part.service_subset and self._entry(SPLITTER, to) is not None
             if nested:
                 if to in above:
-                    way = " -> ".join((*above[above.index(to) :], to))
-                    raise BadEntry(SPLITTER, service, f"{at}.Service", f"splitters lead in a circle: {way}")
+                    trail = " -> ".join((*above[above.index(to) :], to))
+                    raise BadEntry(SPLITTER, service, f"{at}.Service", f"splitters lead in a circle: {trail}")
                 self._flatten(to, share * part.weight / 100, request_changes, answered, above, into)
                 continue
             node = self._resolver(to, part.service_subset, SPLITTER, service, at)
@@ -242,7 +242,7 @@ class _Compiler:
         self, service: str, subset: str, kind: str, name: str, at: str
     ) -> tuple[Target, ResolverEntry | None]:
         """Resolve a reference to its target, following redirects and default subsets."""
-        way = {service: None}
+        trail = {service: None}
         self._spend(1)
         entry: ResolverEntry | None = self._entry(RESOLVER, service)
         while entry is not None and (redirect := entry.redirect) is not None:
@@ -254,10 +254,10 @@ class _Compiler:
             kind, name, at = RESOLVER, service, "Redirect"
             if to == service:
                 break
-            if to in way:
-                text = f"redirects lead in a circle: {' -> '.join((*way, to))}"
+            if to in trail:
+                text = f"redirects lead in a circle: {' -> '.join((*trail, to))}"
                 raise BadEntry(RESOLVER, service, "Redirect.Service", text)
-            way[to] = None
+            trail[to] = None
             self._spend(1)
             service, entry = to, self._entry(RESOLVER, to)
         if entry is not None:
@@ -294,9 +294,9 @@ class _Compiler:
             )
 
     def _failover(self, target: Target, entry: ResolverEntry) -> tuple[str, ...]:
-        all_of_them = entry.failover or {}
-        subset = target.subset if target.subset in all_of_them else "*"
-        item = all_of_them.get(subset)
+        by_subset = entry.failover or {}
+        subset = target.subset if target.subset in by_subset else "*"
+        item = by_subset.get(subset)
         if item is None:
             return ()
         at = f"Failover[{subset!r}]"

@@ -221,11 +221,11 @@ def _require_action(wanted: Intention) -> None:
     if len(wanted.permissions) > PERMISSIONS_MAX:
         raise Refused(INVALID, f"an intention has {PERMISSIONS_MAX} Permissions at most")
     for number, permission in enumerate(wanted.permissions):
-        _require_permission(permission, f"Permissions[{number}]", asks=wanted.jwt or permission.jwt)
+        _require_permission(permission, f"Permissions[{number}]", requirement=wanted.jwt or permission.jwt)
 
 
-def _require_permission(permission: Permission, where: str, *, asks: JwtRequirement | None) -> None:
-    if permission.action not in (ALLOW, DENY) and not (permission.action == ALLOW_JWT and asks):
+def _require_permission(permission: Permission, where: str, *, requirement: JwtRequirement | None) -> None:
+    if permission.action not in (ALLOW, DENY) and not (permission.action == ALLOW_JWT and requirement):
         raise Refused(INVALID, f"{where}.Action must be allow or deny, not {permission.action!r}")
     http = permission.http
     if sum(map(bool, (http.path_exact, http.path_prefix, http.path_regex))) > 1:

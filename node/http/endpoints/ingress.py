@@ -53,8 +53,8 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     states = {item.id: item for item in (await report_of(ctx)).objects} if paths else {}
     rows = []
     for path in paths:
-        reason = certificates[path.gateway, path.listener] or _of_services(path, reasons)
-        rows.append(_row(path, (_entrance(path, states) if reason.cause == NOTHING else None) or reason))
+        reason = certificates[path.gateway, path.listener] or _service_problem(path, reasons)
+        rows.append(_row(path, (_listener_problem(path, states) if reason.cause == NOTHING else None) or reason))
     return json_response(rows)
 
 
@@ -65,7 +65,7 @@ def _without_hidden_auth(ctx: Context, path: IngressPath) -> IngressPath:
     return replace(path, auth_service="")
 
 
-def _of_services(path: IngressPath, reasons: Mapping[tuple[str, str], Reason]) -> Reason:
+def _service_problem(path: IngressPath, reasons: Mapping[tuple[str, str], Reason]) -> Reason:
     """Return the problem with a path's service or, if requests can reach that, with its authentication service."""
     own, auth = reasons[path.gateway, path.service], reasons.get((path.gateway, path.auth_service))
     if auth is None or auth.cause == NOTHING or own.cause not in (NOTHING, "errors"):
@@ -73,7 +73,7 @@ def _of_services(path: IngressPath, reasons: Mapping[tuple[str, str], Reason]) -
     return replace(auth, text=f"the authentication service {path.auth_service} is failing: {auth.text}")
 
 
-def _entrance(path: IngressPath, states: Mapping[str, ObjectState]) -> Reason | None:
+def _listener_problem(path: IngressPath, states: Mapping[str, ObjectState]) -> Reason | None:
     """Return what is wrong with a path's listener, or with the certificate for its route."""
     listener = states.get(object_id(LISTENER, path.gateway, path.listener or f"port {path.port}"))
     route = states.get(object_id(*path.route.split(" ", 1)))
