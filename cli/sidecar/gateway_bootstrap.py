@@ -45,7 +45,7 @@ class GatewayBootstrap(msgspec.Struct, frozen=True):
 
 class _File(msgspec.Struct):
     gateway: GatewayBootstrap = msgspec.field(name="run_lictor_gateway_with_this_bootstrap_file_instead_of_envoy")
-    """An Envoy that is given the file exits, and quotes this name in its error."""
+    """If Envoy is started with this file, it exits with an error that quotes this field's name."""
 
 
 def render_bootstrap(api: Api, instance: str, kind: str) -> str:

@@ -114,7 +114,7 @@ class Directory:
                 try:
                     await self._transport.post(state["finalize"], {"csr": csr})
                 except OrderError as error:
-                    if error.kind != "orderNotReady":  # an earlier attempt has arrived, but its response was lost
+                    if error.kind != "orderNotReady":  # an earlier attempt reached the CA, but its response was lost
                         raise
             state = await self._poll(order.url, "processing", ISSUANCE_TIMEOUT_S)
             if state["status"] != "valid":
@@ -157,7 +157,7 @@ class Directory:
         except OrderError as error:
             if external is None or not error.refused:
                 raise
-            try:  # the binding may be void because it has created this account
+            try:  # the binding may already have been used to create this account
                 response = await transport.post(url, {"onlyReturnExisting": True})
             except OrderError:
                 raise error from None

@@ -98,7 +98,7 @@ def due_s(form: AcmeEntry, index: int, row: AcmeCertificate) -> float:
 
 
 def made_due(form: AcmeEntry, index: int, row: AcmeCertificate, now: float) -> AcmeCertificate:
-    """Return the row so that an order is due immediately.
+    """Return the row, updated so that an order is due immediately.
 
     If only the backoff delayed the order, the renewal time stays. Otherwise each retry for a failing host would also
     renew the certificate of the other hosts, and count against the CA's duplicate certificate limit.

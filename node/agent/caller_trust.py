@@ -33,7 +33,9 @@ class CallerTrustFeed:
         return self._view.known
 
     def current(self, external: Sequence[ExternalService]) -> CallerTrust | None:
-        """Return the trust; None until a server of 0.4.0 or later has sent it. ``external``: the services of a
+        """Return the trusted callers; None until a server of 0.4.0 or later has sent them.
+
+        ``external``: the services of a
         terminating gateway."""
         rows = self._view.by_key(TrustRow)
         if EVERY_SERVICE in rows and (rows is not self._rows or external is not self._external):

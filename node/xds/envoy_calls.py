@@ -108,8 +108,8 @@ class EnvoyCalls:
             )
         policy = self._compiled[1]
         decision: Decision = policy.decide(caller, own.service, own.service_id)
-        asks = decision.intention is not None and decision.intention.jwt is not None
-        if decision.permissions and (request is not None or asks):
+        requires_jwt = decision.intention is not None and decision.intention.jwt is not None
+        if decision.permissions and (request is not None or requires_jwt):
             decision = policy.decide_request(caller, own.service, own.service_id, request or Request("GET", "/"))
         if decision.allowed and not decision.permissions:
             return Refusal(

@@ -36,7 +36,7 @@ ANYONE: Source = (WILDCARD, "")
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """What the deciding intention allows its source."""
+    """The access that the highest-precedence intention grants to a source."""
 
     source: Source
     allowed: tuple[Rule, ...]
@@ -45,7 +45,7 @@ class Decision(msgspec.Struct, frozen=True):
     by_request: bool
     """Whether this depends on requests."""
     shadows: tuple[Source, ...]
-    """Sources within this one that an intention of higher precedence covers."""
+    """Narrower sources that a higher-precedence intention overrides."""
 
 
 class Access(msgspec.Struct, frozen=True):

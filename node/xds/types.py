@@ -18,7 +18,7 @@ EXTENSION = _PREFIX + "envoy.config.core.v3.TypedExtensionConfig"
 PUSH_ORDER = (CLUSTER, ENDPOINTS, SECRET, EXTENSION, LISTENER, ROUTES)
 """Types in the order in which they are sent: each before those that use it."""
 USERS = (LISTENER, ROUTES)
-"""Types that use the others. Resources of other types are removed after these have changed."""
+"""Types that refer to other resources. Those resources are removed only after these have been updated."""
 
 AGENT_CLUSTER = "lictor_agent"
 """The agent's cluster in Envoy's bootstrap."""

@@ -170,7 +170,7 @@ class InboundCalls:
         if service and service.lower() != me.service.lower():
             return frames.WRONG_SERVICE, f"this is {me.service}, not {service}", None
         if self.external_services:
-            text = "is a gateway and only forwards to the external service a caller names; older releases name none"
+            text = "is a gateway, so callers must name an external service; sidecars of older releases do not"
             return frames.WRONG_SERVICE, f"{me.service_id} {text}", None
         if unavailable := self.service.cluster.unavailable():
             return frames.APP_DOWN, unavailable, None

@@ -129,5 +129,5 @@ class IngressPort:
 
 
 def _default_first(member: tuple[IngressListenerSpec, IngressListener]) -> tuple[bool, bool]:
-    """A listener whose routes failed to compile is not served as HTTP, and would close the others' connections."""
+    """Sort key for the default listener. One whose routes failed to compile would close the others' connections."""
     return not member[0].http, bool(member[0].hostname)

@@ -1,4 +1,4 @@
-"""Forwards requests from the mesh to an external service, through a router like those to any other cluster.
+"""Forwards requests from the mesh to an external service, through the same kind of router as any other cluster.
 
 Each attempt gets the ``Host`` of its endpoint. If no endpoint can be reached, the request is refused instead of
 answered, so that the caller's sidecar can try another gateway.

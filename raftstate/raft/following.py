@@ -27,9 +27,9 @@ class Following(Election):
     def __init__(self, deps: Dependencies) -> None:
         self._apply = deps.apply
         self.backup = RestoreInLog(_no_restore, _no_restore)
-        """Replaced by the driver if its state machine can be replaced."""
+        """Restores a backup. The driver sets it if its state machine supports restores."""
         self._leader_commit_at_start = UNKNOWN_INDEX
-        """The leader's commit index, once it covers all that an earlier process may have applied here."""
+        """The leader's commit index, once it covers all entries that may have been applied before a restart."""
         self._installing = False
         """Whether a snapshot is being restored: nothing may be applied meanwhile."""
         super().__init__(deps)

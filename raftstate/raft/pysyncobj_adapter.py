@@ -2,8 +2,8 @@
 
 These parts of pysyncobj are used: its state (role, term, vote, leader, log, commit and applied index, commit
 callbacks), restoring that from the journal, term and vote persistence, role changes with a new leader's no-op, and
-log access. These are not, and would raise here: its thread, poller, pipe, sockets, clock, randomness, files, fork,
-pickle, and the message handlers, whose faults `docs/design/raft.md` lists.
+log access. These parts are unused, and would raise if called: its thread, poller, pipe, sockets, clock, randomness,
+files, fork, pickle, and the message handlers, whose faults `docs/design/raft.md` lists.
 
 The adapter uses private names (`self._SyncObj__raftLog`), so it is pinned to exactly one version.
 """
@@ -276,7 +276,7 @@ class Driven(SyncObj):  # type: ignore[misc]
         self._send_appends()
 
     def _SyncObj__onSetCodeVersion(self, _version: int) -> None:
-        """We replicate no methods, so there are no versions of them."""
+        """Do nothing: pysyncobj's versioned replicated methods are not used."""
 
     _onTick = _unsupported("tick")
     _applyCommand = _unsupported("command queue")

@@ -23,7 +23,7 @@ def recorded(exposed: ExposedKey, index: int) -> KVSet:
 
 
 def list_all(store: Store) -> Answer:
-    """The keys that may still be in use: those of certificates, and the others until their entry changes."""
+    """List the exposed keys that may still be in use: all certificate keys, and others whose entry is unchanged."""
     found = []
     for key in store.kv.order.with_prefix(PREFIX):
         record = store.kv.rows[key]

@@ -1,4 +1,4 @@
-"""Snapshots of the state: written in small chunks while commands go on, read back into fresh tables.
+"""Snapshots of the state: written in small chunks while commands are being applied, read back into fresh tables.
 
 Format 2, a sequence of MessagePack chunks: ``["lictor-state", {"format", "index", "clock_us", "offset"}]``, then
 ``[table, [row, …]]`` with tables in order and rows of at most `CHUNK_BYTES` (or one larger row), then

@@ -54,8 +54,8 @@ class SavedView:
         self.users = 0
         self.key = restored.key if restored is not None else None
         self.live = views.acquire(name, params)
-        self._stand_in: View | None = None
-        """Has the file's rows until a server has sent current ones, and follows ``live`` from then on."""
+        self._fallback: View | None = None
+        """Serves the file's rows until a server sends current ones, then mirrors ``live``."""
         self._stop_listening = self.live.listen(self._changed)
         self._changed()
 
@@ -74,17 +74,17 @@ class SavedView:
         """Return the view for a sidecar that has no configuration yet."""
         if self._restored is None:
             return self.live
-        if self._stand_in is None:
-            self._stand_in = View(self.live.name, self.live.params)
-        return self._stand_in
+        if self._fallback is None:
+            self._fallback = View(self.live.name, self.live.params)
+        return self._fallback
 
     def use_file(self) -> None:
-        """Give the file's rows to starting sidecars: no server is reachable."""
-        if self._restored is not None and self._stand_in is not None and not self._stand_in.known:
-            self._stand_in.take(ViewEvent(self._restored.index, True, self._restored.rows))
+        """Serve the cached rows to starting sidecars. Called when no server is reachable."""
+        if self._restored is not None and self._fallback is not None and not self._fallback.known:
+            self._fallback.take(ViewEvent(self._restored.index, True, self._restored.rows))
 
     def trust_servers(self) -> None:
-        """Use the servers' rows even if their index is below the file's: the cluster has a leader."""
+        """Use the servers' rows even if their index is below the file's. Called once the cluster has a leader."""
         if self._restored is not None and self.live.known:
             self._restored = None
             self._changed()
@@ -114,11 +114,11 @@ class SavedView:
         if self.key is not None and self.key.certificate != certificate_of(live):
             self.key = None
         self._files.put(FOLDER, self.id, self._content, urgent=not live.name.startswith(CHANGE_OFTEN))
-        if (stand_in := self._stand_in) is not None:
-            if list(stand_in.rows) == list(live.rows):
-                stand_in.take(ViewEvent(live.index, False, *difference(stand_in.rows, live.rows)))
+        if (fallback := self._fallback) is not None:
+            if list(fallback.rows) == list(live.rows):
+                fallback.take(ViewEvent(live.index, False, *difference(fallback.rows, live.rows)))
             else:  # row order matters
-                stand_in.take(ViewEvent(live.index, True, live.rows))
+                fallback.take(ViewEvent(live.index, True, live.rows))
 
     def _content(self) -> ViewFile:
         return ViewFile(self.live.name, self.live.params, self.live.index, self.live.rows, self.key)

@@ -101,7 +101,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         LOOP.requests += 1
         if self._aiohttp is not None:
-            self._pass_on(data)
+            self._feed_aiohttp(data)
         elif not self._discarding:
             self._receive(data)
 
@@ -264,7 +264,7 @@ class Connection(asyncio.Protocol):
         self._serve()
 
     def log_shared(self, head: Head, response: bytes) -> None:
-        """Log a request whose response was made for another one with the same head."""
+        """Log a request that reused the response to an identical request."""
         if logs_every_request():
             path, status = head.target.partition("?")[0], int(status_of(response))
             self._listener.request_log.record(Exchange(head.method, path, path_of(head.match), self._peer, status))
@@ -295,9 +295,9 @@ class Connection(asyncio.Protocol):
         data, self._received = bytes(self._received), b""
         self._requests = RequestStream()
         protocol.connection_made(transport)
-        self._pass_on(data)
+        self._feed_aiohttp(data)
 
-    def _pass_on(self, data: bytes) -> None:
+    def _feed_aiohttp(self, data: bytes) -> None:
         assert self._aiohttp is not None
         assert self._requests is not None
         if passed := self._requests.feed(data):

@@ -77,7 +77,7 @@ class ExternalCluster(Cluster):
         raise ConnectFailed("overtaken", f"{instance.key.instance} does not accept connections")
 
     async def _open(self, first: Instance | None) -> tuple[Instance, ExternalChannel]:
-        """Connect to any endpoint. The failure is not worth a retry, because all of them were tried."""
+        """Connect to any endpoint. A failure is not retried, because all endpoints were tried."""
         connector, channel = self._connector, ExternalChannel(self._channels)
         try:
             async with asyncio.timeout(self.options.http.dial_timeout_s):

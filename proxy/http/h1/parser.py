@@ -92,11 +92,11 @@ class RequestParser:
         """Created when it is first needed."""
         self._fields: list[Field] = []
         self._head_text: bytes | None = b""
-        """The received part of an incomplete head, after the :attr:`_whole_before` requests that came with it.
+        """The received part of an incomplete head, after the :attr:`_complete_before` requests that came with it.
 
         None if it is unknown or too long to keep.
         """
-        self._whole_before = 0
+        self._complete_before = 0
         self._url = b""
         self._message: Message | None = None
         self._left = 0
@@ -192,10 +192,10 @@ class RequestParser:
         except HttpParserError as error:
             text = self._head_text if in_head and self._message is None and not self._rewritten else None
             if self._bad is None and text is not None and may_be_rewritten(str(error), is_request=True):
-                whole = self._whole_before + len(self.messages) - before
+                whole = self._complete_before + len(self.messages) - before
                 text += bytes(data)
                 self._head_text = b""
-                self._whole_before = 0
+                self._complete_before = 0
                 self._rewrite(RefusedHead(is_request=True), text[end_of_requests(text, whole) :])
             else:
                 self._refuse(self._bad or BadRequest(400, f"malformed request: {error}"))
@@ -204,7 +204,7 @@ class RequestParser:
             if message.body if message is not None else not self.begun:
                 self._incomplete_bytes = 0
                 self._head_text = b""
-                self._whole_before = 0
+                self._complete_before = 0
                 if message is not None and message.head is not None and message.head.chunked:
                     self._incomplete_bytes = max(
                         0, self._fed - sum(map(len, message.body))
@@ -242,7 +242,7 @@ class RequestParser:
         text = self._head_text
         if text is not None:
             self._head_text = text + data if len(text) + len(data) <= KEPT_BYTES_MAX + SLICE_BYTES else None
-            self._whole_before += whole
+            self._complete_before += whole
 
     def _check_memory(self) -> None:
         """Account for an incomplete head or trailers; reject the request if the memory budget is exceeded."""

@@ -177,7 +177,7 @@ async def test_a_trial_says_which_of_the_usual_troubles_it_is(tmp_path: Path) ->
 async def test_a_caller_that_names_no_service_outside_is_told_that_its_release_may_be_older() -> None:
     async with serving_tls(None) as port, Mesh() as mesh, egress(mesh) as way:
         await way.lead(outside("db", port))
-        assert "older releases name none" in await trouble(way, way.endpoint("egress"))
+        assert "callers must name an external service" in await trouble(way, way.endpoint("egress"))
 
 
 async def test_a_gateway_reports_the_certificates_outside(tmp_path: Path) -> None:
