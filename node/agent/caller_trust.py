@@ -35,8 +35,8 @@ class CallerTrustFeed:
     def current(self, external: Sequence[ExternalService]) -> CallerTrust | None:
         """Return the trusted callers; None until a server of 0.4.0 or later has sent them.
 
-        ``external``: the services of a
-        terminating gateway."""
+        ``external``: the services of a terminating gateway.
+        """
         rows = self._view.by_key(TrustRow)
         if EVERY_SERVICE in rows and (rows is not self._rows or external is not self._external):
             self._rows, self._external = rows, external
