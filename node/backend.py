@@ -3,7 +3,7 @@
 Values are builtins in Consul's shape or model types. :class:`QueryResult` gives either form, whether the value was
 read on this node or came over RPC.
 
-The verbs that `Backend.operator` runs are in `node.verbs`.
+The verbs (named operations) that `Backend.operator` runs are in `node.verbs`.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ class QueryResult:
         return self.index > min_index or (self.index < min_index <= self.applied_index)
 
     def json(self) -> bytes:
-        """The value as Consul's JSON, straight from the stored rows where it can be."""
+        """The value as Consul's JSON, encoded directly from the stored rows where possible."""
         return to_json(self.raw)
 
     def decode(self, kind: type[T]) -> T:
@@ -163,8 +163,8 @@ class Reads(Protocol):
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """Return when the query's index may exceed `min_index` on this node, or after `wait_s`.
 
-        A blocking query waits here between its reads. Many readers of one query can share one call. Raises what
-        `query` raises.
+        A blocking query waits here between its reads. Many readers of one query can share one call. Raises the
+        same errors as `query`.
         """
 
     def contact(self) -> Contact:
@@ -187,7 +187,7 @@ class Backend(Reads, Protocol):
         """
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """Start a write on the leader, for callers that have no task. Returns False on any other node: use `apply`.
+        """Start a write on the leader, without an asyncio task. Returns False on any other node: use `apply`.
 
         `on_applied` is called once, in a later event loop iteration, with what `apply` would return or raise. It must
         not raise.

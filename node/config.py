@@ -78,7 +78,7 @@ class Liveness(msgspec.Struct, frozen=True):
     deregister_after_s: Annotated[float, Setting(60, YEAR_S, consul="reconnect_timeout")] = 72 * 3600.0
     """A node is deregistered after being critical for this long."""
     remove_server_after_s: Annotated[float, Setting(1, YEAR_S)] = 72 * 3600.0
-    """A server dead for this long is removed from raft, if three voters remain and most of them are healthy."""
+    """A server dead for this long is removed from Raft, if three voters remain and most of them are healthy."""
 
 
 class DnsSettings(msgspec.Struct, frozen=True):
@@ -114,9 +114,9 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     role: Literal["server", "client"] = CLIENT
     bind_address: Address = "127.0.0.1"
-    """Where RPC listens (servers)."""
+    """The address of a server's RPC listener."""
     advertise_address: Address
-    """How others reach this node; also its address in the catalog."""
+    """The address at which other nodes reach this one; also its address in the catalog."""
     rpc_port: int
     """0 on a client, which does not listen for RPC."""
     join: bool = False
@@ -124,7 +124,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     http_address: Address = "127.0.0.1"
     http_port: int = 8500
     http_more_addresses: Addresses = ()
-    """Where plain HTTP is served besides `http_address`."""
+    """Addresses for plain HTTP in addition to `http_address`."""
     http_socket: File = ""
     """Path of a Unix socket that serves plain HTTP; empty: none."""
     container_address: str = ""
@@ -140,7 +140,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     dns_address: Address = "127.0.0.1"
     dns_port: int = 8600
     dns_more_addresses: Addresses = ()
-    """Where DNS is served besides `dns_address`."""
+    """Addresses for DNS in addition to `dns_address`."""
     data_dir: Path
     zone: Annotated[str, Setting(consul="locality.zone")] = ""
     meta: Annotated[dict[str, str], Setting(consul="node_meta")] = {}
@@ -158,7 +158,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     grpc_tls_cert_file: File
     grpc_tls_key_file: File
     leave_on_terminate: Annotated[bool, Setting(consul="leave_on_terminate")] = False
-    """Whether SIGTERM makes this node leave the cluster, not only stop."""
+    """Whether SIGTERM makes this node leave the cluster instead of just stopping."""
 
     @property
     def is_server(self) -> bool:
@@ -182,7 +182,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ClusterConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """The whole file; its own keys are those of ``[cluster]``."""
+    """The whole file. The keys of ``[cluster]`` are fields of this struct."""
 
     path: Path
     datacenter: Annotated[str, Setting(consul="datacenter")] = "dc1"

@@ -1,6 +1,6 @@
 """The tables of ``cluster.toml`` that declare a local mesh: ``[services.NAME]``, ``[gateways.NAME]`` and ``[mesh]``.
 
-Agents validate them but never run anything from them. ``lictor cluster up -config`` does.
+Agents validate them but never run anything from them. ``lictor cluster up -config`` starts the workloads.
 """
 
 from __future__ import annotations
@@ -61,7 +61,7 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class GatewayConfig(msgspec.Struct, frozen=True, kw_only=True):
-    """``[gateways.NAME]``: a gateway, which the configuration entry of the same name configures."""
+    """``[gateways.NAME]``: a gateway. Its settings come from the configuration entry of the same name."""
 
     name: str
     kind: Literal["auto", "api", "ingress", "terminating"] = "auto"
@@ -70,7 +70,7 @@ class GatewayConfig(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class MeshFiles(msgspec.Struct, frozen=True):
-    """``[mesh]``"""
+    """``[mesh]``: the mesh configuration to apply."""
 
     files: Annotated[tuple[str, ...], Setting(read=files)] = ()
     """Files or directories for ``lictor apply``."""

@@ -93,7 +93,7 @@ class RpcBackend:
         """
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
-        open_outcome = False
+        outcome_unknown = False
         failures = busy = 0
         last: NodeError = NoLeader()
         while (left_s := deadline - loop.time()) > 0:
@@ -104,8 +104,8 @@ class RpcBackend:
                 return await attempt(connection, left_s)
             except (Unreachable, TimedOut, UnknownOutcome, Stopped, NoLeader) as error:
                 last = error
-                open_outcome = open_outcome or (write and sent and not isinstance(error, NoLeader))
-                if once and open_outcome:
+                outcome_unknown = outcome_unknown or (write and sent and not isinstance(error, NoLeader))
+                if once and outcome_unknown:
                     break
                 if isinstance(error, NoLeader) and error.lost_quorum and self.link.leaderless_s() > SILENT_S:
                     break  # otherwise this server may be the partitioned one, so try another
@@ -117,7 +117,7 @@ class RpcBackend:
             failures += 1
             pause_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5)) * random.uniform(0.5, 1.0)
             await asyncio.sleep(max(0.0, min(pause_s, deadline - loop.time())))
-        raise UnknownOutcome() if open_outcome else last
+        raise UnknownOutcome() if outcome_unknown else last
 
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
@@ -137,7 +137,7 @@ class RpcBackend:
         return applied
 
     async def _require_level(self, needed: Needed) -> None:
-        """Return once the cluster has reached a level. Raises Refused.
+        """Return once the cluster has reached the required feature level. Raises Refused.
 
         Checked here, because a server of an older release would replicate the command without checking.
         """

@@ -1,4 +1,4 @@
-"""A client node: its connection to the servers, and the backend over it."""
+"""A client node: its connection to the servers, and the backend that uses it."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class ClientNode:
         )
         self.node_warnings = NodeWarnings(self.renewal, self.clock)
         self.link.trust = lambda: self.renewal.version
-        self.link.on_reply = self._replied
+        self.link.on_reply = self._on_heartbeat_reply
         self.on_assigned_checks: Callable[[str], None] = lambda version: None
         """Called with the version of the external node checks assigned to this agent."""
         self._tasks = Tasks("client")
@@ -73,7 +73,7 @@ class ClientNode:
         body = await connection.call(CERTIFICATE, encode(CertificateRequest(csr_pem, name)), CERTIFICATE_TIMEOUT_S)
         return decode(body, CertificateReply)
 
-    def _replied(self, reply: HeartbeatReply, sent_s: float, received_s: float) -> None:
+    def _on_heartbeat_reply(self, reply: HeartbeatReply, sent_s: float, received_s: float) -> None:
         self.renewal.announce(reply.trust)
         self.on_assigned_checks(reply.external)
         if reply.now:  # 0 from servers of older releases

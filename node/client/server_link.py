@@ -22,7 +22,7 @@ log = logging.getLogger("lictor.rpc")
 
 DIAL_TIMEOUT_S = 2.0
 RACE_AFTER_S = 0.15
-"""If a host has not accepted the connection by then, another server is dialled in parallel."""
+"""If a host has not accepted the connection within this time, another server is dialled in parallel."""
 RACE_AFTER_S_MAX = 1.0
 RACE_HANDSHAKE_AFTER_S = 1.0
 """The same for a host that has accepted the connection but not completed the handshake. Its server is usually busy
@@ -62,7 +62,7 @@ class ServerLink:
         self.known = known
         self._cluster_id = ""
         """The ID of this agent's cluster, once a server has reported it."""
-        self._refused_by = ""
+        self._foreign_server = ""
         """The most recently dialled server that belongs to another cluster."""
         self._failures: list[str] = []
         """Each server's error from the last round of dialling."""
@@ -86,7 +86,7 @@ class ServerLink:
         """Called with each heartbeat response, and the wall clock times before and after the call."""
         self.known_leader = False
         self._leader_known_at = asyncio.get_running_loop().time()
-        self._contact_ms = 0
+        self._reported_contact_ms = 0
         self._answered = False
         """Whether the server has responded on this connection."""
         self._heard_at = asyncio.get_running_loop().time()
@@ -103,7 +103,7 @@ class ServerLink:
     def last_contact_ms(self) -> int:
         """The age of the state behind the server's last response, in milliseconds."""
         since_ms = int((asyncio.get_running_loop().time() - self._heard_at) * 1000)
-        return self._contact_ms + (since_ms if self._connection is None else 0)
+        return self._reported_contact_ms + (since_ms if self._connection is None else 0)
 
     def start(self) -> None:
         """Start looking for a server."""
@@ -173,20 +173,20 @@ class ServerLink:
             connection = await self._find(min(2.0**failures, TIMEOUT_FACTOR_MAX))
             if connection is None:
                 failures += 1
-                if self._refused_by:
+                if self._foreign_server:
                     log.warning(
                         "rpc: no server of cluster %s responds, but %s belongs to another cluster: switching to "
                         "that cluster",
                         self._cluster_id,
-                        self._refused_by,
+                        self._foreign_server,
                     )
                     self._set_cluster_id("")
                 if failures == 1:
                     log.warning("rpc: no server responds; will keep trying: %s", "; ".join(self._failures))
-                doubled = 2 ** min(failures, 8)
-                ceiling = min(BACKOFF_S_MAX, BACKOFF_S_MIN * doubled)
+                backoff_factor = 2 ** min(failures, 8)
+                ceiling = min(BACKOFF_S_MAX, BACKOFF_S_MIN * backoff_factor)
                 if self._overloaded:
-                    ceiling = min(OVERLOADED_S_MAX, OVERLOADED_S_MIN * doubled)
+                    ceiling = min(OVERLOADED_S_MAX, OVERLOADED_S_MIN * backoff_factor)
                 await asyncio.sleep(ceiling * random.uniform(0.5, 1.0))
                 continue
             failures = 0
@@ -196,10 +196,10 @@ class ServerLink:
             self._answered = False
             if not refusals:
                 log.info("rpc: connected to server %s", connection.peer.node)
-            beating = self._tasks.spawn(self._beat(connection))
+            heartbeat_task = self._tasks.spawn(self._beat(connection))
             if not connection.closed:
                 await self._lost.wait()
-            beating.cancel()
+            heartbeat_task.cancel()
             self._connection = None
             self.known_leader = False
             self._up.clear()
@@ -228,7 +228,7 @@ class ServerLink:
         random.shuffle(order)
         current = self.known.current()
         order.sort(key=lambda item: (item[0] == self._avoid, current.get(item[0]) != item[1]))
-        self._avoid, self._overloaded, self._refused_by = "", False, ""
+        self._avoid, self._overloaded, self._foreign_server = "", False, ""
         failures: list[str] = []
         running: set[asyncio.Task[ClientConnection]] = set()
         try:
@@ -238,8 +238,10 @@ class ServerLink:
                 running.add(asyncio.get_running_loop().create_task(dialling))
                 done, running = await asyncio.wait(running, timeout=race_after_s, return_when=asyncio.FIRST_COMPLETED)
                 if not done and reached.is_set():
-                    more_s = max(0.0, RACE_HANDSHAKE_AFTER_S - race_after_s)
-                    done, running = await asyncio.wait(running, timeout=more_s, return_when=asyncio.FIRST_COMPLETED)
+                    extra_wait_s = max(0.0, RACE_HANDSHAKE_AFTER_S - race_after_s)
+                    done, running = await asyncio.wait(
+                        running, timeout=extra_wait_s, return_when=asyncio.FIRST_COMPLETED
+                    )
                 if (winner := self._winner(done, failures)) is not None:
                     return winner
             while running:
@@ -251,7 +253,7 @@ class ServerLink:
         finally:
             for task in running:
                 task.cancel()
-                task.add_done_callback(_close_late)
+                task.add_done_callback(_close_unused)
 
     async def _dial(
         self, name: str, address: str, timeout_s: float, on_reached: Callable[[], None] = lambda: None
@@ -276,7 +278,7 @@ class ServerLink:
             if error is not None:
                 self._overloaded |= isinstance(error, Overloaded)
                 if isinstance(error, OtherCluster):
-                    self._refused_by = str(error).partition(" at ")[0]
+                    self._foreign_server = str(error).partition(" at ")[0]
                 failures.append(str(error))
                 log.debug("rpc: %s", error)
             elif winner is None and not task.result().closed:
@@ -301,12 +303,12 @@ class ServerLink:
                 self._set_cluster_id(reply.cluster_id)
             if self.known.learn(dict(reply.servers)):
                 await asyncio.to_thread(self.known.save)
-            self.known_leader, self._contact_ms = reply.known_leader, reply.last_contact_ms
+            self.known_leader, self._reported_contact_ms = reply.known_leader, reply.last_contact_ms
             self._heard_at = asyncio.get_running_loop().time()
             if reply.known_leader:
                 self._leader_known_at = self._heard_at
             leaderless = 0 if reply.known_leader else leaderless + 1
-            if leaderless >= NO_LEADER_BEATS_MAX and await self._better_than(connection):
+            if leaderless >= NO_LEADER_BEATS_MAX and await self._other_server_has_leader(connection):
                 self.replace(connection, "it has no leader, but another server does")
                 return
             every_s = max(self._liveness.heartbeat_s, min(reply.beat_every_s, BEAT_S_MAX))
@@ -323,9 +325,8 @@ class ServerLink:
         self.on_reply(reply, sent_s, time.time())
         return reply
 
-    async def _better_than(self, connection: ClientConnection) -> bool:
-        """Return whether another server knows a leader. Until one does, this server's stale reads are as good as
-        any."""
+    async def _other_server_has_leader(self, connection: ClientConnection) -> bool:
+        """Return whether another server knows a leader. If none does, switching would not give fresher reads."""
         others = [item for item in self.known.current().items() if item[0] != connection.peer.node]
         random.shuffle(others)
         for name, address in others:
@@ -343,7 +344,7 @@ class ServerLink:
         return False
 
 
-def _close_late(task: asyncio.Task[ClientConnection]) -> None:
+def _close_unused(task: asyncio.Task[ClientConnection]) -> None:
     """Close a connection that completed after another one had won."""
     if not task.cancelled() and task.exception() is None:
         task.result().close()

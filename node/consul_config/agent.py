@@ -14,7 +14,7 @@ HEADER = "# Written at each start from the Consul configuration of this agent. C
 
 @dataclass(frozen=True)
 class Joining:
-    """How an agent finds the others."""
+    """How an agent discovers the other agents."""
 
     addresses: tuple[str, ...] = ()
     """``HOST`` or ``HOST:PORT`` of other agents' join ports."""
@@ -38,7 +38,7 @@ class ConsulAgent:
     dev: bool
     data_dir: str
     tables: Mapping[str, Mapping[str, Any]]
-    """The tables of ``cluster.toml``, where ``node`` is the node's own."""
+    """The tables of ``cluster.toml``, where ``node`` is this node's section."""
     origins: Mapping[str, str]
     """Maps each ``cluster.toml`` key to the Consul key that it comes from, for error messages."""
     joining: Joining
@@ -63,7 +63,7 @@ class ConsulAgent:
     auto_reload: bool = False
     """Whether to reload automatically when the files change."""
     notes: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """By reason: the keys that are not needed."""
+    """The keys that Lictor does not need, grouped by reason."""
     warnings: tuple[str, ...] = ()
 
     def cluster_toml(self, shared: Mapping[str, Mapping[str, Any]], **cluster: Any) -> dict[str, dict[str, Any]]:

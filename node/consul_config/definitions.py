@@ -56,7 +56,7 @@ def checks_of(reading: Reading) -> Iterator[ConfiguredCheck]:
 
 
 def replaced(services: Iterable[ConfiguredService], checks: Iterable[ConfiguredCheck]) -> Iterator[str]:
-    """Yield a warning for each definition that another one of the same id replaces."""
+    """Yield a warning for each definition that is replaced by another with the same ID."""
     yield from repeated((f"service {service.definition.service_id()!r}", service) for service in services)
     yield from repeated((f"check {check.check_id()!r}", check) for check in checks)
 

@@ -26,7 +26,7 @@ NETWORKS = {
         "::/128 ::1/128 ::ffff:0:0/96 64:ff9b::/96 100::/64 2001::/23 2001:db8::/32 2002::/16 fc00::/7 fe80::/10"
     ),
 }
-"""By the number of the RFC that reserves them."""
+"""Reserved networks by RFC number."""
 _NEVER_FORWARDED = _networks(
     "0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 192.0.0.0/24 192.0.2.0/24 198.51.100.0/24 203.0.113.0/24 240.0.0.0/4 "
     "::/128 ::1/128 ::ffff:0:0/96 2001:10::/28 2001:db8::/32 fe80::/10"
@@ -45,7 +45,7 @@ class Interface:
 
     name: str
     addresses: tuple[str, ...]
-    """Each with the length of its network's prefix, such as ``10.0.0.5/16``."""
+    """In CIDR notation, such as ``10.0.0.5/16``."""
     flags: frozenset[str] = frozenset({"up"})
     """``up``, ``broadcast``, ``loopback``, ``multicast``, ``point-to-point``."""
     has_default_route: bool = False

@@ -1,4 +1,4 @@
-"""How an agent finds its cluster, by Consul's configuration. Pure."""
+"""Reads the join and bootstrap settings from a Consul configuration. Pure."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ def joining_of(read: Reading, host: Interfaces, *, dev: bool, complete: bool) ->
         read.fault("encrypt", "must be a key from `lictor keygen`: 32 bytes in base64, the same on all hosts")
     if not secret and initial_servers != 1 and (complete or addresses or initial_servers):
         own = server and not (addresses or initial_servers)
-        alone = ". For a single-server cluster, set bootstrap_expect = 1" if own else ""
+        hint = ". For a single-server cluster, set bootstrap_expect = 1" if own else ""
         read.fault(
             "encrypt",
             "is missing: hosts need a shared secret to join. Create one with `lictor keygen` and use it on all "
-            f"hosts, or join this host with a token: lictor agent -join SERVER:8300 -token-file FILE{alone}",
+            f"hosts, or join this host with a token: lictor agent -join SERVER:8300 -token-file FILE{hint}",
         )
     return Joining(
         addresses=addresses,

@@ -176,7 +176,7 @@ def _has_type(one: HostAddress, pattern: str) -> bool:
     return any(one.address.version in versions for versions in wanted)
 
 
-def _is_of_rfc(one: HostAddress, pattern: str) -> bool:
+def _is_in_rfc_range(one: HostAddress, pattern: str) -> bool:
     return within(one.address, [network for number in pattern.split("|") for network in NETWORKS[number]])
 
 
@@ -190,8 +190,8 @@ _SELECTORS: dict[str, Callable[[HostAddress, str], bool]] = {
     "flags": _has_flag,
     "name": lambda one, pattern: re.search(pattern, one.interface.name) is not None,
     "network": _is_in_network,
-    "rfc": _is_of_rfc,
-    "rfcs": _is_of_rfc,
+    "rfc": _is_in_rfc_range,
+    "rfcs": _is_in_rfc_range,
     "size": lambda one, pattern: one.prefix_length == int(pattern),
     "type": _has_type,
 }

@@ -29,8 +29,8 @@ LOG_LEVELS = {
     "error": "error",
 }  # fmt: skip
 TOKEN_CHARS_MIN = 32
-COMMAND_ROOM_BYTES = 64 * 1024
-"""A command's overhead in addition to the largest value."""
+COMMAND_OVERHEAD_BYTES = 64 * 1024
+"""Space reserved for a Raft command's overhead, on top of the largest value."""
 _UNBOUNDED = {"limits.http_max_conns_per_client": 1_000_000}
 """Keys for which 0 or -1 means no limit, and their maximum in Lictor."""
 _AUTOPILOT = {
@@ -58,7 +58,7 @@ class Refused(ConfigErrors):
         super().__init__(source, problems)
         self.warnings = reading.warnings
         self.notes = reading.notes
-        """By reason: the keys that are not needed."""
+        """The keys that Lictor does not need, grouped by reason."""
 
 
 def translate(config: Mapping[str, Any], host: Host, *, dev: bool = False, complete: bool = True) -> ConsulAgent:
@@ -281,8 +281,8 @@ class _Translation:
                 self._set(f"node.https_{name}", found, self._path(found))
         verify = self._tls("verify_incoming")
         if verify and self._read.boolean(verify):
-            if authority := self._tls("ca_file"):
-                self._set("node.https_client_ca_file", authority, self._path(authority))
+            if ca_file := self._tls("ca_file"):
+                self._set("node.https_client_ca_file", ca_file, self._path(ca_file))
             else:
                 self._read.fault(verify, "needs tls.https.ca_file, the CA that signs client certificates")
         if own_certificate:
@@ -343,7 +343,7 @@ class _Translation:
     def _sizes(self) -> None:
         for key in ("limits.kv_max_value_size", "limits.txn_max_req_len"):
             if self._read.integer(key):
-                largest = max(self._read.integer(key) + COMMAND_ROOM_BYTES,
+                largest = max(self._read.integer(key) + COMMAND_OVERHEAD_BYTES,
                               self._tables["limits"].get("command_bytes_max", 0))  # fmt: skip
                 self._set("limits.command_bytes_max", key, largest)
 

@@ -41,7 +41,7 @@ def jwt_providers(evidence: Evidence) -> Iterator[Declared]:
 
 
 def other_entries(evidence: Evidence, examined: Container[str]) -> Iterator[Declared]:
-    """Yield the entries that no other module examines. Such an entry works if everything that it refers to does."""
+    """Yield the entries that no other module examines. Such an entry works if all its references work."""
     for (kind, name), entry in evidence.entries.items():
         if object_id(kind, name) not in examined:
             own = object_id(SERVICE, name)

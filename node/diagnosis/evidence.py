@@ -54,7 +54,7 @@ class Evidence:
     instances: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
     """The instances of each gateway."""
     mesh_endpoints: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
-    """What takes mesh calls for each gateway, and for each needed service of which no agent reports a sidecar."""
+    """The mesh endpoints of each gateway, and of each needed service for which no agent reports a sidecar."""
     intentions: Sequence[Intention] = ()
     default_allow: bool = False
     listener_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)

@@ -1,4 +1,4 @@
-"""Declared objects, their states, and how a failure spreads to the objects that need the failing one."""
+"""Declared objects, their states, and how a failure propagates to dependent objects."""
 
 from __future__ import annotations
 
@@ -38,20 +38,20 @@ class ObjectState(Wire, frozen=True):
     parents: tuple[str, ...] = ()
     """What it belongs to: a listener's gateway, a route's listeners, an upstream's service."""
     needs: tuple[str, ...] = ()
-    """What it refers to, and cannot fully work without."""
+    """Its dependencies: the objects that it needs in order to work fully."""
     details: dict[str, Any] = {}
 
 
 @dataclass(frozen=True)
 class Finding:
-    """What is known about an object itself, regardless of those that it needs."""
+    """What is known about an object itself, regardless of its dependencies."""
 
     state: str = WORKING
     text: str = ""
     cause: str = ""
     remedy: str = ""
     level: int | None = None
-    """The severity with which it is listed as a problem. None if it is none, or if another problem covers it."""
+    """The severity with which it is listed as a problem. None if it is not a problem, or another one covers it."""
     service: str = ""
     """The service or gateway that is affected."""
     source: str = ""
@@ -71,7 +71,7 @@ def unknown(text: str, remedy: str, level: int | None = DEGRADED, **about: str) 
 
 @dataclass(frozen=True)
 class Declared:
-    """An object, before the failures of others are applied to it."""
+    """A declared object, before failures are propagated from other objects."""
 
     kind: str
     name: str
@@ -91,7 +91,7 @@ class Declared:
 def states_of(objects: Iterable[Declared]) -> list[ObjectState]:
     """Return the states, sorted by ID.
 
-    An object takes on the worst state among those that it needs. One whose parents have all stopped does too.
+    An object inherits the worst state of its dependencies. It also fails if all its parents have stopped.
     """
     declared = {item.id: item for item in objects}
     states = {id: _own_state(item) for id, item in declared.items()}

@@ -1,4 +1,4 @@
-"""What each configuration entry refers to, derived from the record of its kind."""
+"""What each configuration entry refers to, derived from the definition of its kind."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftstate.chain.references import references_of_entry
 from raftstate.model.similar import most_similar
 
 CANDIDATES_MAX = 2000
-"""Names that are compared with a misspelled one."""
+"""The maximum number of names to compare with a misspelled one."""
 
 
 def services_of(kind: str, entry: Mapping[str, Any]) -> list[str]:
@@ -28,7 +28,7 @@ def needs_of(kind: str, entry: Mapping[str, Any]) -> tuple[str, ...]:
 
 
 def _without_unweighted(value: Any) -> Any:
-    """Return a part of an entry without the destinations that have no share of a weighted split."""
+    """Return a part of an entry without the destinations that get no traffic in a weighted split."""
     if isinstance(value, Mapping):
         return {key: _without_unweighted(item) for key, item in value.items()}
     if not isinstance(value, list | tuple):

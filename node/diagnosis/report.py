@@ -20,7 +20,7 @@ from node.mesh.problems import INFO, STOPPED, Problem, find_problems, named, wor
 
 NOTES_MAX = 20
 _SYMPTOMS = ("unclear", "failures")
-"""The causes of problems that say only that calls fail. A finding about their service replaces them."""
+"""Cause codes that report failing calls without a reason. A finding about their service replaces them."""
 
 
 @dataclass(frozen=True)
@@ -31,7 +31,7 @@ class Report:
     """One for each root cause, worst first."""
     objects: Sequence[ObjectState] = ()
     notes: Sequence[str] = field(default=())
-    """What could not be observed, and noise. Notes do not affect `is_healthy`."""
+    """What could not be observed, and rejections that may be harmless. Notes do not affect `is_healthy`."""
 
     @property
     def is_healthy(self) -> bool:
@@ -119,9 +119,9 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
     same = [problem for problem in problems if problem.service == new.service and problem.level < INFO]
     if (
         new.cause == "timeout"
-        and (vague := next((item for item in same if item.cause == "errors"), None)) is not None
+        and (generic_problem := next((item for item in same if item.cause == "errors"), None)) is not None
     ):
-        problems.remove(vague)
+        problems.remove(generic_problem)
     elif (
         failure.is_counted
         or any(item.level == STOPPED and item.cause != "errors" for item in same)
@@ -143,11 +143,11 @@ def _mark(declared: dict[str, Declared], failure: Failure) -> None:
 
 
 def _unobserved(evidence: Evidence) -> Iterator[str]:
-    """Yield notes on the proxies that report less than those of this release."""
+    """Yield notes on the proxies that report less detail than this release's proxies do."""
     running = [proxy for proxy in evidence.proxies if proxy.ready]
     if older := sorted({item.node for item in running if item.dependencies is None}):
         yield f"the upstreams and listeners on {named(older)} are not verified: an older release does not report them"
-    if quiet := sorted(
+    if silent := sorted(
         {item.service for item in running if item.dependencies is not None and item.observations is None}
     ):
-        yield f"the proxies of {named(quiet)} do not report their own failures: they are Envoy or an older release"
+        yield f"the proxies of {named(silent)} do not report their own failures: they are Envoy or an older release"

@@ -19,11 +19,11 @@ from raftstate.model.observations import UpstreamState
 
 
 def needed_services(entries: Entries, proxies: Sequence[ProxyState]) -> dict[str, list[str]]:
-    """Return, for each service that something sends calls to, descriptions of what does."""
+    """Return descriptions of the entries and upstreams that send calls to each service, by service."""
     found: dict[str, dict[str, None]] = {}
     for (kind, name), entry in sorted(entries.items()):
         for service in services_of(kind, entry):
-            if service != name or "Parents" in entry:  # a service's own entries declare no use of it
+            if service != name or "Parents" in entry:  # a service's own entries do not count as using it
                 found.setdefault(service, {})[f"{kind} {name}"] = None
     for proxy, upstream in _upstreams(proxies):
         if upstream.service:
@@ -65,7 +65,7 @@ def _unusable(proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
 
 
 def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) -> Iterator[Declared]:
-    """Yield the services that have a sidecar or that something needs. ``problems``: those that calls reveal."""
+    """Yield the services that have a sidecar or a dependent. ``problems``: the problems observed in traffic."""
     needed = needed_services(evidence.entries, evidence.proxies)
     known = {item.service: item for item in reversed(problems) if item.cause in ("errors", "outside")}
     known |= service_problems(evidence.mesh)
@@ -97,8 +97,8 @@ def _service(
         return Declared(SERVICE, name, needs=ids, details={"External": True})
     if exists and endpoints:
         return Declared(SERVICE, name)
-    if leading := access.chain_entries(name):
-        return Declared(SERVICE, name, needs=tuple(object_id(kind, name) for kind in leading))
+    if chain_kinds := access.chain_entries(name):
+        return Declared(SERVICE, name, needs=tuple(object_id(kind, name) for kind in chain_kinds))
     used = f"it is needed by {named(users)}"
     # Without a route or an upstream, such as for a failover target, no call is known to fail.
     level = STOPPED if name in access.sole_targets else DEGRADED

@@ -135,13 +135,13 @@ class Zone:
         """Answer for ``<what…>.<kind>[.<datacenter>]``; return whether the name exists."""
         at = next((at for at in range(len(labels) - 1, -1, -1) if labels[at] in _KINDS), None)
         if at is None and question.kind == QTYPE.SRV and len(labels) >= 2 and labels[1].startswith("_"):
-            labels = [*labels[:2], "service", *labels[2:]]  # RFC 2782 has no such label: _web._tcp.consul
+            labels = [*labels[:2], "service", *labels[2:]]  # RFC 2782 names omit it: _web._tcp.consul
             at = 2
         if not at or not self._is_local_datacenter(labels[at + 1 :]):
             return False
         what, family = labels[:at], labels[at]
         if family == "addr":
-            return self._packed_address(question, what)
+            return self._hex_address(question, what)
         if family == "node":
             return await self._node(question, ".".join(what))
         if family == "query":
@@ -270,7 +270,7 @@ class Zone:
                 question.reply.answer(QTYPE.TXT, character_strings(_attribute(key, value)), ttl_s)
         return True
 
-    def _packed_address(self, question: _Question, what: list[str]) -> bool:
+    def _hex_address(self, question: _Question, what: list[str]) -> bool:
         """Answer for ``<address in hex>.addr``, the target of SRV records."""
         try:
             packed = bytes.fromhex(what[0]) if len(what) == 1 else b""

@@ -11,7 +11,7 @@ import struct
 from dnslib import QTYPE, RCODE, DNSRecord
 
 UDP_PLAIN_MAX, UDP_BYTES_MAX = 512, 4096
-"""The maximum datagram size for a client that advertises none, and for any client."""
+"""The maximum datagram size for a client without EDNS, and the upper limit for any client."""
 BADVERS = 16
 CLIENT_SUBNET = 8
 """The EDNS option code."""
@@ -26,7 +26,7 @@ class Edns:
     def __init__(self, request: DNSRecord) -> None:
         found = [record for record in request.ar if record.rtype == QTYPE.OPT]
         self.rcode: int = RCODE.NOERROR
-        """Why the request cannot be answered."""
+        """The error code if the request cannot be answered."""
         self.udp_bytes_max = UDP_PLAIN_MAX
         self.client = ""
         """The client subnet address sent by a resolver; empty if there is none."""

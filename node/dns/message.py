@@ -32,7 +32,7 @@ _SRV = struct.Struct("!HHH")
 
 
 class Address(NamedTuple):
-    """An address record's type and data; type CNAME and a wire name for a host that is known by name only."""
+    """An address record's type and data. For a host name, the type is CNAME and the data is in wire format."""
 
     kind: int
     data: bytes
@@ -95,14 +95,14 @@ class Reply:
         self.edns = Edns(request)
         self._question = _question(request)
         limit = self.edns.udp_bytes_max if udp else TCP_MAX
-        self._room_at_first = limit - HEADER_BYTES - len(self._question) - self.edns.size
+        self._initial_room = limit - HEADER_BYTES - len(self._question) - self.edns.size
         self._clear()
 
     def _clear(self) -> None:
         self._answers, self._authority, self._additional = bytearray(), bytearray(), bytearray()
         self._counts = [0, 0, 0]
         self._resolved: set[bytes] = set()
-        self._room = self._room_at_first
+        self._room = self._initial_room
 
     def again(self, write: Callable[[], None]) -> Callable[[bytes], bytes]:
         """Return a function that rebuilds this reply for another request ID; ``write`` adds the answers."""

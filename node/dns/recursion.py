@@ -33,7 +33,7 @@ class Recursors:
         for host, port in self._servers:
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    ask = _by_udp if udp else _by_tcp
+                    ask = _query_udp if udp else _query_tcp
                     reply = await ask(host, port, own + data[2:])
             except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
                 log.warning("DNS server %s does not reply: %s", host, error or "timeout")
@@ -65,17 +65,17 @@ def _endpoint(server: str) -> tuple[str, int]:
     return server, PORT
 
 
-async def _by_udp(host: str, port: int, data: bytes) -> bytes:
+async def _query_udp(host: str, port: int, data: bytes) -> bytes:
     loop = asyncio.get_running_loop()
     with await connected_datagrams(host, port) as sock:
         await loop.sock_sendall(sock, data)
         while True:
             reply = await loop.sock_recv(sock, 65535)
-            if reply[:2] == data[:2] and len(reply) >= HEADER_BYTES and reply[2] & 0x80:  # else unrelated
+            if reply[:2] == data[:2] and len(reply) >= HEADER_BYTES and reply[2] & 0x80:  # ignore unrelated datagrams
                 return reply
 
 
-async def _by_tcp(host: str, port: int, data: bytes) -> bytes:
+async def _query_tcp(host: str, port: int, data: bytes) -> bytes:
     reader, writer = await asyncio.open_connection(host, port)
     try:
         writer.write(struct.pack("!H", len(data)) + data)

@@ -54,23 +54,23 @@ class Sharing:
 
     def __init__(self, checkers: Iterable[Checker]) -> None:
         self.checkers = tuple(checker for checker in checkers if CHECKS in checker.offers)
-        self._able: dict[frozenset[str], list[tuple[int, str]]] = {}
+        self._eligible: dict[frozenset[str], list[tuple[int, str]]] = {}
         """By required capabilities: the eligible agents, each with its hash."""
         self._chosen: dict[tuple[str, frozenset[str]], str] = {}
 
     def checker_of(self, node: str, needs: frozenset[str] = frozenset()) -> str:
         """Return the agent that checks a node; empty if none has the required capabilities."""
         if (node, needs) not in self._chosen:
-            if needs not in self._able:
-                self._able[needs] = self._eligible_agents(needs)
-            of_node = _hash(node)
-            ranked = ((_mixed(of_node ^ of_agent), agent) for of_agent, agent in self._able[needs])
+            if needs not in self._eligible:
+                self._eligible[needs] = self._eligible_agents(needs)
+            node_hash = _hash(node)
+            ranked = ((_mixed(node_hash ^ agent_hash), agent) for agent_hash, agent in self._eligible[needs])
             self._chosen[node, needs] = max(ranked, default=(0, ""))[1]
         return self._chosen[node, needs]
 
     def _eligible_agents(self, needs: frozenset[str]) -> list[tuple[int, str]]:
-        able = [checker for checker in self.checkers if needs <= checker.offers]
-        chosen = [item.node for item in able if not item.is_server] or [item.node for item in able]
+        eligible = [checker for checker in self.checkers if needs <= checker.offers]
+        chosen = [item.node for item in eligible if not item.is_server] or [item.node for item in eligible]
         return sorted((_hash(agent), agent) for agent in chosen)[:CHECKERS_MAX]
 
 

@@ -23,7 +23,7 @@ class AssignedCheck(msgspec.Struct, frozen=True):
     address: str
     """The node's address."""
     check: Check
-    """The catalog row. The check of a node that was never pinged has no status."""
+    """The catalog row. A ping check has no status until its first run."""
 
 
 class AssignedChecks(msgspec.Struct, frozen=True):

@@ -7,7 +7,7 @@ import socket
 
 
 async def connected_datagrams(host: str, port: int) -> socket.socket:
-    """Return a socket that sends to one address, and receives from it alone. Raises OSError."""
+    """Return a socket that sends to and receives from a single address. Raises OSError."""
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM)
     family, kind, protocol, _, address = found[0]
     sock = socket.socket(family, kind, protocol)

@@ -66,7 +66,7 @@ def read_json_file(path: Path, kind: type[T]) -> T | None:
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Replace ``path`` atomically; only its owner can read it. Raises Unwritable. Blocks: call it off the loop."""
+    """Replace ``path`` atomically; only its owner can read it. Raises Unwritable. Blocks: run it in a thread."""
     _write(path, data, 0o600)
 
 
@@ -122,7 +122,7 @@ def file_name(key: str) -> str:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable."""
+    """Sync a directory, so that changes to its entries are durable."""
     handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(handle)

@@ -28,7 +28,7 @@ SYSLOG_PATH = "/dev/log"
 
 @dataclass(frozen=True)
 class LogFile:
-    """Log settings, in addition to stderr."""
+    """Settings for log output besides stderr."""
 
     path: str = ""
     """Empty: no file."""
@@ -44,7 +44,7 @@ class LogFile:
 
 
 class RotatedFile(LineFile):
-    """A log file. When it is too large or too old, it is renamed with the current time."""
+    """A log file. When it is too large or too old, it is renamed with a timestamp."""
 
     def __init__(self, settings: LogFile) -> None:
         """Open the file. Raises OSError."""

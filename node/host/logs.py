@@ -16,7 +16,7 @@ _LEVELS = {"WARNING": "warn", "CRITICAL": "crit"}
 
 
 def quoted(text: str) -> str:
-    """Return text as a value: in quotes when it needs them, always on one line."""
+    """Format text as a log value: quoted if necessary, and always on one line."""
     if text and text.isprintable() and not any(mark in text for mark in ' "=\\'):
         return text
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
@@ -29,13 +29,13 @@ def on_one_line(text: str) -> str:
 
 
 def time_of(record: logging.LogRecord) -> str:
-    """Return when a line was logged, RFC 3339."""
+    """Return a record's timestamp in RFC 3339 format."""
     moment = datetime.datetime.fromtimestamp(record.created, datetime.UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 class KeyValueFormatter(logging.Formatter):
-    """``time=… level=… from=… msg=…``, and ``error=…`` with where it was raised."""
+    """``time=… level=… from=… msg=…``, and ``error=…`` with the exception's location."""
 
     def format(self, record: logging.LogRecord) -> str:
         level = _LEVELS.get(record.levelname, record.levelname.lower())
@@ -106,7 +106,7 @@ recent = Recent()
 
 
 def set_up_logging(level: str) -> None:
-    """Send every logger's lines to stderr, and keep the last ones."""
+    """Send every logger's lines to stderr, and buffer the most recent ones."""
     handler = log_handler()
     handler.setLevel(getattr(logging, level.upper()))  # the root level may be lower while a client streams the log
     handler.setFormatter(KeyValueFormatter())

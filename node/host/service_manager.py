@@ -42,8 +42,8 @@ def forget_socket(name: str) -> None:
 def own_kept_sockets() -> None:
     """Make this process the only holder of the sockets that were kept for it, until it asks to keep them again.
 
-    If it then fails to start, they close. Otherwise they would accept connections throughout a crash loop, and pass
-    the TCP checks of load balancers.
+    If the process then fails to start, the sockets close. Otherwise they would accept connections throughout a crash
+    loop, and pass the TCP checks of load balancers.
     """
     if os.environ.get("LISTEN_PID") == str(os.getpid()):
         for name in filter(None, os.environ.get("LISTEN_FDNAMES", "").split(":")):

@@ -1,4 +1,4 @@
-"""Buffered request bodies, and the exception with which a handler parks a blocking query."""
+"""Buffered request bodies, and the exception that a handler raises to park (suspend) a blocking query."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Dry runs of a batch: the leader's checks and the state machine's, run on a scratch copy of the rows they read."""
+"""Dry runs of a batch: runs the leader's and the state machine's validation on a scratch copy of the state."""
 
 from __future__ import annotations
 
@@ -22,7 +22,10 @@ from raftstate.state.step import Step
 
 
 async def require_acceptable(ctx: Context, command: c.Batch, policies: Mapping[str, str]) -> None:
-    """Raise what writing the batch would, except for a stale index. ``policies``: the stored names by ID."""
+    """Raise the error that writing the batch would raise, ignoring check-and-set conflicts.
+
+    ``policies`` maps the IDs of the stored ACL policies to their names.
+    """
     if (needed := needed_by(command)).level:
         await ask(ctx.unfiltered, ReachLevel(needed.level, needed.by))
     command = await with_sealed_keys(ctx.backend, command)

@@ -1,6 +1,6 @@
 """The limits on the size of entries, checked by the agent that receives a write.
 
-The leader enforces them too (`node.server.admission`). This check serves dry runs, and clusters whose leader is of an
+The leader enforces them too (`node.server.admission`). This check serves dry runs, and clusters whose leader runs an
 older release.
 """
 

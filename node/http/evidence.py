@@ -25,7 +25,7 @@ PROBES_S = 4.0
 
 
 def may_diagnose(ctx: Context) -> bool:
-    """Whether the token may read everything that the states of declared objects reveal."""
+    """Whether the token may read all the data that a diagnosis reveals."""
     reader = ctx.reader
     return reader is None or (
         reader.may_all("service", "node") and reader.may("mesh", "") and reader.sees_all("intentions.list", {})

@@ -3,7 +3,7 @@
 Consul rejects both for the protocol ``tcp``: the sidecar would wait for a request while the caller waits for the
 service to speak first. Lictor is more lenient in one case. If no protocol is declared, an intention's permissions
 imply HTTP, so ``lictor intentions create -verb`` needs no configuration entry. ``service-intentions`` entries are
-validated as in Consul, whose users write the service's defaults first.
+validated as in Consul, where the service's defaults must be written first.
 
 Validation happens where writes arrive, so data that is already stored keeps working and can be changed.
 """
@@ -44,7 +44,7 @@ async def require_http(ctx: Context, *changes: Any) -> None:
     new = violations(entries, l7_services.values()) - before
     for change in filter(_has_l7_rules, changes):
         if change.name not in l7_names and not _protocol(entries, change.name):
-            new.add(_no_requests(change.name, "tcp"))
+            new.add(_not_http_reason(change.name, "tcp"))
     if new:
         raise BadRequest(min(new))
 
@@ -90,18 +90,18 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
             )
     for (kind, name), entry in entries.items():
         if kind == REQUEST_TESTS.name:
-            found |= _untestable(entries, name, entry)
+            found |= _request_test_violations(entries, name, entry)
     for name in l7_services:
         protocol = _protocol(entries, name)
         if name != WILDCARD and protocol and protocol not in HTTP_PROTOCOLS:
-            found.add(_no_requests(name, protocol))
+            found.add(_not_http_reason(name, protocol))
     return found
 
 
-def _untestable(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[str]:
+def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[str]:
     """Return why a ``request-tests`` entry cannot be applied."""
-    kind, copied_to = REQUEST_TESTS.name, list(REQUEST_TESTS.references(entry))
-    if name in copied_to:
+    kind, mirror_targets = REQUEST_TESTS.name, list(REQUEST_TESTS.references(entry))
+    if name in mirror_targets:
         return {f"{kind} {name!r}: Mirrors: {name!r} cannot mirror requests to itself; specify another service"}
     is_gateway = _listens(entries, name) is not None
     parts = (*(entry.get("Faults") or ()), *(entry.get("Mirrors") or ()))
@@ -111,12 +111,12 @@ def _untestable(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[st
     return {
         f"{kind} {name!r}: Mirrors need HTTP services, and {item!r} is not one: "
         "write its service-defaults with Protocol http, http2 or grpc first"
-        for item in ((*mirrored, *copied_to) if copied_to else ())
+        for item in ((*mirrored, *mirror_targets) if mirror_targets else ())
         if _protocol(entries, item) not in HTTP_PROTOCOLS
     }
 
 
-def _no_requests(service: str, protocol: str) -> str:
+def _not_http_reason(service: str, protocol: str) -> str:
     return (
         f"service {service!r} has protocol {protocol!r}, which is incompatible with L7 intentions permissions "
         "and JWT: use an Action, or write its service-defaults with Protocol http, http2 or grpc first"

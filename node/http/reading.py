@@ -107,7 +107,7 @@ async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, opt
         headers |= {"X-Cache": "HIT" if known_before else "MISS", "Age": str(int(age_s))}
         rows, hidden = list(view.rows.values()), False
         if ctx.reader is not None:
-            await ctx.reader.renew()  # there may have been a wait
+            await ctx.reader.renew()  # the token may have changed during a wait
             rows, hidden = await ctx.reader.cut(name, params or {}, rows)
         return Reading(rows, view.index, headers | filtered_by_acls(hidden), options)
     finally:
@@ -174,7 +174,7 @@ def has_meta(meta: Mapping[str, str], options: ReadOptions) -> bool:
 
 
 def query_response(reading: Reading, value: Any) -> web.Response:
-    """Return a JSON response with the reading's headers."""
+    """Return a JSON response with the query result's headers."""
     return json_response(value, headers=reading.headers)
 
 

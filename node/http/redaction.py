@@ -1,7 +1,7 @@
 """Removes private keys from error messages and log lines. Pure, and linear in the length of the text.
 
-A message quotes its input escaped, percent-encoded or truncated, so this finds more than the check of stored values
-(`raftstate.model.private_keys`) does. It may also remove words next to a key.
+A message may quote its input escaped, percent-encoded or truncated, so this matches more broadly than the check on
+stored values (`raftstate.model.private_keys`). It may also remove words next to a key.
 """
 
 from __future__ import annotations

@@ -77,7 +77,7 @@ async def in_parts(rows: Sequence[T]) -> AsyncIterator[Sequence[T]]:
 
 
 async def json_list(rows: Sequence[T], shape: Callable[[T], Any], keep: Callable[[Any], bool] | None = None) -> bytes:
-    """Return the JSON list of the rows' shapes; ``keep`` filters the shapes."""
+    """Return the rows as a JSON list. ``shape`` converts each row, and ``keep`` filters the converted rows."""
     parts = []
     async for part in in_parts(rows):
         shapes = [shape(row) for row in part]

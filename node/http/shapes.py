@@ -128,7 +128,7 @@ def catalog_service_shape(row: CatalogService) -> CatalogServiceRow:
 
 
 def agent_service_shape(row: ServiceInstance, datacenter: str) -> AgentServiceRow:
-    """A service as ``/v1/agent/services`` shows it: without indexes, optional parts only where they are set."""
+    """A service as ``/v1/agent/services`` shows it: without indexes or unset optional fields."""
     proxy = proxy_shape(row.proxy) if row.proxy is not None else UNSET
     connect = _NATIVE if row.connect_native else UNSET
     return from_fields_of(AgentServiceRow, row, datacenter=datacenter, proxy=proxy, connect=connect)

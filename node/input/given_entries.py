@@ -1,6 +1,6 @@
 """Configuration entries from users: through the API, in an agent's configuration, or for validation.
 
-Pure, except that durations count from the current time.
+Pure, except that durations are relative to the current time.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ class Card(msgspec.Struct, frozen=True):
 
 
 class Greeting(msgspec.Struct, frozen=True):
-    """The message that agents exchange."""
+    """The discovery message that agents exchange."""
 
     card: Card
     known: tuple[Card, ...] = ()
@@ -42,7 +42,7 @@ class Found:
 
 
 def bootstrap_servers(own: Card, known: Iterable[Card]) -> tuple[Card, ...]:
-    """Return the servers that would bootstrap the cluster: the first by name with the same ``bootstrap_expect``."""
+    """Return the servers that would bootstrap the cluster: the first N by name with ``bootstrap_expect`` N."""
     if not own.founders:
         return ()
     every = {card.node: card for card in (*known, own) if card.server and card.founders == own.founders}
@@ -54,7 +54,7 @@ def decide(own: Card, known: Mapping[str, Card], answers: Iterable[Greeting]) ->
     """Return this agent's cluster, or None if it must poll again.
 
     An existing cluster in any response takes precedence. Servers bootstrap only when all of them list the same
-    initial servers, so two servers with different views never do.
+    initial servers, so two servers with different views never bootstrap.
     """
     greetings = {response.card.node: response for response in answers}
     for response in greetings.values():

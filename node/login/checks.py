@@ -63,14 +63,14 @@ def _check(method: AuthMethod, *, has_secret: bool) -> None:
 
 
 def _check_values(config: MethodConfig) -> None:
-    for what, url, authority in (
+    for what, url, ca_pem in (
         ("JWKS", config.jwks_url, config.jwks_ca_cert),
         ("OIDCDiscovery", config.oidc_discovery_url, config.oidc_discovery_ca_cert),
     ):
         if url:
             checked_url(url, f"{what}URL")
-            trusting(authority, f"{what}CACert")
-        elif authority:
+            trusting(ca_pem, f"{what}CACert")
+        elif ca_pem:
             raise ValueError(f"'{what}CACert' should not be set unless '{what}URL' is set")
     for address in config.allowed_redirect_uris:
         checked_url(address, "AllowedRedirectURIs")

@@ -15,7 +15,7 @@ from raftstate.model.auth_method import MethodConfig
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """A bearer as binding rules see it."""
+    """The identity of a token's bearer, as binding rules see it."""
 
     values: dict[str, str] = field(default_factory=dict)
     """By name. A missing claim has an empty value, so that it can still be interpolated."""

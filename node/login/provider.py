@@ -155,13 +155,13 @@ class Provider:
         """
         endpoint, client = await self._endpoint("token_endpoint"), (self._config.oidc_client_id, secret)
         in_form = form | {"client_id": client[0], "client_secret": secret}
-        taken = (await self._found()).get(_CLIENT_AUTHENTICATION) or ()
-        if "client_secret_post" in taken and "client_secret_basic" not in taken:
+        supported = (await self._found()).get(_CLIENT_AUTHENTICATION) or ()
+        if "client_secret_post" in supported and "client_secret_basic" not in supported:
             return await fetch_json(endpoint, self._tls, form=in_form)
         try:
             return await fetch_json(endpoint, self._tls, form=form, client=client)
         except BadStatus as error:
-            if taken or error.status not in (400, 401):
+            if supported or error.status not in (400, 401):
                 raise
             return await fetch_json(endpoint, self._tls, form=in_form)
 

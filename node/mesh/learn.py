@@ -36,7 +36,7 @@ def learned_intentions(seen: Mapping[str, Any], held: Iterable[Intention], since
         if existing is not None and existing.permissions and pair["LastAudited"] < time_text(since):
             found[key] = existing
             continue
-        deciding = _deciding(stored, source, destination)
+        deciding = _matching_intention(stored, source, destination)
         permissions = _merged(deciding.permissions if deciding else (), pair, since)
         inherited = (deciding.jwt if deciding else None) or shared_jwts.get(destination)
         found[key] = Intention(
@@ -51,7 +51,7 @@ def learned_intentions(seen: Mapping[str, Any], held: Iterable[Intention], since
     return sorted(found.values(), key=lambda item: (item.destination_name, item.source_name, item.source_service))
 
 
-def _deciding(stored: Mapping[IntentionKey, Intention], source: str, destination: str) -> Intention | None:
+def _matching_intention(stored: Mapping[IntentionKey, Intention], source: str, destination: str) -> Intention | None:
     keys = (("", item, "", other) for other in (destination, WILDCARD) for item in (source, WILDCARD))
     return next((stored[key] for key in keys if key in stored), None)
 
@@ -68,7 +68,8 @@ def _shared_jwts(intentions: Iterable[Intention]) -> dict[str, JwtRequirement | 
 def _merged(held: tuple[Permission, ...], pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
     """Return the permissions of a learned intention. ``held`` are the permissions that currently apply.
 
-    They are replaced only if all of them are plain allows and every request is known. Otherwise they stay first.
+    They are replaced only if all of them are plain allows and every request is known. Otherwise they are kept, ahead
+    of the learned ones.
     """
     learned = _permissions(pair, since)
     if not held or (learned and all(item.action == ALLOW and item.jwt is None for item in held)):

@@ -1,4 +1,4 @@
-"""The current failure rates and failure reason of a pair in ``/v1/mesh/traffic``. Pure.
+"""The current failure rates and failure reason of a source-destination pair in ``/v1/mesh/traffic``. Pure.
 
 The reported rates cover the last ten seconds, so they stay above zero for a while after the last failed call.
 """

@@ -1,5 +1,5 @@
-"""The sidecars that are connected to this agent, each by one configuration stream.
+"""The sidecars that are connected to this agent, each with its own configuration stream.
 
 `manager` opens and ends streams, and passes each acknowledgement to the parts that need it: `health`, `traffic`,
-`probes` and `limit_shares`. `registration` decides what a sidecar is registered as.
+`probes` and `limit_shares`. `registration` builds a sidecar's registration.
 """

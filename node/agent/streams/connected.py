@@ -34,9 +34,9 @@ class ConnectedSidecar:
     trouble: str = ""
     """The configuration that the sidecar reports as not applied."""
     mode: str = ENFORCE
-    """The intention mode that the sidecar reports; one of an older release always enforces."""
+    """The intention mode that the sidecar reports. Sidecars of older releases always enforce."""
     applied: int = 0
-    """Version of the last line that the sidecar has applied; 0: not reported."""
+    """Version of the last configuration update that the sidecar has applied; 0 if not reported."""
     left_out: tuple[EjectedInstance, ...] = ()
     """Upstream instances that it has ejected."""
     demands: tuple[Demand, ...] = ()

@@ -1,7 +1,7 @@
-"""The health check that follows a sidecar's configuration stream.
+"""The health check that reflects the state of a sidecar's configuration stream.
 
 When a sidecar's process exits, its stream breaks. A process that is stopped (SIGSTOP) keeps its stream open, but no
-longer acknowledges its lines.
+longer acknowledges updates.
 """
 
 from __future__ import annotations
@@ -19,14 +19,14 @@ from raftstate.model.sidecar import SidecarAck
 
 log = logging.getLogger("lictor.agent")
 
-HOLDS = "the sidecar is connected"
-AUDITS = "audit mode: calls that intentions deny are allowed"
+CONNECTED_OUTPUT = "the sidecar is connected"
+AUDIT_OUTPUT = "audit mode: calls that intentions deny are allowed"
 SILENCE_CHECKS = 5
 """How many times acknowledgements are checked within the silence timeout."""
 
 
 def stream_check(sidecar_id: str) -> str:
-    """Return the id of the check that follows a sidecar's stream."""
+    """Return the ID of a sidecar's stream check."""
     return f"service:{sidecar_id}"
 
 
@@ -43,7 +43,7 @@ class StreamHealth:
         """Record that a sidecar's stream has opened."""
         self.end_grace(stream_check(sidecar_id))
         self._local.drop_check(_token_check(sidecar_id))
-        self._set(sidecar_id, PASSING, HOLDS)
+        self._set(sidecar_id, PASSING, CONNECTED_OUTPUT)
 
     def ended(self, sidecar_id: str) -> None:
         """Record that a sidecar's stream has ended."""
@@ -86,12 +86,12 @@ class StreamHealth:
     def report_unapplied(self, sidecar_id: str, trouble: str, remark: str = "") -> None:
         """Report in a sidecar's check which configuration it rejects, if any. ``remark`` is always appended."""
         if (sidecar := self._connected.get(sidecar_id)) is not None:
-            text = f"{HOLDS} but rejected part of its configuration: {trouble}"
+            text = f"{CONNECTED_OUTPUT} but rejected part of its configuration: {trouble}"
             output = "; ".join(filter(None, (text if trouble else _healthy_output(sidecar), remark)))
             self._set(sidecar_id, WARNING if trouble else PASSING, output)
 
     async def watch_silence(self, sidecar: ConnectedSidecar) -> None:
-        """Set the check to critical while the sidecar does not acknowledge its lines. Runs until cancelled."""
+        """Set the check to critical while the sidecar does not acknowledge updates. Runs until cancelled."""
         loop = asyncio.get_running_loop()
         allowed_s = self._options.sidecar_silence_s
         pause_s = allowed_s / SILENCE_CHECKS
@@ -109,7 +109,7 @@ class StreamHealth:
                 self._set(
                     sidecar.id,
                     CRITICAL,
-                    f"{HOLDS} but has not responded for {silent_s:.0f} s; its process is stopped or hung",
+                    f"{CONNECTED_OUTPUT} but has not responded for {silent_s:.0f} s; its process is stopped or hung",
                 )
 
     def start_grace(self, check_id: str) -> None:
@@ -142,7 +142,7 @@ class StreamHealth:
         self._local.set_result(check_id, status, output, asyncio.get_running_loop().time())
 
     def _publish(self, sidecar_id: str) -> None:
-        """Sync the check to the catalog: a new output without a new status would wait for minutes."""
+        """Sync the check to the catalog now. Otherwise a change of only its output would take minutes to sync."""
         self._local.changed(("check", stream_check(sidecar_id)))
 
 
@@ -151,4 +151,4 @@ def _token_check(sidecar_id: str) -> str:
 
 
 def _healthy_output(sidecar: ConnectedSidecar) -> str:
-    return AUDITS if sidecar.mode == AUDIT else HOLDS
+    return AUDIT_OUTPUT if sidecar.mode == AUDIT else CONNECTED_OUTPUT

@@ -23,7 +23,7 @@ UNKNOWN_RETRY_S = 60.0
 
 
 class LimitShares:
-    """Exchanges demand for shares. While no server is reachable, the last shares stay in use."""
+    """Reports demand and receives shares. While no server is reachable, the last shares stay in use."""
 
     def __init__(self, connected: Connected) -> None:
         self._connected = connected
@@ -34,7 +34,7 @@ class LimitShares:
             sidecar.demands = joined_demands(sidecar.demands, ack.demands)
 
     async def run(self, backend: Backend, node: str) -> None:
-        """Share the limits until cancelled."""
+        """Report demand and distribute shares until cancelled."""
         while True:
             pause_s = EVERY_S
             if demands := self._collect():

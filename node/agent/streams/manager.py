@@ -45,7 +45,7 @@ class SidecarStreams:
     ) -> None:
         self._local, self._new_feed, self._register = local, new_feed, register
         self._connected: dict[str, ConnectedSidecar] = {}
-        self._lent: list[tuple[str, SidecarFeed]] = []
+        self._draining_feeds: list[tuple[str, SidecarFeed]] = []
         """Feeds of replaced processes that are still draining, with their sidecar IDs."""
         self._tasks = Tasks("sidecar streams")
         self.definitions = SidecarDefinitions(local, self._connected)
@@ -114,12 +114,12 @@ class SidecarStreams:
         if known is None or known.definition.proxy is None:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
         feed = self._new_feed(known.definition)
-        lent = sidecar_id, feed
-        self._lent.append(lent)
+        draining_feed = sidecar_id, feed
+        self._draining_feeds.append(draining_feed)
         try:
             yield feed
         finally:
-            self._lent.remove(lent)
+            self._draining_feeds.remove(draining_feed)
 
     def _require_free(self, sidecar_id: str, definition: ServiceDefinition) -> None:
         if (existing := self._connected.get(sidecar_id)) is not None:
@@ -155,7 +155,7 @@ class SidecarStreams:
         return True
 
     def follow(self, sidecar_id: str) -> None:
-        """Give a connected sidecar its registration, which may have changed."""
+        """Send a connected sidecar its current registration."""
         sidecar, known = self._connected.get(sidecar_id), self._local.services.get(sidecar_id)
         if sidecar is None or known is None or (proxy := known.definition.proxy) is None:
             return
@@ -167,7 +167,7 @@ class SidecarStreams:
             sidecar.feed.close()  # the next stream has the other service's certificate
 
     def refresh(self) -> None:
-        """Send all sidecars what a reload of the agent's configuration has changed."""
+        """Update all sidecars after the agent's configuration was reloaded."""
         for sidecar in self._connected.values():
             sidecar.feed.refresh()
 
@@ -176,8 +176,8 @@ class SidecarStreams:
         self.traffic.forget(sidecar_id)
         if (sidecar := self._connected.get(sidecar_id)) is not None:
             sidecar.feed.close(deregistered=True)
-        for lent_id, feed in self._lent:
-            if lent_id == sidecar_id:
+        for draining_id, feed in self._draining_feeds:
+            if draining_id == sidecar_id:
                 feed.close(deregistered=True)
 
     def suspend(self, sidecar_id: str, token_error: str) -> None:
@@ -189,5 +189,5 @@ class SidecarStreams:
     def end_all(self) -> None:
         """End all streams for an agent shutdown. The sidecars keep running, and their checks keep their status."""
         self.health.close()
-        for feed in (*(item.feed for item in self._connected.values()), *(feed for _, feed in self._lent)):
+        for feed in (*(item.feed for item in self._connected.values()), *(feed for _, feed in self._draining_feeds)):
             feed.close()

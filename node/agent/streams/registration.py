@@ -27,8 +27,10 @@ class SidecarDefinitions:
         self._local, self._connected = local, connected
 
     def latest(self, definition: ServiceDefinition) -> tuple[ServiceDefinition, SidecarOrigin]:
-        """Return the registration of a sidecar that opens its stream: the one that it sends, unless it has sent the
-        same before and somebody has registered it differently since."""
+        """Return the registration to use when a sidecar opens its stream.
+
+        This is the definition that it sends, unless that is unchanged and another registration has overridden it.
+        """
         digest = hashlib.sha256(msgspec.json.encode(definition)).hexdigest()
         known = self._local.services.get(definition.service_id())
         if known is None or known.brought.digest != digest or known.definition.proxy is None:
@@ -39,7 +41,7 @@ class SidecarDefinitions:
         return _with_app_port(definition, port), known.brought
 
     def complete(self, definition: ServiceDefinition, *, is_envoy: bool = False) -> ServiceDefinition:
-        """Return the registration with its kind and two checks: the stream's, and an alias of the app's."""
+        """Return the registration with its kind and two checks: the stream check, and an alias check for the app."""
         sidecar_id, proxy = definition.service_id(), definition.proxy
         if proxy is None or not proxy.destination_service_id:
             raise BadDefinition("Proxy.DestinationServiceID must be set to the ID of the sidecar's service instance")
@@ -49,13 +51,13 @@ class SidecarDefinitions:
                 f'unknown service ID: "{target}": the service of sidecar {sidecar_id} is not registered with this '
                 f"agent; register it first: lictor services register -name NAME -id {target}"
             )
-        if (own := self._local.services.get(sidecar_id)) is not None and own.row.kind != KIND_CONNECT_PROXY:
+        if (existing := self._local.services.get(sidecar_id)) is not None and existing.row.kind != KIND_CONNECT_PROXY:
             raise BadDefinition(
                 f"{sidecar_id} is already the ID of a service on this agent; give the sidecar another ID"
             )
-        if own is not None and own.definition.proxy is not None and not proxy.expose.paths:
+        if existing is not None and existing.definition.proxy is not None and not proxy.expose.paths:
             # Only the Envoy command sends the registered paths back, so keep them here.
-            proxy = msgspec.structs.replace(proxy, expose=own.definition.proxy.expose)
+            proxy = msgspec.structs.replace(proxy, expose=existing.definition.proxy.expose)
         app = self._local.services[target].row
         service = app.service
         if proxy.destination_service_name != service:
@@ -70,7 +72,7 @@ class SidecarDefinitions:
             check=None,
             checks=_checks(sidecar_id, target, is_envoy),
             connect=None,
-            # Inherited as by Consul's sidecar registrations: subsets are selected by these fields.
+            # As in Consul, the sidecar inherits these fields from the app, because subsets select by them.
             tags=definition.tags or app.tags,
             meta=definition.meta or app.meta,
             weights=definition.weights or app.weights,
@@ -83,8 +85,11 @@ class SidecarDefinitions:
         return () if sidecar is None else _checks(sidecar_id, sidecar.instance, sidecar.holder.is_envoy)
 
     def updated_sidecar(self, instance: str, port_before: int) -> tuple[ServiceDefinition, SidecarOrigin] | None:
-        """Return the new registration of an instance's sidecar, without checks, if it has registered itself and what
-        it inherits has changed. ``port_before``: the port that the app had until now."""
+        """Return the updated registration of an instance's sidecar, without checks.
+
+        Return None unless the sidecar registered itself and the fields that it inherits have changed.
+        ``port_before`` is the app's previous port.
+        """
         sidecar = for_instance(self._connected, instance)
         sidecar_id = sidecar.id if sidecar is not None else instance + SIDECAR_SUFFIX
         known = self._local.services.get(sidecar_id)
@@ -94,13 +99,13 @@ class SidecarDefinitions:
         if known.definition.proxy.local_service_port == port_before:
             requested = _with_app_port(requested, self._local.services[instance].row.port)
         try:
-            now = msgspec.structs.replace(self.complete(requested), checks=())
+            updated = msgspec.structs.replace(self.complete(requested), checks=())
         except BadDefinition:
             return None  # the instance now belongs to another service, so this is not its sidecar
         if sidecar is not None:
             sidecar.requested = requested
-        changed = now.to_row(self._local.node) != known.definition.to_row(self._local.node)
-        return (now, known.brought) if changed else None
+        changed = updated.to_row(self._local.node) != known.definition.to_row(self._local.node)
+        return (updated, known.brought) if changed else None
 
 
 def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinition:
@@ -112,7 +117,7 @@ def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinitio
 
 
 def _checks(sidecar_id: str, instance: str, is_envoy: bool) -> tuple[CheckDefinition, ...]:
-    """Return the checks of a sidecar that has connected: its stream's, and an alias of its app's."""
+    """Return the checks of a connected sidecar: the stream check, and an alias check for its app."""
     check_id, notes = stream_check(sidecar_id), ENVOY_NOTE if is_envoy else ""
     return (
         CheckDefinition(check_id=check_id, name="Sidecar Stream", notes=notes, status=PASSING, sidecar=True),

@@ -28,7 +28,7 @@ class TrafficReports:
         self.ledger = Ledger()
         """The calls that the sidecars have reported."""
         self.on_calls: Callable[[Sequence[TappedCall]], None] = lambda calls: None
-        """Called with tapped calls."""
+        """Receives the calls that taps capture."""
         self.on_failure: Callable[[], None] = lambda: None
         """Called when calls begin to fail or to be denied."""
         self._watch = Watch(REPORT_EVERY_S)

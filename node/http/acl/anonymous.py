@@ -29,11 +29,11 @@ _RESOURCES = {
     ("/v1/event/",): ("event",),
     ("/v1/query",): ("query",),
 }  # fmt: skip
-"""By path prefix, what endpoints list. The first match applies."""
+"""The resources that endpoints list, by path prefix. The first match applies."""
 
 
 def mask_filtering(request: web.Request, response: web.StreamResponse, token: Authorizer) -> None:
-    """Replace the header that depends on hidden data with the one that does not."""
+    """Replace ``X-Consul-Results-Filtered-By-ACLs``, which depends on hidden data, with `RESTRICTED_HEADER`."""
     response.headers.popall(FILTERED_HEADER, None)
     if request.method == "GET" and (restricted := _restriction(request, token)):
         response.headers[RESTRICTED_HEADER] = restricted

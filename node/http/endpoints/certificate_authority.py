@@ -176,10 +176,10 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     kind, value = request.query.get("kind", ""), request.query.get("value", "")
     if kind not in REVOCATION_KINDS or not value:
         raise BadRequest(f"?kind= must be one of {', '.join(REVOCATION_KINDS)} and ?value= must be set")
-    there_was = await write(
+    was_revoked = await write(
         ctx, request, commands.Restore(kind, _value(kind, value), request.query.get("service", ""))
     )
-    if not there_was:
+    if not was_revoked:
         raise NotFound(f"{kind} {value} is not revoked")
     return json_response(True)
 

@@ -18,7 +18,7 @@ Labels = tuple[tuple[str, str], ...]
 
 
 class Sample(NamedTuple):
-    """The value of a gauge; its name has dots, as Consul's names have."""
+    """The value of a gauge; its name is dot-separated, as in Consul."""
 
     name: str
     value: float

@@ -95,14 +95,14 @@ async def _problems(ctx: Context) -> dict[str, list[str]]:
 async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[IngressPath]:
     """Return the ingress routes to a service, including those that reach it through another service's entries."""
     names = sorted((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).value)
-    behind = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
-    leading = {service}
-    for name in behind - leading:
+    backends = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
+    entry_services = {service}
+    for name in backends - entry_services:
         params = {"service": name, "datacenter": ctx.agent.options.datacenter}
         plan = (await ctx.unfiltered.query("discovery.chain", params)).decode(Plan)
         if any(target.service == service for target in plan.targets.values()):
-            leading.add(name)
-    return list(ingress_paths(entries, lambda: names, leading))
+            entry_services.add(name)
+    return list(ingress_paths(entries, lambda: names, entry_services))
 
 
 @routes.add(
@@ -151,8 +151,8 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     service = request.match_info["service"]
     entries = await entries_of(ctx.unfiltered) if ctx.may_read("service", service) else {}
     reading = await read(ctx, request, "health.connect", {"service": service})
-    found_in = await gateways_to(ctx.unfiltered, ctx.agent.options.datacenter, service, entries)
-    found = [await ctx.backend.query("health.service", {"service": name}) for name in found_in]
+    gateway_names = await gateways_to(ctx.unfiltered, ctx.agent.options.datacenter, service, entries)
+    found = [await ctx.backend.query("health.service", {"service": name}) for name in gateway_names]
 
     def rows() -> list[InstanceHealth]:
         return [row for item in found for row in item.decode(list[InstanceHealth])]

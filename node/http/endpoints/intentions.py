@@ -76,7 +76,7 @@ def _id(request: web.Request) -> str:
 
 
 def prepared(body: Intention, **changes: Any) -> Intention:
-    """Validate an intention, apply these changes, and clear the fields that the state sets. Raises BadRequest."""
+    """Validate an intention, apply these changes, and clear the fields that the server sets. Raises BadRequest."""
     body = msgspec.structs.replace(body, **changes)
     if body.permissions and body.action:
         raise BadRequest("Action must be omitted if Permissions are specified")

@@ -122,7 +122,7 @@ _DURATIONS = {"TTL", "Interval", "Timeout", "DeregisterCriticalServiceAfter"}
 
 
 class CheckBody(ReadBack, frozen=True):
-    """A check. The state sets ``ServiceName``, ``ServiceTags`` and the indexes; they may be sent back."""
+    """A check. The server sets ``ServiceName``, ``ServiceTags`` and the indexes; clients may send them back."""
 
     check_id: Name = ""
     name: Name = ""

@@ -241,7 +241,7 @@ class _FactCollector:
         return await self._tried(facts, endpoints)
 
     async def with_calls(self, facts: Facts, *, tokens: bool) -> Facts:
-        """Return the facts with the results of recent calls added. ``tokens``: also rejected JWTs."""
+        """Return the facts with the results of recent calls added. ``tokens``: include JWT rejections."""
         traffic = (await self._ctx.mesh.read())[1]
         services = facts.routed_to or (facts.destination,)
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
@@ -279,12 +279,12 @@ class _FactCollector:
     async def _parties(
         self, service: str, instance: str
     ) -> tuple[list[Party], list[InstanceHealth], list[InstanceHealth]]:
-        """Return a service's instances as parties, their sidecars, and their catalog rows.
+        """Return a service's instances (as `Party`), their sidecars, and their catalog rows.
 
-        ``instance`` selects a single instance. For an external service, its terminating gateways replace the first
-        two.
+        ``instance`` selects a single instance. For an external service, its terminating gateways are returned in
+        place of the instances and sidecars.
         """
-        from proxy.identity.peer import Revoked  # imports cryptography, which most agents have loaded
+        from proxy.identity.peer import Revoked  # imports cryptography, which most agents have already loaded
 
         apps = await self._instances_of(service)
         proxies: list[InstanceHealth] = await self._rows("health.connect", list[InstanceHealth], service=service)
@@ -456,8 +456,8 @@ def _recent_calls(pair: Mapping[str, Any]) -> RecentCalls:
         calls, errors = pair["RecentCalls"], pair["RecentErrors"]
     refusal = pair["RefusedBy"]
     limited = refusal["Text"] if refusal["Reason"] == "limited" and refusals_per_s(pair) else ""
-    lately = pair["LastRefusal"] > max(pair["LastCall"], time_text(time.time() - RECENT_S))
-    of_token = refusal["Reason"] == "token" and (refusals_per_s(pair) or lately)
+    recent = pair["LastRefusal"] > max(pair["LastCall"], time_text(time.time() - RECENT_S))
+    of_token = refusal["Reason"] == "token" and (refusals_per_s(pair) or recent)
     token = refusal["Text"] if of_token else ""
     past = not pair["CallsPerSecond"]
     return RecentCalls(

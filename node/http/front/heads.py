@@ -27,7 +27,7 @@ CACHED_BYTES_MAX = 2048
 BODY_BYTES_MAX = 64 * 1024
 """Largest body of a plain request. It is fully buffered before the handler runs."""
 
-_TARGET = re.compile(rb"/[!$-;=?-Z_a-z~\[\]]*")  # printable ASCII but " # < > \ ^ ` { | }
+_TARGET = re.compile(rb"/[!$-;=?-Z_a-z~\[\]]*")  # printable ASCII except " # < > \ ^ ` { | }
 _LINE = re.compile(rb"(GET|PUT|POST|DELETE) (%s) HTTP/1\.1\r\n" % _TARGET.pattern)
 _VALUE = re.compile(rb"[\t -~]*")
 _METHODS = frozenset({b"GET", b"PUT", b"POST", b"DELETE"})
@@ -46,7 +46,7 @@ class Fields:
         self.headers, self.raw = headers, raw
         self.body_size = body_size
         self.may_write: bool | None = None
-        """Whether a write with these headers may take the fast path of `writes.py`; None until it was checked."""
+        """Whether a write with these headers may take the fast path of `writes.py`; None until checked."""
         self.token_hash: str | None = None
         """The hash of the token in these headers; empty if there is none, and None until a write needs it."""
         self.bearer: Bearer | None = None
@@ -140,7 +140,7 @@ def parse_head(data: bytes) -> Head | None:
 
 
 def _body_size(length: str | None) -> int | None:
-    """Return the body's size; None: too large, or malformed."""
+    """Return the body's size, or None if it is too large or malformed."""
     if length is None:
         return 0
     if not length.isdigit() or len(length) > 8 or int(length) > BODY_BYTES_MAX:
@@ -149,7 +149,7 @@ def _body_size(length: str | None) -> int | None:
 
 
 class HeadCache:
-    """A least-recently-used cache of parsed heads by their bytes, which a client repeats with each request.
+    """An LRU cache of parsed heads, keyed by their bytes: clients often send the same head repeatedly.
 
     Writes repeat their header lines but not the request line, so header lines have a cache of their own. Their
     parsing does not depend on a plain request line.
@@ -165,7 +165,7 @@ class HeadCache:
         return len(self._held)
 
     def head(self, data: bytes) -> Head | None:
-        """Return the parsed head; None: the request is for aiohttp."""
+        """Return the parsed head, or None if aiohttp must handle the request."""
         existing = self._held.pop(data, None)
         if existing is not None:
             self._held[data] = existing

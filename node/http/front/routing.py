@@ -61,7 +61,7 @@ class Router:
         return found
 
     def _chain(self, handler: Any, *, keep: bool) -> Any:
-        """Return the handler within the middlewares, the first of them outermost."""
+        """Wrap the handler in the middlewares, with the first one outermost."""
         chain = handler
         for middleware in reversed(self._app.middlewares):
             chain = functools.partial(cast(Any, middleware), handler=chain)

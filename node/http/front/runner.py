@@ -20,7 +20,7 @@ AIOHTTP_IDLE_S = 120.0
 
 
 class FrontRunner(web.AppRunner):
-    """aiohttp's runner of an application; its sites accept `Connection`."""
+    """An aiohttp application runner whose sites serve each client with a `Connection`."""
 
     def __init__(
         self,

@@ -38,7 +38,7 @@ def when_enabled(handler: Handler) -> Handler:
 async def write(ctx: Context, request: web.Request, command: AclCommand, secret: str = "") -> Any:
     """Send the command to a server, which checks the request's token.
 
-    ``secret`` is that of the token being written.
+    ``secret`` is the secret of the token being written.
     """
     return await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), secret)
 

@@ -35,7 +35,7 @@ HIDDEN = "<hidden>"
 
 
 class Link(Wire, frozen=True):
-    """A policy or role by id or, failing that, by name."""
+    """A policy or role reference: by ID, or by name if there is no ID."""
 
     id: Name = ""
     name: Name = ""
