@@ -91,7 +91,8 @@ class Declared:
 def states_of(objects: Iterable[Declared]) -> list[ObjectState]:
     """Return the states, sorted by ID.
 
-    An object inherits the worst state of its dependencies. It also fails if all its parents have stopped.
+    An object inherits the worst state of its dependencies. If all its parents have stopped, it inherits the first
+    parent's state.
     """
     declared = {item.id: item for item in objects}
     states = {id: _own_state(item) for id, item in declared.items()}
