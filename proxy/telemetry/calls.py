@@ -34,7 +34,7 @@ class TelemetryOptions(Protocol):
 
 
 class CallTelemetry:
-    """The observers of one process. They are None while nothing is configured, so that calls pay nothing."""
+    """The observers of one process. They are None while nothing is configured, so calls have no overhead."""
 
     def __init__(self, options: TelemetryOptions, config: Configuration, tasks: Tasks) -> None:
         """Raises :class:`ProxyError` if the access log cannot be opened."""
@@ -90,7 +90,7 @@ class CallTelemetry:
     async def flush_spans(self) -> None:
         """Export the remaining spans, and stop the exporter."""
         if self._spans is not None:
-            await asyncio.sleep(0)  # calls that were just cut are observed on the loop's next turn
+            await asyncio.sleep(0)  # calls that were just aborted are reported in the next loop iteration
             await self._spans.close()
 
     def close_log(self) -> None:

@@ -1,7 +1,7 @@
-"""Counts failed calls by reason code, and tracks the failures that are still going on. Pure: times are arguments.
+"""Counts failed calls by reason code, and tracks ongoing streaks of failures. Pure: times are arguments.
 
-A successful call costs nothing here. The caller passes the running total of its calls, from which the share of
-failures follows.
+A successful call costs nothing here. The caller passes the running total of its calls, from which the failure rate is
+derived.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ KINDS_MAX = 256
 GAPS = 3.0
 """A streak ends after this multiple of the usual gap between its failures, in time or in calls."""
 RECOVERED_S = 3.0
-"""The least time without a failure after which successful calls end a streak."""
+"""The minimum time since the last failure before successful calls can end a streak."""
 IDLE_S_MIN, IDLE_S_MAX = 10.0, 60.0
 """Bounds on the time after which a streak ends without any successful call."""
 PART_CHARS, MESSAGE_CHARS = 100, 300
@@ -90,7 +90,7 @@ class FailureLog:
     def streaks(
         self, calls: int, now: float, direction: str, source: str, destination: str, listener: str = ""
     ) -> Iterator[FailureStreak]:
-        """Yield the streaks that have not ended. ``destination`` applies to failures that were given none."""
+        """Yield the streaks that have not ended. ``destination`` is the default for failures without one."""
         for (reason, status, routed_to), item in self._streaks.items():
             if not item.has_ended(calls, now):
                 where = (direction, listener, source, routed_to or destination)

@@ -26,7 +26,7 @@ class LocalRejections:
         """Why this proxy's own identity is revoked, so that it rejects every call; empty if it is not."""
         self._plan: Plan | None = None
         self._only_service = ""
-        """The service that ``_plan`` routes to, unless there are several."""
+        """The only service that ``_plan`` routes to; empty if it routes to several."""
 
     def add(self, me: SidecarSelf, upstream: SidecarUpstream, routed_to: str, text: str, now: float) -> None:
         """Count a call. ``routed_to``: its route's service, if it has a route. ``text``: why it was rejected."""
@@ -44,7 +44,7 @@ class LocalRejections:
         self._add(me.service, destination, upstream.protocol, reason, cause, now)
 
     def _destination(self, upstream: SidecarUpstream, routed_to: str) -> str:
-        """Return the service that a call was for; empty if a gateway's listener has several and routed it to none."""
+        """Return a call's destination service; empty for an unrouted call on a listener with several services."""
         named = upstream.denied or upstream.service or upstream.name
         if not is_listener(named):
             return named

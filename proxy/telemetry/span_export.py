@@ -31,7 +31,7 @@ log = logging.getLogger("lictor.proxy.spans")
 
 SPANS_MAX = 4096
 SPANS_MAX_BYTES = 8 * 1024 * 1024
-"""Queued spans, without the batch being sent."""
+"""The maximum size of the queued spans, excluding the batch in flight."""
 SPANS_PER_BATCH = 512
 EXPORT_S = 1.0
 """How long spans are collected, unless a batch is full."""
@@ -42,7 +42,7 @@ BACKOFF_S_MAX = 30.0
 GIVE_UP_S = 60.0
 """How long a batch is retried."""
 RETRY_AFTER_S_MAX = 300.0
-"""Limit of a collector's ``Retry-After``."""
+"""The longest ``Retry-After`` from a collector that is honoured."""
 RESPONSE_BYTES_MAX = 64 * 1024
 EXIT_S = 2.0
 """How long to wait at shutdown for spans to be accepted."""
@@ -91,7 +91,7 @@ class SpanExporter:
         self._not_before = 0.0
         """When the next request may be sent, by the loop's clock."""
         self._told_to_wait = False
-        """Whether the collector has set that time."""
+        """Whether that time comes from the collector's ``Retry-After``."""
         self._log = LimitedLog(log, interval_s=60.0)
 
     @property

@@ -1,7 +1,7 @@
-"""Spans of requests that have ended: OpenTelemetry's attributes, in OTLP's JSON form. Pure.
+"""Encodes finished requests as OpenTelemetry spans, in OTLP's JSON format. Pure.
 
-Sources: OpenTelemetry's semantic conventions 1.45 for HTTP spans and for gRPC (there: ``rpc.system.name``, a method's
-full name, statuses by name), and its protocol (ids in hexadecimal, 64-bit numbers as text).
+Sources: OpenTelemetry's semantic conventions 1.45 for HTTP spans and for gRPC (``rpc.system.name``, fully qualified
+method names, status names), and OTLP (hexadecimal IDs, 64-bit numbers as strings).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ GRPC_STATUSES = (
 _SERVER_FAULTS = frozenset(
     {"UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"}
 )  # fmt: skip
-"""gRPC statuses that are errors in a server's span; in a client's, all but OK are."""
+"""gRPC statuses that count as errors in a server span. In a client span, every status except OK does."""
 _HAS_IS_REMOTE, _IS_REMOTE = 0x100, 0x200
 _HOST = re.compile(rb"(\[[0-9A-Fa-f:.%]+\]|[^:\[\]]+)(?::([0-9]{1,5}))?")
 _VERSIONS = {"http/1.1": "1.1", "h2": "2"}
@@ -72,7 +72,7 @@ def split_host(host: bytes) -> tuple[str, int]:
 
 
 def encode_span(entry: Entry, trace: RequestTrace, end_ns: int) -> bytes:
-    """Return the span of a request that ended at ``end_ns``, nanoseconds of Unix time, as JSON."""
+    """Return a request's span as JSON. ``end_ns`` is when it ended, in nanoseconds of Unix time."""
     inbound = entry.direction == INBOUND
     host = trace.host[:TEXT_MAX]
     method = "" if trace.grpc else entry.method[:TEXT_MAX]

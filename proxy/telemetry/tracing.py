@@ -45,9 +45,9 @@ class TraceParent(NamedTuple):
 
 
 def read_traceparent(value: bytes) -> TraceParent | None:
-    """Parse a ``traceparent``; None when it is not one.
+    """Parse a ``traceparent``; return None if it is invalid.
 
-    A later version may have more fields behind a dash; version 00 has none, and version ff is invalid.
+    A later version may have more fields after a dash; version 00 has none, and version ff is invalid.
     """
     found = _TRACEPARENT.fullmatch(value)
     if found is None:
@@ -95,7 +95,8 @@ class RequestTrace:
         """Our own span, the parent of the next one."""
         self.flags = flags
         self.began_ns = began_ns
-        """When the request arrived, in nanoseconds of Unix time: loops' clocks may tick in milliseconds."""
+        """When the request arrived, in Unix nanoseconds. The event loop's clock may have only millisecond
+        resolution."""
         self.state = state
         """``tracestate`` as received."""
         self.host = host
@@ -106,7 +107,7 @@ class RequestTrace:
         """Address and port of the caller's connection, or of the last instance."""
         self.grpc = False
         self.grpc_status = b""
-        """Empty without one."""
+        """Empty if the response has no gRPC status."""
 
     @property
     def recorded(self) -> bool:
@@ -142,7 +143,7 @@ class Tracer:
         Unless it is 0, a trace is started for each of them. ``random`` returns a given number of random bytes, and
         ``clock`` returns Unix time in nanoseconds.
         """
-        self._begins = ratio > 0
+        self._starts_traces = ratio > 0
         self._threshold = round((1 - ratio) * (1 << _THRESHOLD_BITS))
         self._random = random
         self._clock = clock
@@ -165,7 +166,7 @@ class Tracer:
                 state=state,
                 host=host,
             )
-        if self._begins:
+        if self._starts_traces:
             trace_id = self._id(16)
             sampled = int(trace_id[-_THRESHOLD_BITS // 4 :], 16) >= self._threshold
             flags = _RANDOM | (SAMPLED if sampled else 0)

@@ -45,13 +45,13 @@ class UpstreamTelemetry:
         self._connections.add(cause, observations.CONNECTION, text, self.stats.total, time.time())
 
     def client_denied(self, text: str) -> None:
-        """Count and log a connection that a listener's address lists rejected, which is no failure of the mesh."""
+        """Count and log a connection that a listener's address lists rejected, which is not a mesh failure."""
         self._metrics.count("lictor_refused_total", direction="outbound", reason="denied")
         self._log.warning("client denied", f"listener {self._name} rejected a connection: {text}")
 
     def handshake_failed(self, cause: str, text: str) -> None:
         """Record a failed TLS handshake with an ingress client."""
-        if cause not in ("closed", "timeout"):  # as after the TCP health check of a load balancer
+        if cause not in ("closed", "timeout"):  # typical of a load balancer's TCP health check
             self._handshakes.add(cause, observations.HANDSHAKE, text, self._handshake_count() + 1, time.time())
 
     def _handshake_count(self) -> int:

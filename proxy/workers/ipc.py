@@ -48,7 +48,7 @@ class Drain(msgspec.Struct, tag="drain"):
 
     timeout_s: float
     app_runs: bool = False
-    """Whether the app may call its upstreams until :class:`AppEnded`."""
+    """Whether the app is still running, and may call its upstreams until :class:`AppEnded` arrives."""
     replaced: bool = False
     """Whether the next process is already serving on the same sockets."""
 
@@ -80,7 +80,7 @@ class Observed(msgspec.Struct, tag="observed"):
 
 
 class Started(msgspec.Struct, tag="started"):
-    """The worker runs, and serves as soon as it has a configuration."""
+    """The worker has started, and will serve as soon as it has a configuration."""
 
 
 class Applied(msgspec.Struct, tag="applied"):
@@ -99,7 +99,7 @@ class Report(ProxyReport, tag="report", frozen=True):
     clusters: list[dict[str, Any]] = []
     sessions: dict[str, Any] = {}
     demands: tuple[Demand, ...] = ()
-    """Since the previous report."""
+    """The demand on shared rate limits since the previous report."""
 
 
 class UnknownKeys(msgspec.Struct, tag="unknown-keys"):

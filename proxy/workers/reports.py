@@ -24,7 +24,7 @@ class WorkerReports:
     def __init__(self, pool: WorkerPool) -> None:
         self._pool = pool
         self._number = 0
-        self._past_metrics = Snapshot()
+        self._exited_metrics = Snapshot()
         self._past = ProxyReport()
 
     async def poll(self) -> None:
@@ -47,7 +47,7 @@ class WorkerReports:
 
     def retain(self, worker: WorkerProcess) -> None:
         """Keep the counters of a worker that has exited."""
-        self._past_metrics = merged([self._past_metrics, worker.report.metrics.ended()])
+        self._exited_metrics = merged([self._exited_metrics, worker.report.metrics.ended()])
         self._past = report.merged([self._past, ProxyReport(traffic=callers.ended(worker.report.traffic))])
 
     def merged(self) -> ProxyReport:
@@ -71,13 +71,13 @@ class WorkerReports:
         await self.refresh()
         workers = self._pool.workers.values()
         parent = Snapshot(gauges=[(DROPPED.name, *sample) for sample in dropped_lines()])
-        whole = merged([self._past_metrics, parent, *(worker.report.metrics for worker in workers)])
+        whole = merged([self._exited_metrics, parent, *(worker.report.metrics for worker in workers)])
         whole.gauges.append(("lictor_workers", (), len(workers)))
         whole.gauges.append(("lictor_worker_restarts_total", (), self._pool.restarts))
         return whole
 
     async def stats(self) -> dict[str, object]:
-        """Return the current metrics as builtins, with the sessions of each worker."""
+        """Return the current metrics as built-in types, with the sessions of each worker."""
         metrics = await self.metrics()
         workers = [
             {

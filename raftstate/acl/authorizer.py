@@ -47,7 +47,7 @@ class _Names:
         return self.default
 
     def least_below(self, prefix: str) -> int:
-        """The least access to any name that begins with ``prefix``."""
+        """Return the lowest access level of any name that begins with ``prefix``."""
         least = self.inherited(prefix)
         for rules in (self.prefixes, self.exact):
             for name, access in rules.items():
@@ -93,8 +93,8 @@ def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
     intentions: dict[tuple[bool, str], int | None] = {}
     for rule in rules:
         # A singleton resource has no names, so its rule covers everything.
-        whole = rule.prefix or rule.resource in SINGLETON_RESOURCES
-        table = names[rule.resource].prefixes if whole else names[rule.resource].exact
+        is_prefix = rule.prefix or rule.resource in SINGLETON_RESOURCES
+        table = names[rule.resource].prefixes if is_prefix else names[rule.resource].exact
         if rule.access is not None:
             existing = table.get(rule.name)
             table[rule.name] = rule.access if existing is None else stronger(existing, rule.access)

@@ -18,12 +18,12 @@ NAME_SCHEMA = (
     '{"type": "object", "properties": {"name": {"type": "string", "$ref": "#/definitions/min-length-one"}},'
     ' "required": ["name"], "definitions": {"min-length-one": {"type": "string", "minLength": 1}}}'
 )
-"""JSON schema of the variables of a template for one name."""
+"""The JSON schema of the variables of a template that takes a name."""
 _READ_CATALOG = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 
 
-def _all(access: str, wholes: Iterable[str]) -> str:
-    lines = [f'{name} = "{access}"' for name in wholes]
+def _all(access: str, singletons: Iterable[str]) -> str:
+    lines = [f'{name} = "{access}"' for name in singletons]
     for name in NAMED:
         intentions = f' intentions = "{access}"' if name == "service" else ""
         lines.append(f'{name}_prefix "" {{ policy = "{access}"{intentions} }}')

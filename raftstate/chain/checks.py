@@ -33,14 +33,14 @@ def own_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def read_entry(kind: str, name: str, entry: Mapping[str, Any]) -> Any:
-    """Decode a stored entry into its form. Raises :class:`BadEntry`."""
+    """Decode a stored entry into its kind's schema. Raises :class:`BadEntry`."""
     return converted(entry, KINDS[kind].form, kind, name)
 
 
 def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     """Validate an entry, and return it with its keys in the spelling of Consul's API. Raises :class:`BadEntry`.
 
-    This is all that replicas check. User input goes through `check_new_entry`.
+    Replicas run only this validation. User input goes through `check_new_entry`.
     """
     record = KINDS[kind]
     normalized = spell(entry, shape_of(record.form), kind, name)
@@ -57,7 +57,7 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     _reject(kind, name, private_key_problems(kind, given))  # first, because other errors quote the value
     normalized = check_entry(kind, name, given)
     _reject(kind, name, _mode(KINDS[kind], normalized))
-    if not too_costly_to_compile(normalized):  # else the limits reject it, unless it is stored already
+    if not too_costly_to_compile(normalized):  # otherwise the limits reject it, unless it is already stored
         _reject(kind, name, input_problems_of(read_entry(kind, name, normalized)))
     return normalized
 

@@ -1,7 +1,8 @@
-"""A listener's plan as one router, for agents and gateways of release 0.3.0. Pure.
+"""Flattens a listener's plan into one router, for agents and gateways of release 0.3.0. Pure.
 
-They know nothing of `Plan.http_routes`. Each match becomes a route with a regular expression for the ``Host`` header,
-which covers as many of the route's hostnames as it can. They follow only one router, so that of a service is skipped.
+That release does not support `Plan.http_routes`. Each match becomes a route with a regular expression for the
+``Host`` header, which covers as many of the route's hostnames as it can. Release 0.3.0 follows only one router per
+request, so a backend service's own router is skipped.
 """
 
 from __future__ import annotations
@@ -29,13 +30,13 @@ from raftstate.model.plan import (
 from raftstate.model.wire import to_msgpack
 
 BYTES_MAX = 32 << 20
-"""Size of a flat plan, which repeats hostnames and filters for each match."""
+"""The maximum size of a flat plan, which repeats hostnames and filters for each match."""
 PATTERN_CHARS_MAX = 4000
-"""Length of one expression for hostnames: it must compile within RE2's memory limit."""
+"""The maximum length of one hostname expression, which must compile within RE2's memory limit."""
 
 
 def flat_plan(plan: Plan) -> Plan:
-    """Return a plan that routes the same way without ``http_routes``; one with ``error`` if it would be too large."""
+    """Return an equivalent plan without ``http_routes``. It has ``error`` set if it would be too large."""
     if plan.client_addresses or any(
         rule.action.guards for route in plan.http_routes.values() for rule in route.rules
     ):
@@ -80,10 +81,10 @@ class _Flattener:
                     action = replace(action, next_node=self._no_route, redirect=None)
                 ranked += self._routes(rule, replace(action, jwt=plan.jwt) if rule.listener_jwt else action, hosts)
         ranked.sort(key=itemgetter(0))  # stable: equal ones stay in the order of their entries
-        own = plan.nodes[plan.start]
-        assert isinstance(own, RouterNode)
+        start_router = plan.nodes[plan.start]
+        assert isinstance(start_router, RouterNode)
         self._keep(self._no_route)
-        nodes = {**self._nodes, plan.start: RouterNode((*(route for _, route in ranked), *own.routes))}
+        nodes = {**self._nodes, plan.start: RouterNode((*(route for _, route in ranked), *start_router.routes))}
         resolvers = (node for node in nodes.values() if isinstance(node, ResolverNode))
         targets = {id: plan.targets[id] for node in resolvers for id in (node.target, *node.failover)}
         return Plan(plan.service, plan.protocol, plan.start, nodes, targets, default=False)

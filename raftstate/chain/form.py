@@ -43,11 +43,11 @@ class Part(Wire, frozen=True):
     """String fields that must not be empty."""
 
     def problems(self) -> Problems:
-        """Yield errors that replicas reject too. They must not reject anything that an older release accepted."""
+        """Yield the errors that replicas also check for. This must accept everything that an older release did."""
         return iter(())
 
     def input_problems(self) -> Problems:
-        """Yield errors that are rejected only in user input, such as expressions that do not compile."""
+        """Yield the errors that apply only to user input, such as expressions that do not compile."""
         return iter(())
 
 
@@ -72,7 +72,7 @@ class StatusEntry(Entry, frozen=True):
 
 
 shape_of: Callable[[Any], shape.Type] = cache(shape.type_info)
-"""Returns the shape of a form, as `raftstate.chain.spelling` needs it."""
+"""Returns a form's msgspec type information, for `raftstate.chain.spelling`."""
 
 
 def converted(value: Any, form: type[T], kind: str, name: str) -> T:

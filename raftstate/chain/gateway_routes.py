@@ -13,13 +13,13 @@ from raftstate.chain.kinds.tcp_route import TCP_ROUTE
 
 Entry = Mapping[str, Any]
 Listing = Callable[[str], Iterable[tuple[str, Entry]]]
-"""kind -> its entries with their names."""
+"""Returns the (name, entry) pairs of a kind."""
 ROUTES = {"http": HTTP_ROUTE, "tcp": TCP_ROUTE}
 """The kind of routes that a listener accepts, by its protocol."""
 
 
 def listing_of(entries: Mapping[tuple[str, str], Entry]) -> Listing:
-    """Return the listing of entries by kind and name."""
+    """Return a `Listing` over entries that are keyed by kind and name."""
     return lambda kind: ((name, entry) for (of, name), entry in entries.items() if of == kind)
 
 
@@ -51,7 +51,7 @@ class AttachedRoutes:
 
 
 def selectors(listener: Listener) -> list[tuple[str, int]]:
-    """Return each ``SectionName`` and ``Port`` with which a route's parent selects a listener."""
+    """Return the (``SectionName``, ``Port``) pairs by which a route's parent reference can select a listener."""
     return [(name, port) for name in ("", listener.name) for port in (0, listener.port)]
 
 

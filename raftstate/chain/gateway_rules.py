@@ -1,6 +1,6 @@
 """The rules of ``http-route`` and ``ingress-gateway`` entries, compiled for a gateway. Pure.
 
-A compiled rule names its services and knows nothing of their own entries, so it changes only with its entry.
+A compiled rule refers to services by name and does not depend on their entries, so only its own entry changes it.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _NO_FILTERS = Route(Match(), "")
 
 
 def compiled_rule(rule: Rule) -> GatewayRule:
-    """Return a rule as it is at a listener that has no JWT requirement of its own."""
+    """Compile a rule for a listener that has no JWT requirement of its own."""
     return GatewayRule(
         tuple(map(_match, rule.matches)) or _ALL_REQUESTS,
         _with_optional_filters(_action(rule), rule),
@@ -36,9 +36,9 @@ def compiled_rule(rule: Rule) -> GatewayRule:
 
 
 def with_listener_jwt(rule: GatewayRule, *, overrides: bool) -> GatewayRule:
-    """Return a rule as it is at a listener with a JWT requirement: its ``Override``, or else its ``Default``."""
+    """Adapt a rule to a listener's JWT requirement: the listener's ``Override``, or else its ``Default``."""
     if rule.action.redirect is not None:
-        return rule  # browsers follow it before they log in
+        return rule  # browsers follow a redirect before they log in
     if (rule.action.jwt is not None or rule.skips_default_jwt) and not overrides:
         return rule
     return replace(rule, action=replace(rule.action, jwt=None), listener_jwt=True)
@@ -102,7 +102,7 @@ def _with_optional_filters(action: Route, rule: Rule) -> Route:
 
 
 def _backends(rule: Rule) -> tuple[Backend, ...]:
-    """Return the services that get requests. If all weights are 0, they get equal shares."""
+    """Return the services that receive requests. If all weights are 0, they get equal shares."""
     weighted = [(service, service.weight) for service in rule.services if service.weight] or [
         (service, 1) for service in rule.services
     ]
@@ -123,8 +123,8 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
 def _own_path(filters: Filters | None, rule: Rule) -> str:
     """Return a service's rewrite in Consul's form, unless the rule's action is enough to apply it.
 
-    The action, which release 0.3.0 also reads, has the rewrite of a rule's only service. The rule's own path modifier
-    and the service's redirect both discard that one.
+    If a rule has only one service, that service's rewrite is stored in the action, which release 0.3.0 also reads.
+    The action's rewrite is discarded if the rule has its own path modifier or the service has a redirect.
     """
     path = _new_path(filters)
     if filters is None or not isinstance(path, str):
@@ -165,7 +165,7 @@ def _repeated_adds(changes: tuple[HeaderChange, ...]) -> tuple[tuple[str, str], 
 
 
 def _joined(filters: Filters | ResponseFilters | None) -> HeaderChange:
-    """Return the header changes of filters as one."""
+    """Merge the header changes of several filters into one."""
     changes: Iterable[HeaderChange] = filters.headers if filters is not None else ()
     return HeaderChange(
         {name: value for change in changes for name, value in change.add.items()},

@@ -1,8 +1,8 @@
-"""What services can trust from ingress gateways, compiled from the gateways' entries and routes. Pure.
+"""Compiles which headers services can trust from ingress gateways, using the gateways' entries and routes. Pure.
 
 A gateway removes the claim headers of the providers that its own routes require, on all of its HTTP listeners. Those
-are the only claim headers that it may send. A provider protects the services to which such a route leads, through
-their routers, splitters and resolvers.
+are the only claim headers that it may send. A provider protects every service that such a route reaches, including
+through routers, splitters and resolvers.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _KINDS = (API_GATEWAY.name, INGRESS, HTTP_ROUTE.name, TCP_ROUTE.name, JWT_PROVID
 
 
 class _Requirement(NamedTuple):
-    """A gateway requires a provider's JWTs for requests to a service, which is empty for a rule without any."""
+    """A gateway requires a provider's JWTs for requests to ``service``, which is empty if the rule has no backend."""
 
     gateway: str
     provider: str
@@ -43,22 +43,22 @@ class _Requirement(NamedTuple):
 class TrustCompiler:
     """Compiles the rows of ``gateway.trust``. Its cache never changes a result.
 
-    A changed ``http-route`` is read alone, and the rows are built again only if it changes a requirement.
+    When an ``http-route`` changes, only that route is reread, and the rows are rebuilt only if a requirement changed.
     """
 
     def __init__(self) -> None:
         self._entries: dict[str, dict[str, Entry]] = {kind: {} for kind in _KINDS}
         self._datacenter = ""
         self._listeners: dict[str, tuple[Listener, ...]] = {}
-        """By API gateway."""
+        """The listeners of each API gateway."""
         self._requirements: dict[str, frozenset[_Requirement]] = {}
-        """By route, for those that have any."""
+        """The JWT requirements of each route that has any."""
         self._plans = ServicePlans()
         self._tcp_gateways: dict[str, set[str]] = {}
         self._rows = [TrustRow()]
 
     def rows(self, source: Source, datacenter: str) -> list[TrustRow]:
-        """Return the row of every service, followed by those of single services."""
+        """Return the row that applies to all services, followed by the rows of individual services."""
         before, self._entries = self._entries, {kind: dict(source.listing(kind)) for kind in _KINDS}
         changes = {kind: changed_items(before[kind], self._entries[kind]) for kind in _KINDS}
         routes = changes.pop(HTTP_ROUTE.name)

@@ -19,13 +19,13 @@ RETRY_ON = frozenset(
         "unavailable",
     )
 )  # fmt: skip
-_UNSERVED_RETRIES = ("envoy-ratelimited",)
+_UNSUPPORTED_RETRIES = ("envoy-ratelimited",)
 REDIRECTS = (0, 301, 302, 303, 307, 308)
 HOSTNAME = re.compile(r"(\*\.)?[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-z0-9])?)*", re.IGNORECASE)
 _UNSAFE_PATH = re.compile(r"[\x00-\x20?#\x7f]")
 METHODS = frozenset(("GET", "HEAD", "POST", "PUT", "DELETE", "CONNECT", "OPTIONS", "TRACE", "PATCH"))
 TOKEN = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+", re.ASCII)
-"""A header's name."""
+"""Matches a valid header name."""
 _UNSAFE_VALUE = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 _FRAMING = frozenset(
     (
@@ -126,7 +126,7 @@ def retries(part: Any) -> Problems:
 def retry_input_problems(part: Any) -> Problems:
     """Reject retry conditions that can never occur in Lictor."""
     for position, word in enumerate(part.retry_on):
-        if word in _UNSERVED_RETRIES:
+        if word in _UNSUPPORTED_RETRIES:
             yield f"RetryOn[{position}]", f"{word!r} is not supported: Lictor does not use Envoy's rate limit service"
 
 

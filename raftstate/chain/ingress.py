@@ -117,11 +117,11 @@ def exposed(listener: IngressListener, lookup: Lookup, services: Services) -> It
 
 def _services_with_protocol(protocol: str, names: Iterable[str], lookup: Lookup) -> list[str]:
     """Return the sorted services whose defaults specify this protocol."""
-    everyone = settings_of((lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config")).get("protocol")
+    default_protocol = settings_of((lookup(PROXY_DEFAULTS.name, "global") or {}).get("Config")).get("protocol")
     return [
         name
         for name in sorted(names)
-        if ((lookup(SERVICE_DEFAULTS.name, name) or {}).get("Protocol") or everyone) == protocol
+        if ((lookup(SERVICE_DEFAULTS.name, name) or {}).get("Protocol") or default_protocol) == protocol
     ]
 
 

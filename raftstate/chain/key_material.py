@@ -1,7 +1,7 @@
 """Certificates and private keys in configuration entries. Pure.
 
-Only the fields in `SECRET_FIELDS` may hold a private key, and they are sealed before they reach the log. A key that
-is pasted with its certificate is removed from a certificate field; in any other field it is rejected.
+Only the fields in `SECRET_FIELDS` may hold a private key, and they are sealed (encrypted) before they reach the log.
+A key that is pasted with its certificate is removed from a certificate field; in any other field it is rejected.
 """
 
 from __future__ import annotations
@@ -61,13 +61,13 @@ def exposes_key(kind: str, entry: Entry) -> bool:
 
 
 def sanitized(kind: str, entry: Entry) -> dict[str, Any]:
-    """Return a stored entry as it may be read: with normalized certificates, and without any unsealed key."""
+    """Return a stored entry that is safe to expose: with normalized certificates, and without any unsealed key."""
     result: dict[str, Any] = without_private_keys(with_secret(kind, _normalized(kind, entry), _only_sealed))
     return result
 
 
 def with_secret(kind: str, entry: Entry, change: Callable[[str], str]) -> dict[str, Any]:
-    """Return an entry with each of its secret fields changed."""
+    """Return an entry with ``change`` applied to each of its secret fields."""
     for path in SECRET_FIELDS.get(kind, ()):
         entry = _changed(entry, path.split("."), change)
     return dict(entry)
@@ -89,7 +89,7 @@ def field_of(entry: Entry, path: str) -> str | None:
 
 
 def with_field(entry: Entry, path: str, value: str | None) -> dict[str, Any]:
-    """Return an entry with the field at a path set or, for None, removed, if the object that holds it exists."""
+    """Return an entry with the field at a path set, or removed for None. Does nothing if its parent is absent."""
     name, _, rest = path.partition(".")
     if rest:
         return {**entry, name: with_field(entry[name], rest, value)} if entry.get(name) else dict(entry)
@@ -162,7 +162,7 @@ def _decoded(encoded: str) -> str:
 
 
 def _values(value: Any, path: list[str]) -> Iterator[str]:
-    """Yield the strings at a path, which leads through every item of a list."""
+    """Yield the strings at a path. Where the path crosses a list, every item is visited."""
     if isinstance(value, list | tuple):
         for item in value:
             yield from _values(item, path)
@@ -173,7 +173,7 @@ def _values(value: Any, path: list[str]) -> Iterator[str]:
 
 
 def _changed(value: Any, path: list[str], change: Callable[[str], str]) -> Any:
-    """Return a value with the strings at a path changed."""
+    """Return a value with ``change`` applied to the strings at a path."""
     if not path:
         return change(value) if isinstance(value, str) else value
     if isinstance(value, list | tuple):

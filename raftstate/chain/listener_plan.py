@@ -1,4 +1,4 @@
-"""The plan of a gateway's listener: its routes, and the plans of the services to which they lead. Pure.
+"""The plan of a gateway's listener: its routes, and the plans of the services that they route to. Pure.
 
 The listener ``web`` of the gateway ``edge`` is the service ``/edge/web``. Its plan holds each hostname, each rule and
 each service's plan once, so its size is the sum of its entries' sizes. Routes and services are compiled separately
@@ -43,7 +43,7 @@ class Source(Protocol):
 
 
 class _Variants(dict[tuple[str, int], GatewayRoute]):
-    """A route by the hostname of a listener, and by the kind of its JWT requirement. Each is made on first use."""
+    """The variants of a route, keyed by a listener's hostname and type of JWT requirement. Built on first use."""
 
     def __init__(self, hostnames: Iterable[str], rules: tuple[GatewayRule, ...]) -> None:
         self._hostnames = tuple(name.lower() for name in hostnames)
@@ -81,7 +81,7 @@ class ServicePlans:
         self._datacenter = ""
         self._entries: dict[str, dict[str, Entry]] = {kind: {} for kind in CHAIN_KINDS}
         self._readers: dict[tuple[str, str], set[str]] = {}
-        """By entry, present or not: the services whose plans depend on it."""
+        """The services whose plans depend on each entry, including entries that do not exist."""
 
     def refresh(self, source: Source, datacenter: str) -> None:
         """Load the current entries, and drop the plans that depend on changed ones."""
@@ -121,7 +121,7 @@ class ListenerCompiler:
         self._route_entries: dict[str, Entry] = {}
         self._services = ServicePlans()
         self._prune_at = 0
-        """The number of cached services at which those that no route names are dropped."""
+        """The cache size at which the plans of services that no route refers to are dropped."""
 
     def plan(self, service: str, source: Source, datacenter: str) -> Plan:
         """Return the plan of the listener with this synthetic name; it has ``error`` set if compilation fails."""
@@ -154,8 +154,8 @@ class ListenerCompiler:
         services: list[str] = []
         mirror_targets: list[str] = []
         for name, route in self._current_routes(source).items():
-            if not route.parents.isdisjoint(parents) and (here := route.at[hostname, kind]).hosts:
-                found[name] = here
+            if not route.parents.isdisjoint(parents) and (variant := route.at[hostname, kind]).hosts:
+                found[name] = variant
                 services += route.services
                 mirror_targets += route.mirror_targets
         plan = self._http_plan(service, found, services, source, dc)
@@ -195,7 +195,7 @@ class ListenerCompiler:
 
 
 _NO_ROUTES: Mapping[str, Entry] = {DEFAULTS: {"Protocol": "http"}, ROUTER: {}}
-"""The entries of a listener's own service: requests that no route matches go to that, and it has no instances."""
+"""The entries of a listener's synthetic service, which has no instances and gets the requests that match no route."""
 
 
 def _listener(entry: Entry | None, field: str, name: str) -> Entry | None:
@@ -231,7 +231,7 @@ def tcp_plan(service: str, services: Iterator[str], source: Source, datacenter: 
 
 
 def _synthetic(service: str, built: Mapping[str, Entry], source: Source, datacenter: str) -> Plan:
-    """Return the plan of a listener's own service, whose entries are ``built``, by kind."""
+    """Return the plan of a listener's synthetic service. ``built`` holds that service's entries by kind."""
 
     def lookup(kind: str, name: str) -> Entry | None:
         if is_listener(name):

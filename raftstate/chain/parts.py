@@ -30,7 +30,7 @@ _PROBLEMS: dict[type, Callable[[Any], Problems]] = {
     Cors: cors_problems,
     PathModifier: path_modifier_problems,
 }
-_UNSERVED: dict[type, Callable[[Any], Problems]] = {
+_INPUT_PROBLEMS: dict[type, Callable[[Any], Problems]] = {
     HeaderChange: variables,
     Match: match_input_problems,
     JwtRequirement: jwt_problems,
@@ -43,7 +43,7 @@ _PLAIN = (str, int, float, bool, Duration, tuple[str, ...], tuple[int, ...], dic
 
 
 def problems_of(form: Any, *, tenants: bool) -> Problems:
-    """Yield the errors that replicas reject. ``tenants``: whether to check ``Namespace`` and ``Partition``."""
+    """Yield the errors that replicas check for. ``tenants``: whether to check ``Namespace`` and ``Partition``."""
     for at, part in _parts(form, ""):
         for name, field in _durations(type(part)):
             yield from duration(getattr(part, field), _path(at, name))
@@ -60,10 +60,10 @@ def problems_of(form: Any, *, tenants: bool) -> Problems:
 
 
 def input_problems_of(part: Any, at: str = "") -> Problems:
-    """Yield the errors that are rejected only in user input. ``at`` is the part's path."""
+    """Yield the errors that apply only to user input. ``at`` is the part's path."""
     for where, item in _parts(part, at):
         if not isinstance(item, Part):
-            yield from _with_prefix(where, _UNSERVED.get(type(item), _none)(item))
+            yield from _with_prefix(where, _INPUT_PROBLEMS.get(type(item), _none)(item))
             continue
         fields = _fields(type(item))
         for name, (text, harmless) in item.unsupported_fields.items():

@@ -1,10 +1,11 @@
-"""Limits on what configuration entries compile to together. Pure.
+"""Limits on the combined compiled size of configuration entries. Pure.
 
 Small entries can multiply: splitters nest, each subset has each failover target, each route of a router repeats its
 splitter for Envoy, and each listener of a gateway has its own copy of its routes. Sizes are counted in parts: a
 route, a match, a split, a target, a hostname, or :data:`PART_BYTES` of their text.
 
-Like `raftstate.chain.entry_limits`, these apply where a write is admitted, and not to what was too large before it.
+Like `raftstate.chain.entry_limits`, these are checked when a write is admitted, and exempt anything that was already
+too large.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ WRITE_STEPS, SERVICE_STEPS = 100_000, 100
 GATEWAY_PARTS_MAX = 100_000
 """The limit for all listeners of a gateway together, if it has more than :data:`FEW_LISTENERS`."""
 FEW_LISTENERS = 4
-"""Up to this many listeners, a gateway's size follows that of its entries."""
+"""With at most this many listeners, a gateway's size is proportional to the size of its entries."""
 
 
 @dataclass(frozen=True)
@@ -66,10 +67,10 @@ def size_problem(
     services: Callable[[], Iterable[str]] = tuple,
     compiler: ListenerCompiler | None = None,
 ) -> str:
-    """Return what would be too large after the changes, and is not now; empty if nothing.
+    """Return an error if the changes would push something over its size limit; otherwise an empty string.
 
-    ``changes``: valid entries, and None for those that are deleted. ``services``: those of the mesh. ``compiler``:
-    one that has compiled ``entries`` before, which saves time.
+    ``changes``: valid entries, and None for those that are deleted. ``services``: all services of the mesh.
+    ``compiler``: one that has already compiled ``entries``, which saves time.
     """
     before, after = _Source(entries, services), _Source(changed_by(changes, entries), services)
     affected = affected_by(changes, entries)
@@ -125,14 +126,14 @@ def _too_large(services: list[str], source: _Source, datacenter: str, total: Bud
             if plan_parts(plan) > PLAN_PARTS_MAX:
                 yield service
         except BadEntry:
-            pass  # the state machine decides about that
+            pass  # the state machine decides whether to reject this
         except OverBudget:
             yield service
         total.spend(PLAN_PARTS_MAX - max(budget.left, 0))
 
 
 def plan_parts(plan: Plan) -> int:
-    """Return the size of a service's plan, where it is largest: as Envoy's configuration."""
+    """Return the size of a service's plan in its largest form, which is Envoy's configuration."""
     own = {name: _node_parts(node) for name, node in plan.nodes.items()}
     total = sum(own.values()) + len(plan.targets)
     start = plan.nodes.get(plan.start)

@@ -52,8 +52,9 @@ def stored_duration_s(value: str | int | float) -> float:
 def input_duration_s(value: str | int | float) -> float:
     """Return the seconds of a duration in a user's input; see `stored_duration_s`.
 
-    A number from 1000 up to a tenth of a second in nanoseconds is ambiguous. Whole milliseconds are what Go clients
-    send, and are accepted with a warning; others were probably meant in another unit. Raises :class:`ValueError`.
+    A number between 1000 and 100,000,000 (0.1 s in nanoseconds) is ambiguous. If it is a whole number of
+    milliseconds, as Go clients send, it is accepted with a warning. Any other was probably meant in another unit.
+    Raises :class:`ValueError`.
     """
     seconds = stored_duration_s(value)
     if not isinstance(value, str) and _SECONDS_BELOW <= abs(value) < _NANOSECONDS_FROM:

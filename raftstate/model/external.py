@@ -63,7 +63,7 @@ def by_name(services: Sequence[ExternalService]) -> dict[str, ExternalService]:
 
 
 STATES_MAX = 100
-"""The number of a gateway's external services whose status is shown."""
+"""The maximum number of external services whose status is shown for one gateway."""
 
 
 class ExternalState(Wire, frozen=True, omit_defaults=True):

@@ -16,7 +16,7 @@ class ClientAddresses(Wire, frozen=True, cache_hash=True):
 
 
 class ForwardAuth(Wire, frozen=True, cache_hash=True):
-    """The mesh service that decides on each request before it is forwarded."""
+    """The mesh service that authorizes each request before it is forwarded."""
 
     service: str
     path: str = "/"

@@ -16,6 +16,6 @@ class TrustRow(Wire, frozen=True, omit_defaults=True):
     gateways: tuple[TrustedGateway, ...] = ()
     """Only in the row of :data:`EVERY_SERVICE`: all ingress gateways."""
     claim_headers: tuple[str, ...] = ()
-    """Those of the JWT providers that protect the service at gateways."""
+    """The claim headers of the JWT providers that protect the service at gateways."""
     tcp_gateways: tuple[str, ...] = ()
     """Gateways with a TCP listener for the service. Their clients can send it any header."""

@@ -23,7 +23,7 @@ An entry is logged with its keys as they were written, and an older server rejec
 field of an entry therefore needs its level whenever its key is present, even with the default value.
 
 Nothing else is needed: no check in a handler, and none in the state machine. A new table needs no level, as only new
-commands write to it. A field that the last release stores, and merely ignores, needs none either.
+commands write to it. Nor does a field that the last release stores but ignores.
 """
 
 from __future__ import annotations
@@ -129,11 +129,11 @@ def _fields(kind: type[msgspec.Struct]) -> list[tuple[FieldInfo, int]]:
     return [
         (field, levels.get(field.name, 0))
         for field in found
-        if field.name in levels or any(map(_levelled, _structs(inspect.type_info(field.type))))
+        if field.name in levels or any(map(_needs_level, _structs(inspect.type_info(field.type))))
     ]
 
 
-def _levelled(kind: type[msgspec.Struct]) -> bool:
+def _needs_level(kind: type[msgspec.Struct]) -> bool:
     return bool(getattr(kind, "since_level", 0) or _fields(kind))
 
 

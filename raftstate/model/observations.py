@@ -15,9 +15,9 @@ HANDSHAKE, CONNECTION = "handshake", "connection"
 ABANDONED = "abandoned"
 """The reason code of a request that ended before any response."""
 STREAKS_MAX = 64
-"""Failure streaks that one proxy reports."""
+"""The maximum number of failure streaks that one proxy reports."""
 FILES_MAX = 200
-"""Certificate files that one proxy reports."""
+"""The maximum number of certificate files that one proxy reports."""
 
 
 class FailureStreak(Wire, frozen=True):
@@ -45,7 +45,7 @@ class FailureStreak(Wire, frozen=True):
     """The last failure: its method, host and path, and the error."""
 
     def joined(self, other: FailureStreak) -> FailureStreak:
-        """Return the sum of this streak and the same one in another process."""
+        """Merge this streak with the matching streak from another process."""
         return msgspec.structs.replace(
             self if self.last >= other.last else other,
             count=self.count + other.count,
@@ -66,7 +66,7 @@ class CertificateFile(Wire, frozen=True):
 
 
 class ProxyObservations(Wire, frozen=True, omit_defaults=True):
-    """What only the proxy's process can know."""
+    """The observations that only the proxy's own process can make."""
 
     failures: tuple[FailureStreak, ...] = ()
     unbound: dict[str, str] = {}
@@ -84,11 +84,11 @@ class UpstreamState(Wire, frozen=True):
 
 
 class Dependencies(Wire, frozen=True):
-    """What the agent knows about the things that a proxy needs. It knows this for Envoy too."""
+    """The status of a proxy's dependencies, as the agent sees it. Also available for Envoy."""
 
     upstreams: tuple[UpstreamState, ...] = ()
     key_sets: dict[str, str] = {}
-    """By JWT provider: why it has no keys; empty if it has."""
+    """By JWT provider: why its keys are unavailable; empty if they are loaded."""
     stale_key_sets: dict[str, str] = {}
     """By JWT provider: why its cached keys cannot be refreshed."""
 

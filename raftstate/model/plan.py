@@ -120,7 +120,8 @@ class Route(Wire, frozen=True):
 
     @property
     def guards(self) -> tuple[object, ...]:
-        """The settings other than ``jwt`` that restrict access. No spelling of a request may evade them."""
+        """The settings other than ``jwt`` that restrict access. A request must not be able to evade them by being
+        spelled differently."""
         settings = (self.client_addresses, self.forward_auth)
         return tuple(one for one in settings if one)
 
@@ -218,7 +219,7 @@ class Backend(Wire, frozen=True, omit_defaults=True):
 
     service: str
     weight: float = 100.0
-    """Percent."""
+    """A percentage of the rule's requests."""
     request_headers: HeaderChange = HeaderChange()
     response_headers: HeaderChange = HeaderChange()
     filters: RouteFilters | None = None
@@ -233,7 +234,7 @@ class GatewayRule(Wire, frozen=True, omit_defaults=True):
     action: Route
     """The rule's filters. Its ``match`` and ``next_node`` are empty."""
     backends: tuple[Backend, ...] = ()
-    """Empty: the request is redirected, or there is no route for it."""
+    """Empty if the request is redirected, or has no route."""
     listener_jwt: bool = False
     """Whether :attr:`Plan.jwt` applies in place of the action's own requirement."""
     filters: RouteFilters | None = None

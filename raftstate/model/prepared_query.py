@@ -48,7 +48,7 @@ class PreparedQuery(Row, frozen=True):
     token_hash: str = ""
     """Hash of the ACL token that the query runs with; empty uses the client's token."""
     sealed_token: bytes = b""
-    """That secret, encrypted under the cluster key."""
+    """That token's secret, encrypted under the cluster key."""
     template: QueryTemplate = QueryTemplate()
     dns_ttl: str = ""
 

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 REASON_HEADER = "X-Lictor-Reason"
 
-TOKEN_UNVERIFIED = "token-unverified"  # noqa: S105 - no secret
+TOKEN_UNVERIFIED = "token-unverified"  # noqa: S105 - not a secret
 """403: no server is reachable to verify the ACL token, which may well be valid."""
 STREAM_HELD = "stream-held"
-"""409: another process has the configuration stream of this sidecar or its instance."""
+"""409: another process holds the configuration stream of this sidecar or its instance."""
 CODES = frozenset({TOKEN_UNVERIFIED, STREAM_HELD})
 
 _OLDER_TEXTS = {TOKEN_UNVERIFIED: "the token cannot be checked now", STREAM_HELD: "stop that process"}
-"""Agents before 0.4.0 send no codes. Their texts do not change any more."""
+"""Agents before 0.4.0 send no codes, so their errors are recognized by these texts, which no longer change."""
 
 
 def reason_code(header: str | None, text: str) -> str:

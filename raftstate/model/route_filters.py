@@ -1,4 +1,4 @@
-"""The filters of a gateway's rule that a service's router does not have, compiled. Times are in seconds.
+"""The compiled filters that gateway rules support and service routers do not. Times are in seconds.
 
 Source of the fields and their meaning: the HTTPRoute of Kubernetes' Gateway API.
 """
@@ -16,7 +16,7 @@ class PathModifier(Wire, frozen=True, omit_defaults=True):
     since_level: ClassVar[int] = 2
 
     type: str = ""
-    """The name of that replacement; optional."""
+    """Names the replacement that is set; optional."""
     replace_full_path: str | None = None
     replace_prefix_match: str | None = None
 
@@ -52,5 +52,5 @@ class RouteFilters(Wire, frozen=True, omit_defaults=True):
     """Limits each attempt, until its response is complete."""
     retry_backoff_s: float = 0.0
     repeated_request_headers: tuple[tuple[str, str], ...] = ()
-    """Added headers whose name a later filter adds too. A ``HeaderChange`` holds only the last value of a name."""
+    """Added headers that a later filter adds again. A ``HeaderChange`` holds only the last value of a name."""
     repeated_response_headers: tuple[tuple[str, str], ...] = ()

@@ -206,7 +206,7 @@ class GatewayListener(Wire, frozen=True):
     accept_proxy_protocol: bool = False
     """Connections from ``trusted_proxies`` start with a PROXY protocol header."""
     send_proxy_protocol: str = ""
-    """``v1`` or ``v2``: the header that the app gets ahead of a TCP connection's data."""
+    """``v1`` or ``v2``: the PROXY protocol header that is sent to the app before a TCP connection's data."""
     also_ipv6: bool = False
     """Listen on all IPv6 addresses too, if the host has IPv6. Set unless the gateway has a bind address."""
 
@@ -238,7 +238,7 @@ class SidecarUpstream(Wire, frozen=True):
     mirror_only: bool = msgspec.field(default=False, name="Copies")
     """The upstream receives only mirrored requests, and has no listener."""
     overrides: dict[str, dict[str, object]] = {}
-    """At a gateway's listener: what replaces ``config`` for calls to single services."""
+    """For a gateway's listener: per-service settings that replace ``config``."""
 
 
 class Splice(Wire, frozen=True, omit_defaults=True):
@@ -268,7 +268,7 @@ class PlanChange(Wire, frozen=True, omit_defaults=True):
 
 
 class UpstreamChange(Wire, frozen=True, omit_defaults=True):
-    """What changed in one upstream. Sidecars of release 0.3.0 read only the changes among instances."""
+    """What changed in one upstream. Sidecars of release 0.3.0 read only the instance changes."""
 
     name: str
     endpoints: tuple[Splice, ...] = ()
@@ -279,7 +279,7 @@ class UpstreamChange(Wire, frozen=True, omit_defaults=True):
     plan: PlanChange = PlanChange()
     certificates: tuple[CertificateSplice, ...] = ()
     added_targets: tuple[str, ...] = ()
-    """They start without instances."""
+    """New targets, which start without instances."""
     removed_targets: tuple[str, ...] = ()
 
 
@@ -358,7 +358,7 @@ class TrustedGateway(Wire, frozen=True, omit_defaults=True):
 
     name: str
     claim_headers: tuple[str, ...] = ()
-    """The claim headers that it removes from its clients' requests, and so may send."""
+    """The claim headers that it strips from client requests, and can therefore be trusted to set."""
 
 
 class CallerTrust(Wire, frozen=True, omit_defaults=True):
@@ -368,7 +368,7 @@ class CallerTrust(Wire, frozen=True, omit_defaults=True):
     claim_headers: tuple[str, ...] = ()
     """The claim headers of the JWT providers that protect the service at gateways."""
     external: dict[str, CallerTrust] = {}
-    """For a terminating gateway: those of its services, in lower case, for which more than ``gateways`` applies."""
+    """For a terminating gateway: per-service settings, by lower-case name, where ``gateways`` is not enough."""
 
 
 class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
@@ -380,7 +380,7 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     roots: tuple[str, ...] | None = None
     """The trust bundle, PEM, active root first."""
     intentions: tuple[Intention, ...] | None = None
-    """Those whose destination matches this instance (its ID, its service or ``*``), highest precedence first."""
+    """The intentions whose destination is this instance (its ID, its service or ``*``), highest precedence first."""
     default_allow: bool | None = None
     """The default when no intention matches. Until intentions are known, calls are denied regardless."""
     mode: str | None = None
@@ -397,7 +397,7 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """The sidecar's shares of oversubscribed limits. For every other limit it may use the full rate."""
     upstreams: tuple[SidecarUpstream, ...] | None = None
     changes: tuple[UpstreamChange, ...] | None = None
-    """In place of ``upstreams`` where only parts of them changed, for a sidecar that accepts this."""
+    """Incremental updates, sent instead of ``upstreams`` to a sidecar that supports them."""
     registered: bool | None = None
     """False in a stream's last line if the sidecar or its instance was deregistered. Inbound calls are closed, and
     rejected until a line sets this to True. Outbound calls continue.
@@ -409,7 +409,7 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     outside: tuple[ExternalService, ...] | None = None
     """For a terminating gateway: the external services that it forwards to."""
     outside_changes: dict[str, ExternalService | None] | None = None
-    """In place of ``outside``, for a gateway that accepts this: the services that changed; None removes one."""
+    """The changed services, sent instead of ``outside`` to a gateway that supports this. None removes a service."""
     hosts: tuple[str, ...] | None = None
     """For a terminating gateway: the addresses of mesh hosts, which external hostnames must not resolve to."""
     token_error: str | None = None

@@ -97,7 +97,7 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     latency: tuple[int, ...] = ()
     """Request counts per latency bucket; empty for TCP."""
     last_call: float = 0.0
-    """When a call was last noticed, seconds since the epoch; 0: never."""
+    """When a call was last seen, in seconds since the epoch; 0 if never."""
     last_refusal: float = 0.0
     refused_by: Refusal = Refusal()
     audited: int = 0
@@ -118,7 +118,7 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     failure_reason: str = ""
     """The reason code for ``failed_by``. Sent only if the agent sets ``Watch.reason_codes``."""
     refusal_cause: RefusalCause = NO_CAUSE
-    """Belongs to ``refused_by``. Sent only if the agent sets ``Watch.reason_codes``."""
+    """The structured cause of ``refused_by``. Sent only if the agent sets ``Watch.reason_codes``."""
 
 
 class EjectedInstance(Wire, frozen=True):

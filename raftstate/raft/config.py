@@ -10,7 +10,7 @@ class RaftConfig:
     """All times are in seconds and all sizes in bytes.
 
     The lease relies on leader stickiness: no voter helps to elect another leader within `election_timeout_min_s` of
-    hearing from one. A leader that a quorum has heard since `t` is therefore the only leader until `t +
+    hearing from one. A leader that a quorum has heard from since `t` is therefore the only leader until `t +
     election_timeout_min_s`, minus the possible clock drift.
     """
 
@@ -36,7 +36,8 @@ class RaftConfig:
     snapshot_chunks_inflight: int = 4
     apply_batch: int = 128
     apply_bytes: int = 256 * 1024
-    """The entries and bytes applied before yielding to the loop; a larger entry is applied alone."""
+    """The limits on entries and bytes that are applied before yielding to the loop; a larger entry is applied
+    alone."""
     trailing_entries: int = 2048
     """Entries kept after a snapshot is taken, so that a slightly lagging follower needs no snapshot."""
     trailing_bytes: int = 16 * 1024 * 1024

@@ -69,7 +69,7 @@ class RaftCore(Installing):
         recovery: Recovery | None = None,
     ) -> None:
         self._transfer: tuple[str, float, TransferDone] | None = None
-        """(target, give up at, done)"""
+        """The leadership transfer in progress: (target, deadline, callback)."""
         self._timeout_now_sent = False
         self._apply_waiters: list[tuple[int, ReadDone]] = []
         """Confirmed reads that wait for the state machine."""
@@ -115,7 +115,7 @@ class RaftCore(Installing):
             self._end_transfer(TransferFailed(f"{self._transfer[0]!r} did not take over in time: try again"))
 
     def next_deadline(self) -> float:
-        """When `tick` has something to do, by this core's clock."""
+        """When `tick` must next be called, by this core's clock."""
         if not self.is_leader:
             return self._deadline
         return self._heartbeat_at if self._notice_at is None else min(self._heartbeat_at, self._notice_at)

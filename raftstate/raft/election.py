@@ -48,7 +48,7 @@ class Election(Driven):
         if recovery is not None and base.term <= recovery.term:
             self.memberships.force(recovery.term, recovery.members)
             self.cluster_ids.force(recovery.term, recovery.cluster_id)
-        self._slack_given = False
+        self._deadline_extended = False
         self._heard_at = NEVER
         super().__init__(deps.server, deps.log, deps.clock, deps.rng, base.index)
         self._min_timeout_s = self.config.election_timeout_min_s
@@ -56,7 +56,7 @@ class Election(Driven):
         for command, index, term in self.entries(base.index + 1, len(deps.log)):
             self._adopt_setting(index, term, command)
         now = self.enter()
-        # A promise not to vote may have been given just before a crash; only a new server has given none.
+        # Unless it is new, this server may have promised not to vote just before it crashed.
         since = now if deps.silent_since is None else min(now, deps.silent_since)
         self._heard_at = since if self.term or self.first_index else NEVER
         # Campaigning is a vote for this server, so it waits until that promise expires: the old leader may still be
@@ -85,7 +85,7 @@ class Election(Driven):
 
     @property
     def heard_at(self) -> float:
-        """When a leader was last heard, by this core's clock; minus infinity if never."""
+        """When this server last heard from a leader, by this core's clock; minus infinity if never."""
         return self._heard_at
 
     @property
@@ -107,9 +107,9 @@ class Election(Driven):
         if not self._is_voter:
             self._deadline = now + self._election_timeout()
             return
-        if now - self._deadline > self.config.heartbeat_s and not self._slack_given and self._heard_at != NEVER:
+        if now - self._deadline > self.config.heartbeat_s and not self._deadline_extended and self._heard_at != NEVER:
             # This process was stopped (SIGSTOP, a busy machine): first read the messages that have arrived.
-            self._slack_given = True
+            self._deadline_extended = True
             self._deadline = now + self.config.heartbeat_s * self._rng.uniform(1, 2)
             return
         self._set_role(FOLLOWER)
@@ -174,8 +174,8 @@ class Election(Driven):
     def _on_request_vote(self, peer: str, message: RequestVote, now: float) -> None:
         if not self.members.all:
             return  # the voters are not known here yet: this server may have lost its disk, and its vote with it
-        votes_anew = message.term > self.term or (message.term == self.term and self.voted_for is None)
-        if votes_anew and not message.transfer and self._has_live_leader(now):
+        is_new_vote = message.term > self.term or (message.term == self.term and self.voted_for is None)
+        if is_new_vote and not message.transfer and self._has_live_leader(now):
             return
         if message.term > self.term:
             self._step_down(message.term, now)
@@ -204,7 +204,7 @@ class Election(Driven):
         if self.leader != peer:
             self._set_leader(peer)
         self._pre_votes = None
-        self._slack_given = False
+        self._deadline_extended = False
         self._heard_at = now
         self._deadline = now + self._election_timeout()
         return True

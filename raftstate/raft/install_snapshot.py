@@ -62,7 +62,7 @@ class Installing(Replication):
     # -- leader ----------------------------------------------------------------------------------------------------
 
     def _newest(self) -> Any:
-        """The newest good snapshot."""
+        """Return the newest intact snapshot."""
         try:
             return self._snapshots.latest()
         except SnapshotDamaged:
@@ -219,13 +219,13 @@ class Installing(Replication):
         install = self._install
         assert install is not None
         self._install, self._installing = None, False
-        log_goes_on = self.term_at(install.index) == install.term
-        if log_goes_on:
+        log_matches = self.term_at(install.index) == install.term
+        if log_matches:
             self.log.compact_to(install.index)
         else:
             self.log.reset_to(install.index, install.term)
-        self.memberships.reset(install.index, install.term, install.members, keep_later=log_goes_on)
-        self.cluster_ids.reset(install.index, install.term, install.cluster_id, keep_later=log_goes_on)
+        self.memberships.reset(install.index, install.term, install.members, keep_later=log_matches)
+        self.cluster_ids.reset(install.index, install.term, install.cluster_id, keep_later=log_matches)
         self._set_commit(max(self.commit, install.index))
         self._set_applied(install.index)
         self.backup.forget()
@@ -262,7 +262,7 @@ class Installing(Replication):
 
 
 def members_dict(members: Members) -> dict[str, Any]:
-    """The form that a snapshot's header keeps: {id: [address, voter]}."""
+    """Return a membership as a snapshot's header stores it: {id: [address, voter]}."""
     return {member.id: [member.address, member.voter] for member in members.all}
 
 

@@ -22,8 +22,8 @@ class Log(Protocol):
         """Greatest index up to which every entry is synced."""
 
     def getRaftCommitIndex(self) -> int:
-        """Greatest index that is known to be committed, and whose entry was synced with what is in the log now; at
-        least 1, as pysyncobj expects."""
+        """The highest index that is known to be committed, and whose current entry has been synced. At least 1, as
+        pysyncobj expects."""
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
         """Store a hint for the next start. It does not trigger a sync."""
@@ -37,7 +37,7 @@ class Log(Protocol):
         """Index of the last record; 0 if there is none."""
 
     def term_at(self, index: int) -> int | None:
-        """Term of the record at `index`; None if it is not there any more, or not yet."""
+        """Term of the record at `index`; None if it has been compacted away or does not exist yet."""
 
     def add(self, command: bytes, idx: int, term: int) -> None: ...
     def clear(self) -> None: ...
@@ -46,7 +46,7 @@ class Log(Protocol):
         """Forget the entries below `index`; its own record stays as the first."""
 
     def reset_to(self, index: int, term: int) -> None:
-        """Restart the log behind an installed snapshot: one record with (index, term)."""
+        """Restart the log after an installed snapshot, with a single record at (index, term)."""
 
     @overload
     def __getitem__(self, item: int) -> Entry: ...
@@ -69,10 +69,10 @@ Apply = Callable[[int, bytes], Any]
 
 
 class Snapshots(Protocol):
-    """The snapshot store: writes a snapshot in chunks, finds the newest good one, reads it back in chunks.
+    """The snapshot store: writes a snapshot in chunks, finds the newest intact one, reads it back in chunks.
 
-    A meta has `index`, `term`, `members` (a dict) and `cluster_id`; a writer has `write(chunk)`, `commit()` and
-    `abort()`.
+    A snapshot's metadata has `index`, `term`, `members` (a dict) and `cluster_id`; a writer has `write(chunk)`,
+    `commit()` and `abort()`.
     """
 
     def begin(self, index: int, term: int, members: dict[str, Any], cluster_id: str = "") -> Any: ...
@@ -104,4 +104,5 @@ class Dependencies:
     base: Base
     recovery: Recovery | None = None
     silent_since: float | None = None
-    """The time, by `clock`, after which no earlier process of this server can have promised anything. None is now."""
+    """The time, by `clock`, after which no earlier process of this server can have promised anything. None means
+    now."""

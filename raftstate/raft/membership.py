@@ -36,7 +36,7 @@ class Members(msgspec.Struct, frozen=True):
         return tuple(member.id for member in self.all if member.voter)
 
     def get(self, server: str) -> Member | None:
-        """The member of that id, if any."""
+        """Return the member with that ID, if any."""
         return next((member for member in self.all if member.id == server), None)
 
     def put(self, member: Member) -> Members:
@@ -89,10 +89,10 @@ class Recovery(msgspec.Struct, frozen=True, rename="pascal"):
 
 
 def encode_members(members: Members) -> bytes:
-    """Bytes for the log and for snapshots; equal memberships give equal bytes."""
+    """Encode a membership for the log and for snapshots; equal memberships give equal bytes."""
     return msgspec.msgpack.encode(members.all)
 
 
 def decode_members(data: bytes) -> Members:
-    """Parse `encode_members`' form. Raises msgspec.MsgspecError."""
+    """Decode the output of `encode_members`. Raises msgspec.MsgspecError."""
     return Members.of(msgspec.msgpack.decode(data, type=tuple[Member, ...])) if data else Members()

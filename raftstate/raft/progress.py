@@ -95,7 +95,7 @@ class Progress:
     _inflight: deque[tuple[int, int]] = field(default_factory=deque)
     """(last index, bytes) of the appends in flight. Indexes increase, and lie between `match` and `next`."""
     _inflight_bytes: int = 0
-    """Their sum."""
+    """The total size of the appends in flight."""
 
     def can_send(self) -> bool:
         """Whether one more append may go out now."""

@@ -29,7 +29,7 @@ class Replication(Following):
         """The progress of every other member, while this server is the leader."""
         self._reads: Reads | None = None
         self._early_reads: list[ReadDone] = []
-        """Reads that came before this leadership's no-op was committed."""
+        """Reads that arrived before this term's initial no-op entry was committed."""
         self._heartbeat_at = 0.0
         self._notice_at: float | None = None
         """When the commit index is sent to followers that have had no append since."""
@@ -40,7 +40,7 @@ class Replication(Following):
         self._lease_given_up = False
         super().__init__(deps)
 
-    # -- leader: taking proposals ----------------------------------------------------------------------------------
+    # -- leader: accepting proposals -------------------------------------------------------------------------------
 
     def propose(self, command: bytes, done: ProposeDone) -> int:
         """Append a command to the log and return its index. `done` is called once it is committed and applied here.
@@ -200,12 +200,12 @@ class Replication(Following):
                 self._send_append(peer)
             if self._notice_at is None and self._needs_commit_notice(progress):
                 self._notice_at = now + self.config.commit_notice_s
-        elif progress.refused(message.prev_index, self._agreement(message.hint_index, message.hint_term)):
+        elif progress.refused(message.prev_index, self._possible_match(message.hint_index, message.hint_term)):
             progress.probe()
             self._send_append(peer)
 
-    def _agreement(self, hint_index: int, hint_term: int) -> int:
-        """The greatest index up to the hint where our term is not above the follower's there."""
+    def _possible_match(self, hint_index: int, hint_term: int) -> int:
+        """Return the highest index up to `hint_index` whose term in our log is at most `hint_term`."""
         index = min(hint_index, self.last_index)
         first = self.first_index
         while index > first and (self.term_at(index) or 0) > hint_term:
@@ -295,10 +295,10 @@ class Replication(Following):
     def _confirm_round(self) -> None:
         reads = self._reads
         assert reads is not None
-        for index, done in reads.confirm(self.members, self._echoed):
+        for index, done in reads.confirm(self.members, self._acked_round_of):
             done(index)
 
-    def _echoed(self, server: str) -> int:
+    def _acked_round_of(self, server: str) -> int:
         if server == self.id:
             return self._reads.round if self._reads else 0
         progress = self._progress.get(server)
@@ -312,7 +312,7 @@ class Replication(Following):
         self._track_members()
 
     def propose_cluster_id(self, cluster_id: str, done: ProposeDone) -> None:
-        """Give a cluster that has none its id. Raises NotLeader."""
+        """Assign an ID to a cluster that has none. Raises NotLeader."""
         self.enter()
         self.require_leader()
         index = self._propose(CLUSTER_ID + cluster_id.encode(), done)

@@ -1,12 +1,12 @@
 """Drives a RaftCore: passes messages, timers and disk syncs between the core and the event loop.
 
-Every input pokes the driver, and one pump per loop iteration handles all inputs together, so many proposals share one
-append and one disk sync. Messages that promise durability (`held`) wait here until the sync that covers them has
-returned.
+Every input calls `poke`, which schedules one processing pass (a *pump*) per loop iteration. That pass handles all
+inputs together, so many proposals share one append and one disk sync. Messages that promise durability (`held`) wait
+here until the sync that covers them has returned.
 
 Work that nobody waits for comes last. A follower with a fast disk syncs inline, and acknowledges before it applies.
-With a slower disk it returns to the event loop immediately, because the kernel syncs on the requesting CPU once that
-is free. The journal writes its sync marker when idle (`Journal.on_idle`).
+With a slower disk it returns to the event loop immediately, because the kernel runs the sync on the requesting CPU,
+and only once that CPU is free. The journal writes its sync marker when idle (`Journal.on_idle`).
 
 The driver does not import asyncio. `Loop` is the part of an event loop that it uses, which the simulation also
 implements.
@@ -116,13 +116,13 @@ class Driver:
                 if self._apply_timer is not None:
                     self._apply_timer.cancel()
                     self._apply_timer = None
-                applies = core.applied < core.commit
-                if applies:
+                has_unapplied = core.applied < core.commit
+                if has_unapplied:
                     more = core.apply_some()
                 self._after()
-                if applies and not core.silent:
+                if has_unapplied and not core.silent:
                     self._move()
-        except BaseException as error:  # noqa: BLE001 - whatever it is, a core in an unknown state must not go on
+        except BaseException as error:  # noqa: BLE001 - a core in an unknown state must stop, whatever the error
             self.fail(error)
             return
         if more:
@@ -146,7 +146,7 @@ class Driver:
             for peer, message in out.free:
                 self._send(peer, message)
             self._held += out.held
-        return not self.syncing and self._sync()  # what is held during a sync waits for the next group
+        return not self.syncing and self._sync()  # messages held during a sync wait for the next group
 
     def _set_timer(self) -> None:
         """Schedule `_pump` for the core's next deadline. A timer that would fire too early is left in place.
@@ -193,7 +193,7 @@ class Driver:
         core = self._core
         term = core.term
         self._quiet = False
-        # A leader's heartbeats and reads must not wait for its own disk, which a quorum can do without.
+        # A leader's heartbeats and reads must not wait for its own disk, because a quorum does not need that disk.
         if not self._run_sync(group, lambda error: self._synced(error, held, term), here=not core.is_leader):
             self.syncing = True
             return True
@@ -215,11 +215,11 @@ class Driver:
             self._release(held)
         try:
             self._core.synced(term)
-            rests = self._core.at_rest and not (self._poked or self._held or self._journal.dirty)
+            is_idle = self._core.at_rest and not (self._poked or self._held or self._journal.dirty)
         except BaseException as failure:  # noqa: BLE001 - as above
             self.fail(failure)
             return
-        if rests:
+        if is_idle:
             self._set_timer()
         else:
             self._pump()

@@ -107,7 +107,7 @@ class ReadBarriers:
         self._caught_up = True
 
     async def wait_applied(self, index: int, timeout_s: float = 5.0) -> None:
-        """Wait until this server has applied `index` (an Applied's), so that a client never sees an older state.
+        """Wait until this server has applied `index` (from `Applied`), so that a client never sees an older state.
 
         Raises NoQuorum if that takes longer.
         """

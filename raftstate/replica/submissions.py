@@ -1,4 +1,4 @@
-"""Writes that report their outcome through a callback, for callers without a task; one batch per turn of the loop."""
+"""Writes that report their outcome through a callback, for callers without a task. Batched per loop iteration."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ class Submission:
         return self._settled
 
     def settle(self, applied: Any, error: Any) -> None:
-        """Note the outcome; a second one is ignored."""
+        """Record the outcome. Later calls are ignored."""
         if not self._settled:
             self._settled = True
             self._all.add(self, applied, error)
 
     def set_exception(self, error: RaftError) -> None:
-        """Note that the outcome is not known."""
+        """Fail the write, because its outcome is unknown."""
         self.settle(None, error)
 
 

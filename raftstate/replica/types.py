@@ -23,7 +23,7 @@ class Peers(Protocol):
 
 
 class ReadStamp(msgspec.Struct, frozen=True):
-    """Freshness of a read: it sees all changes up to `index` (the state's, as rows carry it)."""
+    """Freshness of a read: it sees all changes up to `index`, which is a state index like those in rows."""
 
     index: int
     known_leader: bool
@@ -32,9 +32,9 @@ class ReadStamp(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class RaftStatus:
-    """One server's view; its indexes are the log's.
+    """The Raft status as one server sees it. All indexes are log indexes.
 
-    `role` is follower, candidate or leader; `lag` maps followers to entries not yet held.
+    `role` is follower, candidate or leader; `lag` maps each follower to the number of entries that it lacks.
     """
 
     id: str

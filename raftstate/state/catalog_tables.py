@@ -90,9 +90,9 @@ class Services(Table[InstanceKey, ServiceInstance]):
         """Mesh endpoints by service: proxies by their destination, and native instances."""
         self.spellings, self.destination_spellings = self.by_name.spellings, self.by_destination.spellings
         self.by_port: dict[int, dict[InstanceKey, ServiceInstance]] = {}
-        """Typical instances only."""
+        """Only instances of Consul's "typical" kind, so no proxies or gateways."""
         self.by_id: dict[str, dict[InstanceKey, ServiceInstance]] = {}
-        """Typical instances only."""
+        """Only instances of Consul's "typical" kind, so no proxies or gateways."""
         self.by_address: dict[str, dict[InstanceKey, ServiceInstance]] = {}
         """Instances with an address of their own."""
         self.tags: dict[str, dict[str, int]] = {}

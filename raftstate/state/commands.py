@@ -60,7 +60,7 @@ class CatalogRegister(Command, frozen=True):
     service: ServiceInstance | None = None
     checks: tuple[Check, ...] = ()
     skip_node_update: bool = False
-    """Leave a node that exists as it is."""
+    """Leave an existing node unchanged."""
     external: bool = False
     """The registration came through the catalog API. A node whose ID is registered under another name is renamed, and
     with ``skip_node_update`` the node needs no address.
@@ -148,7 +148,7 @@ class SetAutopilot(Command, frozen=True):
 
 
 class AddCARoot(Command, frozen=True):
-    """Add a root to the bundle, or change one of the same id. Value: True."""
+    """Add a root to the bundle, or update the one with the same ID. Value: True."""
 
     root: CARoot
     sealed_key: bytes = b""
@@ -200,7 +200,7 @@ class KVDeleteTree(Command, frozen=True):
 
     prefix: str
     spared: str = ""
-    """Empty: none."""
+    """The prefix of the keys to keep; empty keeps none."""
 
 
 class KVCas(Command, frozen=True):
@@ -243,7 +243,7 @@ class SessionDestroy(Command, frozen=True):
 
 
 class SessionRenew(Command, frozen=True):
-    """Note in the log that a session was renewed; changes no row. Value: the session as builtins, or None."""
+    """Log a session's renewal, without changing any row. Value: the session as built-in types, or None."""
 
     id: str
 
@@ -386,7 +386,7 @@ class UpsertPreparedQuery(Command, frozen=True):
 
 
 class DeletePreparedQuery(Command, frozen=True):
-    """Delete a prepared query, which must be there. Value: True."""
+    """Delete a prepared query, which must exist. Value: True."""
 
     id: str
 
@@ -432,7 +432,7 @@ class DeleteAcmeCertificate(Command, frozen=True, tag="DeletePublicCertificate")
 
 
 class SetAcmeAccount(Command, frozen=True):
-    """Write the account for a directory. Value: True."""
+    """Write the account for an ACME directory. Value: True."""
 
     since_level: ClassVar[int] = 1
     account: AcmeAccount

@@ -89,7 +89,7 @@ def all_entries(store: Store) -> dict[tuple[str, str], dict[str, Any]]:
 
 
 def require_together(step: Step, changes: Changes, entries: Entries) -> None:
-    """Reject changes that would break the plan of a service that has one with these entries."""
+    """Reject changes that would break a service's plan which compiles with the current ``entries``."""
     if problem := problem_together(changes, entries, datacenter_of(step.store)):
         raise Refused(INVALID, problem)
 
@@ -151,7 +151,7 @@ def gateway_plan(store: Store, service: str, datacenter: str = "") -> Answer:
 
 
 def gateway_trust(store: Store, datacenter: str = "") -> Answer:
-    """The ingress gateways, and the services for which it matters how these reach them."""
+    """The ingress gateways, and the services whose trusted headers depend on how those gateways reach them."""
     source = StoredEntries(store)
     rows = store.config_entries.trust.rows(source, datacenter or datacenter_of(store))
     return store.answer(rows, *source.watch)

@@ -52,9 +52,9 @@ def written(store: Store, service: str) -> JwtRequirement | None:
 
 
 def shown(store: Store, service: str) -> JwtRequirement | None:
-    """Return the top-level JWT that the entry is read with.
+    """Return the top-level JWT to show when the entry is read.
 
-    An entry cannot express that a source is exempt, so while one is, the others show the requirement as their own.
+    An entry cannot express that a source is exempt. If one is, the requirement is shown on each other source instead.
     """
     jwt = written(store, service)
     if jwt is None or any(source.jwt is None and source.action != DENY for source in _sources(store, service)):
@@ -95,8 +95,8 @@ def forget(step: Step, service: str) -> None:
 
 
 def forget_emptied(step: Step) -> None:
-    """Remove the JWT of each entry that has lost its last source, which deletes the entry as in Consul, or whose
-    sources have all been exempted."""
+    """Remove the JWT of each entry whose sources are all exempt or have all been deleted. As in Consul, deleting the
+    last source deletes the entry."""
     for service in list(step.store.of(EntryJwts).rows):
         sources = _sources(step.store, service)
         only_denials = bool(sources) and all(source.action == DENY for source in sources)

@@ -59,7 +59,7 @@ def _decoder() -> msgspec.msgpack.Decoder[Envelope[Command]]:
 
 def any_command() -> Any:
     """Return the type of all commands that can be written, as msgspec reads it."""
-    return Union[tuple(handlers())]  # noqa: UP007 - made of a list
+    return Union[tuple(handlers())]  # noqa: UP007 - built at run time
 
 
 def encode_envelope(envelope: Envelope[Any]) -> bytes:
@@ -85,7 +85,7 @@ def _text_bytes(text: str) -> int:
 
 
 def decode_envelope(data: bytes) -> Envelope[Command]:
-    """Parse what `encode_envelope` made. Raises MalformedCommand."""
+    """Decode the output of `encode_envelope`. Raises MalformedCommand."""
     try:
         envelope = _decoder().decode(data)
     except RecursionError:

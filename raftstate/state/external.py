@@ -28,9 +28,9 @@ def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
     watch: list[WatchKey] = [("config-kind", KIND)]
     wanted, entries = service.lower(), store.config_entries.by_external
     found = {gateway for _, gateway in entries.get(wanted, ())}
-    if of_all := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != wanted]:
+    if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != wanted]:
         watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
-        found.update(of_all if _is_external(store, service) else ())
+        found.update(wildcard_gateways if _is_external(store, service) else ())
     return sorted(gateway for gateway in found if gateway.lower() != wanted), watch  # a gateway never links itself
 
 
@@ -57,9 +57,9 @@ def services_of(store: Store, gateway: str) -> Answer:
     named = {service.name.lower(): service for service in form.services or () if service.name != ALL}
     links = [from_fields_of(GatewayLink, item, service=item.name) for item in named.values()]
     watch: list[WatchKey] = [("config", KIND, gateway)]
-    if (others := next((service for service in form.services or () if service.name == ALL), None)) is not None:
+    if (wildcard := next((service for service in form.services or () if service.name == ALL), None)) is not None:
         watch += [("services",), ("service-places",), ("config-kind", SERVICE_DEFAULTS.name)]
-        link = from_fields_of(GatewayLink, others, service=ALL, from_wildcard=True)
+        link = from_fields_of(GatewayLink, wildcard, service=ALL, from_wildcard=True)
         taken = {*named, gateway.lower()}
         links += [replace(link, service=name) for name in _all_external(store) if name.lower() not in taken]
     return store.answer(sorted(links, key=attrgetter("service")), *watch)

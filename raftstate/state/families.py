@@ -233,15 +233,15 @@ def run_query(store: Store, name: str, params: Mapping[str, Any] | None = None) 
 
 
 def own_tables() -> list[type[Table[Any, Any]]]:
-    """Return the tables of families, in the order of a snapshot."""
+    """Return the tables that belong to a single family, in snapshot order."""
     return [table for family in FAMILIES.values() for table in family.tables]
 
 
 def write_permission(command: type[c.Command]) -> str:
-    """Return the permission that the family of a command names."""
+    """Return the permission that a command's family requires."""
     return next((family.write for family in FAMILIES.values() if command in family.commands), "")
 
 
 def read_permission(query: str) -> str:
-    """Return the permission that the family of a query names."""
+    """Return the permission that a query's family requires."""
     return next((family.read for family in FAMILIES.values() if query in family.queries), "")

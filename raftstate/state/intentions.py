@@ -36,10 +36,10 @@ from raftstate.state.store import Store
 PERMISSIONS_MAX = 128
 DESCRIPTION_MAX = 512
 PATTERN_MAX = 4096
-"""Characters of a path or header value."""
+"""The maximum length of a path or header value, in characters."""
 
 Side = tuple[str, str]
-"""(service, name): the service is named for an instance only."""
+"""A source or destination as (service, name). ``service`` is set only if ``name`` is an instance."""
 
 
 def upsert(step: Step, command: UpsertIntention, *, within_batch: bool = False) -> Any:
@@ -57,11 +57,11 @@ def put(step: Step, command: UpsertIntention, wanted: Intention) -> Any:
     """Store ``wanted``, which is the command's intention after resolution and validation."""
     intentions = step.store.intentions
     key = intention_key(wanted)
-    at_pair = intentions.rows.get(key)
+    same_pair = intentions.rows.get(key)
     named = intentions.by_id.get(wanted.id) if wanted.id else None
-    old = named or at_pair
-    if at_pair is not None and (not command.replace or (named is not None and named.id != at_pair.id)):
-        raise Refused(CONFLICT, f"duplicate intention found: {described(at_pair)} exists with ID {at_pair.id}")
+    old = named or same_pair
+    if same_pair is not None and (not command.replace or (named is not None and named.id != same_pair.id)):
+        raise Refused(CONFLICT, f"duplicate intention found: {described(same_pair)} exists with ID {same_pair.id}")
     if old is None:
         require_name(wanted.id, "intention id")
         row = msgspec.structs.replace(wanted, created_at=step.at, updated_at=step.at)
@@ -91,8 +91,9 @@ def put(step: Step, command: UpsertIntention, wanted: Intention) -> Any:
 def _jwt_of(store: Store, wanted: Intention, *, within_batch: bool) -> JwtRequirement | None:
     """Return the JWT that an intention requires.
 
-    Without a ``JWT`` it keeps its requirement; a new one gets the entry's, or else the one that all other sources
-    share. An empty ``JWT`` exempts the source, except in a batch: there it stands for a field that was left out.
+    If ``JWT`` is omitted, an existing intention keeps its requirement, and a new one inherits the entry's, or else
+    the one that all other sources share. An empty ``JWT`` exempts the source, except in a batch, where it means that
+    the field was omitted.
     """
     recorded, service = entry_jwt.is_recorded(store), wanted.destination_service or wanted.destination_name
     if wanted.jwt is not None:
@@ -102,14 +103,14 @@ def _jwt_of(store: Store, wanted: Intention, *, within_batch: bool) -> JwtRequir
         return entry_jwt.shown(store, service) if inherits else None
     key = intention_key(wanted)
     old = store.intentions.by_id.get(wanted.id) or store.intentions.rows.get(key)
-    of_entry = entry_jwt.written(store, service) if recorded else None
+    entry_requirement = entry_jwt.written(store, service) if recorded else None
     if old is not None:
-        return old.jwt or (of_entry if old.action == DENY else None)
-    if of_entry is not None:
-        return of_entry
+        return old.jwt or (entry_requirement if old.action == DENY else None)
+    if entry_requirement is not None:
+        return entry_requirement
     watch = intention_watch_keys(key)[-1]
-    beside = {row.jwt for row in store.intentions.by_watch.get(watch, {}).values()}
-    return beside.pop() if len(beside) == 1 else None
+    sibling_jwts = {row.jwt for row in store.intentions.by_watch.get(watch, {}).values()}
+    return sibling_jwts.pop() if len(sibling_jwts) == 1 else None
 
 
 def delete(step: Step, command: DeleteIntention, *, within_batch: bool = False) -> bool:
@@ -259,7 +260,7 @@ def _patterns(http: HTTPMatch) -> Iterable[str]:
 
 
 def described(row: Intention) -> str:
-    """Return the pair of an intention: ``web => api``, ``web:web-1 => api``."""
+    """Format an intention's source and destination: ``web => api``, ``web:web-1 => api``."""
     source = f"{row.source_service}:{row.source_name}" if row.source_service else row.source_name
     destination = (
         f"{row.destination_service}:{row.destination_name}" if row.destination_service else row.destination_name
@@ -317,7 +318,7 @@ def list_all(store: Store) -> Answer:
 
 
 def get(store: Store, id: str) -> Answer:
-    """The intention of an id, or None."""
+    """The intention with this ID, or None."""
     return store.answer(store.intentions.by_id.get(id), ("intention", id))
 
 

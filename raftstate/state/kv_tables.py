@@ -135,6 +135,6 @@ def check_ids(session: Session) -> list[str]:
 
 
 class LockDelays(ValueTable[str, int]):
-    """Until when (microseconds of log time) a key may not be locked, after its session ended."""
+    """When each key may be locked again after its session ended, in microseconds of log time."""
 
     name, form = "lock-delays", tuple[str, int]

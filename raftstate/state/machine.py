@@ -58,7 +58,7 @@ class StateMachine:
         """Read this attribute for each query: a restore replaces the store and never changes one in use."""
 
     def apply(self, index: int, data: bytes) -> Applied:
-        """Apply the command at a log index. No ``data`` makes this raise.
+        """Apply the command at a log index. Invalid ``data`` never raises an exception.
 
         Raises ValueError if the index does not increase, which would apply the log twice. Rows and `Applied` get the
         log index plus `offset`.

@@ -28,7 +28,8 @@ class Step:
         self.touched: set[WatchKey] = set()
         """Additional watch keys to wake, whose index is stored in their own row."""
         self.marks: dict[WatchKey, int] = {}
-        """Watch keys to wake and record as changed when the command finishes. Until then it sees the old indexes."""
+        """Watch keys to wake and record as changed when the command finishes. Until then, reads see the old
+        indexes."""
 
     def touch(self, *key: str) -> None:
         """Mark a watch key as changed by this command."""
@@ -39,7 +40,7 @@ class Step:
         self.marks[key] = -self.index
 
     def mark(self, left: bool, *key: str) -> None:
-        """Touch or bury a watch key, depending on whether it has any rows ``left``."""
+        """Call `touch` if the watch key has any rows ``left``, and `touch_deleted` otherwise."""
         self.marks[key] = self.index if left else -self.index
 
     def forget(self) -> None:
@@ -75,7 +76,7 @@ class Step:
         return True
 
     def remove(self, table: Table[K, Any], key: K, *watch: WatchKey, buried: WatchKey = ()) -> bool:
-        """Remove a row, touch the watch keys and bury its own; return False if there is none."""
+        """Remove a row, touch the ``watch`` keys and mark ``buried`` as deleted; return False if there is no row."""
         if table.remove(key) is None:
             return False
         for item in watch:

@@ -80,7 +80,7 @@ class ArchiveWriter:
 
     def _members(self) -> Iterator[bytes]:
         header = self._header
-        about = {
+        info = {
             "Version": 1,
             "ID": f"{header.term}-{header.index}-{int(header.created * 1000)}",
             "Index": header.index,
@@ -92,7 +92,7 @@ class ArchiveWriter:
             "ConfigurationIndex": 0,
             "Size": self._size,
         }
-        meta = json.dumps(about).encode() + b"\n"
+        meta = json.dumps(info).encode() + b"\n"
         sums = f"{hashlib.sha256(meta).hexdigest()}  {_META}\n{self._sum.hexdigest()}  {_STATE}\n".encode()
         yield _member(_META, len(meta), header.created) + _padded(meta)
         yield _member(_STATE, self._size, header.created)
@@ -105,9 +105,9 @@ class ArchiveWriter:
 
 
 def _member(name: str, size: int, time_s: float) -> bytes:
-    about = tarfile.TarInfo(name)
-    about.size, about.mtime, about.mode = size, int(time_s), 0o600
-    return about.tobuf(tarfile.GNU_FORMAT)
+    info = tarfile.TarInfo(name)
+    info.size, info.mtime, info.mode = size, int(time_s), 0o600
+    return info.tobuf(tarfile.GNU_FORMAT)
 
 
 def _padded(data: bytes) -> bytes:

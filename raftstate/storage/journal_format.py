@@ -69,7 +69,7 @@ _HEADER = struct.Struct("<8sHQ16sQQIQQH")
 
 
 def encode_vote(voted_for: str | None) -> bytes:
-    """A vote as payload; None (no vote yet in this term) differs from the empty name."""
+    """Encode a vote as a payload. None (no vote yet in this term) is distinct from an empty name."""
     return b"" if voted_for is None else b"\x01" + voted_for.encode()
 
 
@@ -79,7 +79,7 @@ def decode_vote(payload: bytes) -> str | None:
 
 
 def encode_record(record: Record, chain: int) -> tuple[bytes, int]:
-    """The record's bytes, and the chain value for the record after it."""
+    """Return the encoded record, and the chained CRC that seeds the next record."""
     kind, term, index, payload = record
     tail = _RECORD_TAIL.pack(len(payload), kind, term, index)
     crc = crc32(payload, crc32(tail, chain))
@@ -192,7 +192,8 @@ def unknown_version(data: bytes) -> int | None:
 
 
 def find_sync_markers(data: bytes, offset: int, segment: int, nonce: bytes | None) -> Iterator[SyncMarker]:
-    """Yield this segment's sync markers at or after `offset`. If the header is lost, `nonce` None matches any."""
+    """Yield this segment's sync markers at or after `offset`. If the header is lost, pass None to match any
+    `nonce`."""
     at = data.find(_SYNC_MARKER_MAGIC, offset)
     while at >= 0:
         found = decode_sync_marker(data, at)
@@ -216,7 +217,7 @@ def _opposite(nonce: bytes) -> bytes:
 
 
 def segment_name(number: int) -> str:
-    """File name of a segment; names sort as the segments do."""
+    """File name of a segment; names sort in segment order."""
     return f"{number:016x}.journal"
 
 

@@ -36,7 +36,7 @@ WAIT_S_MAX = 0.002
 """Inline syncs are also disabled when more than half of them take longer than this."""
 TRY_EVERY = 16
 """One sync in this many then still runs inline to measure the disk, since other timings include scheduling delay."""
-_USUAL_S_MIN, _USUAL_S_MAX = WAIT_S_MAX / 8, WAIT_S_MAX * 2
+_MEDIAN_S_MIN, _MEDIAN_S_MAX = WAIT_S_MAX / 8, WAIT_S_MAX * 2
 _STEP = 1 / 16
 
 SyncDone = Callable[[BaseException | None], None]
@@ -72,7 +72,7 @@ class GroupSync:
         self._quick_from = self._calm_from = self._began = 0.0
         self._usual_s = WAIT_S_MAX
         """The approximate median of inline sync times. An unmeasured disk is assumed to be fast."""
-        self._untried = 0
+        self._syncs_since_probe = 0
         self._ended: asyncio.Event = asyncio.Event()
         self._ended.set()
 
@@ -93,8 +93,8 @@ class GroupSync:
         self._began = began = time.monotonic()
         before, self._served = self._served, self._load.requests
         # If requests have arrived, more may follow, and an inline sync would delay them.
-        waits = here and before == self._served and began >= self._calm_from and self._may_wait()
-        if began < self._quick_from or (self._aio is None and not waits):
+        inline = here and before == self._served and began >= self._calm_from and self._may_sync_inline()
+        if began < self._quick_from or (self._aio is None and not inline):
             self._in_thread(group.sync, done)
             return False
         try:
@@ -107,7 +107,7 @@ class GroupSync:
             self._quick_from = time.monotonic() + SLOW_FOR_S
         if fd < 0:
             self._in_thread(group.sync, done)
-        elif waits:
+        elif inline:
             self._wait(group, fd)
             return True
         else:
@@ -120,13 +120,13 @@ class GroupSync:
             disk.sync_data(fd)
         except OSError as error:
             failed = error
-        took = self._took()
+        took = self._record_duration()
         if took > SLOW_SYNC_S:
             self._calm_from = time.monotonic() + SLOW_DISK_BACKOFF_S
         if took > self._usual_s:
-            self._usual_s = min(_USUAL_S_MAX, self._usual_s * (1 + _STEP))
+            self._usual_s = min(_MEDIAN_S_MAX, self._usual_s * (1 + _STEP))
         else:
-            self._usual_s = max(_USUAL_S_MIN, self._usual_s * (1 - _STEP))
+            self._usual_s = max(_MEDIAN_S_MIN, self._usual_s * (1 - _STEP))
         group.synced(failed)
 
     def _sync_async(self, group: Group, fd: int, done: SyncDone) -> None:
@@ -168,7 +168,7 @@ class GroupSync:
     def _synced(self, group: Group, failed: BaseException | None, done: SyncDone) -> None:
         error: BaseException | None = None
         if failed is not None and not isinstance(failed, OSError):
-            failed = OSError(errno.EIO, f"the sync failed with {failed!r}")  # whatever it was, nothing was promised
+            failed = OSError(errno.EIO, f"the sync failed with {failed!r}")  # any error means the data is not durable
         try:
             group.synced(failed)
         except RaftError as refused:
@@ -176,18 +176,18 @@ class GroupSync:
         self._finish(done, error)
 
     def _finish(self, done: SyncDone, error: BaseException | None) -> None:
-        self._took()
+        self._record_duration()
         self._ended.set()
         done(error)
 
-    def _may_wait(self) -> bool:
+    def _may_sync_inline(self) -> bool:
         if self._usual_s <= WAIT_S_MAX:
             return True
-        self._untried = (self._untried + 1) % TRY_EVERY
-        return not self._untried
+        self._syncs_since_probe = (self._syncs_since_probe + 1) % TRY_EVERY
+        return not self._syncs_since_probe
 
-    def _took(self) -> float:
-        """Return how long the disk took for the group that is durable now."""
+    def _record_duration(self) -> float:
+        """Record and return how long the group that just finished took to write and sync."""
         now = time.monotonic()
         took = now - self._began
         _SYNC.labels().observe(took)

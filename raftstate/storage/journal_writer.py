@@ -125,7 +125,7 @@ class Writer:
         file = self._file
         if file is None or self._bytes >= self._segment_bytes:
             return -1
-        size = 2 * SYNC_MARKER_BYTES  # that of the group before, and one for this group
+        size = 2 * SYNC_MARKER_BYTES  # the previous group's marker, and this group's
         for record in records:
             if record.kind is Kind.COMPACT:
                 return -1  # files may have to be deleted
@@ -141,7 +141,7 @@ class Writer:
         return fd
 
     def finish(self, error: OSError | None, on_durable: Callable[[], None]) -> None:
-        """What `begin` appended is durable, unless there is an error."""
+        """Record that the data appended by `begin` is durable, unless ``error`` is set."""
         if self.failed is not None:
             raise self.failed
         if error is not None:
@@ -171,7 +171,7 @@ class Writer:
             self._bytes += len(sync_marker)
 
     def _due_sync_marker(self, known_index: int) -> bytes:
-        """Return the sync marker of the previous group, to be written after its records; b"" if it is written.
+        """Return the sync marker of the previous group, to be written after its records; b"" if already written.
 
         There is at most one per sync: a second one after a torn first would make a torn tail look like damage.
         """
@@ -194,7 +194,7 @@ class Writer:
                 self.failed = JournalFailed("the journal is closed")
 
     def _begin_segment(self, commit_index: int) -> bytes:
-        """Start a segment. Its header vouches for the previous one, which must be durable up to `_durable_bytes`."""
+        """Start a segment. Its header seals the previous one, which must be durable up to `_durable_bytes`."""
         self._unmarked = False
         if self._file is not None:
             self._file.close()

@@ -38,7 +38,8 @@ READ_BYTES = 256 << 10
 CLOSE_TIMEOUT_S = 0.5
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.02, 0.5
 STABLE_S = 1.0
-"""A link that lasts less than this counts as a failed dial, so that two sides that disagree do not spin."""
+"""A link that lasts less than this counts as a failed dial, so that servers that disagree do not redial in a tight
+loop."""
 
 
 class TlsPeerTransport:
@@ -94,7 +95,7 @@ class TlsPeerTransport:
 
     @property
     def connected(self) -> set[str]:
-        """Peers with a link to send on."""
+        """The peers whose outbound link is up."""
         return {peer for peer, dialer in self._dialers.items() if dialer.sender is not None}
 
     def silent(self, for_s: float) -> set[str]:

@@ -91,9 +91,9 @@ class ProxyProtocol(Part, frozen=True):
     """``ProxyProtocol`` of a listener."""
 
     accept: bool = False
-    """Connections from ``TrustedProxies`` must start with a header of version 1 or 2."""
+    """Connections from ``TrustedProxies`` must start with a PROXY protocol v1 or v2 header."""
     send: str = ""
-    """The version of the header that the service gets."""
+    """The PROXY protocol version to send to the service."""
 
     def problems(self) -> Problems:
         if self.send not in ("", "v1", "v2"):
@@ -195,7 +195,7 @@ class GatewayEntry(StatusEntry, frozen=True):
             yield f"Listeners[{number}].Port", text
 
     def needed_level(self) -> Needed:
-        """Servers of level 1 reject listeners that share a port."""
+        """Servers at feature level 1 reject listeners that share a port."""
         shared = len({one.port for one in self.listeners}) < len(self.listeners)
         return Needed(2, "sharing a port among Listeners") if shared else NOTHING
 
@@ -217,7 +217,7 @@ def _port_conflicts(listener: Listener, other: Listener) -> Problems:
 
 
 def with_certificate_kinds(entry: dict[str, Any]) -> dict[str, Any]:
-    """Give each certificate reference without a ``Kind`` Consul's default, in place. The entry need not be valid."""
+    """Set Consul's default ``Kind`` on certificate references without one, in place. The entry need not be valid."""
     listeners = entry.get("Listeners")
     for listener in listeners if isinstance(listeners, list) else ():
         tls = listener.get("TLS") if isinstance(listener, dict) else None
