@@ -84,7 +84,7 @@ class Flag:
     variable: str = ""
     """The suffix of its environment variables, ``LICTOR_…`` and ``CONSUL_…``."""
     goes_with: tuple[str, ...] = ()
-    """Flags that are incomplete without this one. After one of them, it is never mistaken for data."""
+    """Flags that require this one. When it follows one of them, it is always parsed as a flag, not as data."""
 
 
 class Args:
@@ -135,7 +135,7 @@ class Args:
         return float(self._values.get(name, 0.0))
 
     def on(self, name: str) -> bool:
-        """Return a switch."""
+        """Return the value of a boolean flag."""
         return bool(self._values.get(name, False))
 
     def many(self, name: str) -> list[str]:
@@ -143,7 +143,7 @@ class Args:
         return [str(value) for value in self._values.get(name, ())]
 
     def pairs(self, name: str) -> dict[str, str]:
-        """Return the ``KEY=VALUE`` texts of a flag that may be repeated. Raises :class:`UsageError`."""
+        """Return the ``KEY=VALUE`` pairs of a flag that may be repeated. Raises :class:`UsageError`."""
         return pairs_of(name, self.many(name), "=")
 
 
@@ -232,7 +232,7 @@ class HelpRequested(Exception):
 
 
 def suggest(word: str, known: Sequence[str]) -> str:
-    """Return `` Did you mean …?`` for a word close to a known one, else nothing."""
+    """Return `` Did you mean …?`` for a word close to a known one; otherwise an empty string."""
     near = most_similar(word, known)
     return f" Did you mean {near!r}?" if near else ""
 
@@ -321,9 +321,10 @@ def _is_flag(argument: str, known: Mapping[str, Flag]) -> bool:
 
 
 def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag], provided: Mapping[str, Any]) -> bool:
-    """Whether the argument in the position of a command's data is the data, even if it begins with a dash.
+    """Whether an argument in the command's data position is data rather than a flag, even with a leading dash.
 
-    The last argument always is, as in Consul, unless it completes an earlier flag. Others are unless they are flags.
+    As in Consul, the last argument is data unless an earlier flag requires it. Any other argument is data if it is
+    not a flag and a flag follows it.
     """
     if argument == "--":
         return False

@@ -122,7 +122,7 @@ ALIASES = {
     "--version": "version",
 }
 
-CONSULS_ERROR, CONSULS_UNKNOWN = 1, 127
+CONSUL_ERROR, CONSUL_UNKNOWN = 1, 127
 """Exit codes of the Consul CLI: for any error, and for an unknown command."""
 
 
@@ -130,8 +130,8 @@ def _consul_exit_code(argv: Sequence[str]) -> int:
     """Return the exit code that the Consul CLI would use for an error."""
     word = ALIASES.get(argv[0], argv[0])
     if word not in FAMILIES and reason_of(argv) is None:
-        return CONSULS_UNKNOWN
-    return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSULS_ERROR  # there, 1 means denied
+        return CONSUL_UNKNOWN
+    return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSUL_ERROR  # for it, 1 means denied
 
 
 def overview() -> str:
@@ -187,7 +187,7 @@ def run(argv: Sequence[str]) -> int:
         if len(argv) > 1 and argv[0] == "help":
             return run([*argv[1:], "-help"])
         say(overview())
-        return 0 if argv else CONSULS_UNKNOWN if called_as_consul() else EXIT_USAGE
+        return 0 if argv else CONSUL_UNKNOWN if called_as_consul() else EXIT_USAGE
     if list(argv[:2]) == ["connect", "ca"]:
         argv = argv[1:]  # Consul nests these under `connect`
     word = ALIASES.get(argv[0], argv[0])
@@ -204,7 +204,7 @@ def run(argv: Sequence[str]) -> int:
         name, left = find(commands, word, argv[1:])
     except HelpRequested:
         say(family_usage(word, FAMILIES[word][1], commands))
-        return 0 if argv[-1] in HELP_WORDS else CONSULS_ERROR if called_as_consul() else EXIT_USAGE
+        return 0 if argv[-1] in HELP_WORDS else CONSUL_ERROR if called_as_consul() else EXIT_USAGE
     command = commands[name]
     try:
         args = parse(command, name, left)

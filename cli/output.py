@@ -19,7 +19,7 @@ from typing import Any, TextIO
 NAMED_MAX = 5
 """How many names a line lists; the rest are only counted."""
 _CODES = {"green": "32", "red": "31", "yellow": "33", "bold": "1", "dim": "2", "cyan": "36"}
-# C0 and C1 controls, line and paragraph separators, overrides of the writing direction, halves of surrogate pairs.
+# C0 and C1 controls, line and paragraph separators, bidirectional overrides, and lone surrogates.
 _CONTROL = "\x00-\x08\x0b-\x1f\x7f-\x9f\u2028\u2029\u202a-\u202e\u2066-\u2069\ud800-\udfff"
 _IN_TEXT = re.compile(f"[{_CONTROL}]")
 _IN_LINE = re.compile(f"[{_CONTROL}\t\n]")

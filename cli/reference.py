@@ -116,7 +116,7 @@ A sidecar started with `-admin-port` serves these at `GET /metrics` on that port
 def metrics_page() -> str:
     """Return the text of the page on metrics."""
     import node.host_services
-    import node.server.node  # noqa: F401 - what a node loads declares its metrics
+    import node.server.node  # noqa: F401 - importing a node's modules registers their metrics
     from node.http.endpoints.exposition import flat
     from node.http.endpoints.metrics import HELPS
     from node.http.endpoints.table import all_routes

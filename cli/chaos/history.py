@@ -52,7 +52,7 @@ class Fault(msgspec.Struct, frozen=True):
 
 
 class LeaderSpan(msgspec.Struct, frozen=True):
-    """``leader`` led ``term`` from ``since_s`` on, as seen by polling the nodes (empty if there was no leader)."""
+    """The leader of ``term`` from ``since_s`` on, as seen by polling; ``leader`` is empty if there was none."""
 
     since_s: float
     leader: str

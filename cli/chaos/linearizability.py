@@ -1,7 +1,7 @@
-"""A checker of linearizability for histories of registers.
+"""A linearizability checker for register histories.
 
-Wing and Gong's search (1993) with Lowe's memoization (2017): any operation may come next whose invocation precedes
-the first return among those left; (set of operations done, value) pairs that were met before are not tried again.
+Wing and Gong's search (1993) with Lowe's memoization (2017): an operation may come next if it was invoked before any
+remaining operation returned. States already visited (the set of operations done, and the value) are skipped.
 Keys are independent objects, and linearizability is local (Herlihy & Wing, theorem 1), so each key is checked on its
 own, which keeps the search small.
 
@@ -22,8 +22,8 @@ STEPS_MAX = 200_000
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The result for one key. When not ``linearizable``, ``stuck`` holds the operations of which none could be next
-    at the furthest point that the search reached. ``undecided`` means that the step budget ran out.
+    """The result for one key. When not ``linearizable``, ``stuck`` holds the candidate operations at the
+    furthest point of the search, none of which could come next. ``undecided`` means that the step budget ran out.
     """
 
     key: str
@@ -34,7 +34,7 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 def _step(op: Operation, value: str | None) -> tuple[bool, str | None]:
-    """Return (whether ``op`` may happen at ``value``, the value after it)."""
+    """Return whether ``op`` is possible while the register holds ``value``, and the value afterwards."""
     if op.kind == READ:
         return op.value == value, value
     if op.kind == WRITE:
@@ -45,8 +45,8 @@ def _step(op: Operation, value: str | None) -> tuple[bool, str | None]:
     return True, op.value if matches else value
 
 
-def _next_ones(ops: Sequence[Operation], done: int) -> list[int]:
-    """Return which operations may come next. ``ops`` are by invocation, and ``done`` has a bit for each of them."""
+def _candidates(ops: Sequence[Operation], done: int) -> list[int]:
+    """Return the operations that may come next. ``ops`` is sorted by invocation; ``done`` is a bitmask over it."""
     found, first_return_s = [], FOREVER
     first_left = (~done & (done + 1)).bit_length() - 1
     for number in range(first_left, len(ops)):
@@ -60,27 +60,27 @@ def _next_ones(ops: Sequence[Operation], done: int) -> list[int]:
 
 
 def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
-    """Decide whether the operations on one key, an absent register at first, are linearizable."""
+    """Decide whether the operations on one key, which is initially absent, are linearizable."""
     ops = sorted((op for op in operations if op.kind != READ or op.known), key=lambda op: op.invoked_s)
-    waiting: list[tuple[int, str | None]] = [(0, None)]
-    met = set(waiting)
-    limit = -1
+    stack: list[tuple[int, str | None]] = [(0, None)]
+    visited = set(stack)
+    max_depth = -1
     stuck: tuple[Operation, ...] = ()
     for _ in range(STEPS_MAX):
-        if not waiting:
+        if not stack:
             return Verdict(key, False, len(ops), stuck=stuck)
-        done, value = waiting.pop()
-        following = _next_ones(ops, done)
-        if not any(ops[number].known for number in following):
+        done, value = stack.pop()
+        candidates = _candidates(ops, done)
+        if not any(ops[number].known for number in candidates):
             return Verdict(key, True, len(ops))
-        if done.bit_count() > limit:
-            limit, stuck = done.bit_count(), tuple(ops[number] for number in following)
-        for number in reversed(following):
+        if done.bit_count() > max_depth:
+            max_depth, stuck = done.bit_count(), tuple(ops[number] for number in candidates)
+        for number in reversed(candidates):
             possible, after = _step(ops[number], value)
             state = (done | 1 << number, after)
-            if possible and state not in met:
-                met.add(state)
-                waiting.append(state)
+            if possible and state not in visited:
+                visited.add(state)
+                stack.append(state)
     return Verdict(key, False, len(ops), undecided=True)
 
 

@@ -24,7 +24,7 @@ class WriteGap:
 
     @property
     def length_s(self) -> float:
-        """Return its length."""
+        """Return the gap's length in seconds."""
         return self.end_s - self.begin_s
 
     @property

@@ -25,9 +25,9 @@ _LIBRARIES = "/usr/lib/*/faketime/libfaketime.so.1"
 
 
 def skewed(skew_s: float) -> tuple[str, ...]:
-    """Return the command prefix that skews a process's wall clock by that much.
+    """Return the command prefix that skews a process's wall clock by ``skew_s`` seconds.
 
-    Its monotonic clock stays right, as on a real machine. Raises :class:`CliError` without libfaketime.
+    Its monotonic clock stays correct, as on a real machine. Raises :class:`CliError` without libfaketime.
     """
     found = glob(_LIBRARIES)
     if not found:
@@ -67,7 +67,7 @@ class SmallDisks:
                 return  # fill() then uses RLIMIT_FSIZE
 
     def unmount(self) -> None:
-        """Unmount what :meth:`make` mounted; the nodes must have ended."""
+        """Unmount what :meth:`make` mounted; the nodes must have exited."""
         for node in self._supervisor.names:
             if self._directory(node).is_mount():
                 subprocess.run(["umount", str(self._directory(node))], check=True, capture_output=True)

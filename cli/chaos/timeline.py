@@ -1,6 +1,6 @@
 """The timeline of a chaos run as SVG: operations, faults and the leader of each term on one time axis.
 
-Pure: a history in, a text out.
+Pure: a history in, SVG text out.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ FAULTS = {
 """The colour of each fault, and what it did to its nodes."""
 UNKNOWN_FAULT = ("#566573", "other fault")
 TERM_COLOURS = ("#1f618d", "#1e8449", "#5dade2", "#58d68d", "#154360", "#117864")
-"""Blue and green; a fault is neither."""
+"""Shades of blue and green, which no fault uses."""
 
 
 class _Canvas:
@@ -95,10 +95,10 @@ def draw(history: History, nodes: list[str]) -> str:
 
 def _draw_legend(canvas: _Canvas, history: History) -> None:
     """Draw the legend for leadership and for the faults that occurred."""
-    met = {fault.kind for fault in history.faults}
-    entries = [FAULTS[kind] for kind in FAULTS if kind in met]
+    occurred = {fault.kind for fault in history.faults}
+    entries = [FAULTS[kind] for kind in FAULTS if kind in occurred]
     entries.append((TERM_COLOURS[0], "leader (one colour per term)"))
-    if met - FAULTS.keys():
+    if occurred - FAULTS.keys():
         entries.append(UNKNOWN_FAULT)
     x = float(LEFT)
     for colour, meaning in entries:

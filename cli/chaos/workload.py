@@ -25,7 +25,7 @@ PAUSE_AFTER_ERROR_S = 0.05
 ERROR_SHOWN_MAX = 160
 KEYS_AT_ONCE = 5
 OPERATIONS_PER_GENERATION = 400
-"""After so many operations the clients move to fresh keys, which bounds the checker's search per key."""
+"""After this many operations the clients move to fresh keys, which bounds the checker's search per key."""
 
 
 class Recorder:

@@ -57,7 +57,7 @@ def warnings(checks: Rows) -> Iterator[Finding]:
     """Evaluate ``/v1/health/state/warning``: the nodes' own warnings."""
     warned = [row for row in checks if row["CheckID"].startswith(NODE_WARNING)]
     for row in warned:
-        # Clock skew already breaks calls; the other problems will later.
+        # Clock skew already breaks calls; the other problems will only break them later.
         status = FAILED if row["CheckID"] == f"{NODE_WARNING}clock" else WARNING
         hint = _HINTS.get(row["CheckID"].removeprefix(NODE_WARNING), f"see the log of {row['Node']}")
         yield Finding("nodes", status, f"{row['Node']}: {row['Output']}", hint)

@@ -26,17 +26,17 @@ from raftstate.model.address import host_port
 if TYPE_CHECKING:
     from cryptography.x509 import Certificate
 
-FILES_LEAST = 65_536
+OPEN_FILES_MIN = 65_536
 """The limit that the package's systemd units set."""
 FREE_BYTES_LEAST, FREE_BYTES_GOOD = 500 << 20, 5 << 30
 SYNCS = 9
 SYNC_MS_GOOD = 30.0
 """Each Raft write waits for one sync on a majority of the servers."""
-DIAL_S = 3.0
+CONNECT_TIMEOUT_S = 3.0
 EXPIRES_SOON = datetime.timedelta(days=30)
 """The same threshold as for the nodes' own warnings."""
 _TIMEX_BYTES = 256
-"""More than ``struct timex`` has on any system; its first field, ``modes``, is 0: adjtimex(2) changes nothing."""
+"""Larger than ``struct timex`` on any system. Its first field, ``modes``, is 0, so adjtimex(2) changes nothing."""
 _TIME_ERROR = 5
 
 
@@ -44,13 +44,13 @@ def open_files(agent_most: int | None) -> Finding:
     """Check the agent's open file limit; with None, the limit of a process started from here."""
     who = "a process started here" if agent_most is None else "the agent"
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1] if agent_most is None else agent_most
-    if limit == resource.RLIM_INFINITY or limit >= FILES_LEAST:
+    if limit == resource.RLIM_INFINITY or limit >= OPEN_FILES_MIN:
         return Finding("files", OK, f"{who} may open enough files and connections")
     return Finding(
         "files",
         WARNING,
-        f"{who} may open {limit} files and connections; {FILES_LEAST} is recommended",
-        f"raise the limit: LimitNOFILE={FILES_LEAST} in the systemd unit, or ulimit -Hn {FILES_LEAST} as root",
+        f"{who} may open {limit} files and connections; {OPEN_FILES_MIN} is recommended",
+        f"raise the limit: LimitNOFILE={OPEN_FILES_MIN} in the systemd unit, or ulimit -Hn {OPEN_FILES_MIN} as root",
     )
 
 
@@ -99,7 +99,7 @@ def disk(directory: Path, *, is_server: bool) -> Finding:
 
 
 def _sync_ms(directory: Path) -> float:
-    """Return the median time of a small write with its sync, as the journal makes them. Raises OSError."""
+    """Return the median time of a small write plus fsync, like those of the journal. Raises OSError."""
     took = []
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         for _ in range(SYNCS):
@@ -139,7 +139,7 @@ def _ports_in_use(where: str, port: int, node: str, code: int) -> Finding:
 
 
 def servers(
-    endpoints: Sequence[tuple[str, str, int]], *, may_be_down: bool, timeout_s: float = DIAL_S
+    endpoints: Sequence[tuple[str, str, int]], *, may_be_down: bool, timeout_s: float = CONNECT_TIMEOUT_S
 ) -> Iterator[Finding]:
     """Check that this host can reach the servers, given as (name, address, port).
 

@@ -27,7 +27,7 @@ from node.host.free_ports import is_free
 from raftstate.model.address import LOOPBACK, host_port
 
 CHECK_INTERVAL = "1s"
-SURVIVAL_S = 1.5
+READY_AFTER_S = 1.5
 """An app without a port counts as ready once it has run for this long."""
 _POLL_S = 0.05
 _API_WAIT_S = 10.0
@@ -71,7 +71,7 @@ class Mesh:
         self.start(declared)
 
     def start(self, workloads: Sequence[Workload], *, wait: bool = True) -> list[str]:
-        """Start those that are not running, one service after the other, and return their names."""
+        """Start the workloads that are not running, one service at a time, and return their names."""
         stopped = [workload for workload in workloads if self._cluster.state(workload.name) == DEAD]
         for _, group in groupby(stopped, key=lambda workload: workload.service):
             began = time.monotonic()
@@ -198,7 +198,7 @@ class Mesh:
 
     def _token_file(self, workload: Workload) -> Path:
         """Return the file with a workload's ACL token. A service gets a token with only its own identity. A gateway
-        runs no app, and uses the cluster's.
+        runs no app, and uses the cluster's token.
         """
         path = self._layout.token(workload.name)
         if workload.role != SERVICE:
@@ -212,7 +212,7 @@ class Mesh:
         return path
 
     def _wait_ready(self, workload: Workload, log_offset: int, began: float) -> None:
-        """Wait until the proxy is ready and, if its app was started, until that passes its check."""
+        """Wait until the proxy is ready and, if its app was started, until the app passes its health check."""
         name, log = workload.name, self._layout.log(workload.name)
         running_since = 0.0
         while True:
@@ -228,7 +228,7 @@ class Mesh:
                     missing = "fails its health checks"
             elif not missing and workload.command:
                 running_since = running_since or time.monotonic()
-                missing = "has only just started" if time.monotonic() - running_since < SURVIVAL_S else ""
+                missing = "has only just started" if time.monotonic() - running_since < READY_AFTER_S else ""
             if not missing:
                 self._report(f"{name} is ready ({time.monotonic() - began:.1f} s)")
                 return

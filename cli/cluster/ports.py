@@ -25,7 +25,7 @@ class PortsInUse(CliError):
 
 
 def node_ports(node: NodeConfig) -> list[tuple[str, int, bool]]:
-    """Return (address, port, whether UDP too) of each port that a node listens on."""
+    """Return (address, port, whether it also uses UDP) for each port that a node listens on."""
     ports = [(node.http_address, node.http_port, False), (node.dns_address, node.dns_port, True)]
     ports += [(node.bind_address, node.rpc_port, False), (node.https_address, node.https_port, False)]
     ports.append((node.grpc_address, node.grpc_port, False))
@@ -89,10 +89,10 @@ def free_offset(servers: int, clients: int, *, standard: bool = True) -> int:
 
 
 def _reserve(what: str) -> bool:
-    """Reserve ports under a name in Linux' abstract socket namespace; the reservation ends with this process."""
+    """Reserve ports under a name in Linux's abstract socket namespace; the reservation ends with this process."""
     name = f"\0lictor-{what}"
     if any(stored.getsockname() == name.encode() for stored in _reserved):
-        return True  # this process had them before, and they are free again
+        return True  # this process reserved them earlier, and they are free again
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
         sock.bind(name)

@@ -134,7 +134,7 @@ def spawn(
 
 
 def descendants(pid_file: Path) -> list[Process]:
-    """Return what the process of a pid file has started in its session, even if it has exited itself."""
+    """Return the other processes in the session that a pid file's process leads, even if it has exited."""
     leader = Process.read(pid_file)
     if leader is None:
         return []
@@ -143,7 +143,7 @@ def descendants(pid_file: Path) -> list[Process]:
         with suppress(OSError):  # it has exited, or belongs to another user
             if pid == leader.pid or os.getsid(pid) != leader.pid or (stat := _stat(pid)) is None:
                 continue
-            # Once the leader is dead, its pid may have been reused. Some programs overwrite their environment.
+            # A dead session leader's pid may have been reused. Some programs overwrite their environment.
             if leader.state() != DEAD or marker in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
                 found.append(Process(pid, stat[1]))
     return found
@@ -178,7 +178,7 @@ def stop_all(pid_files: Mapping[str, Path], timeout_s: float) -> list[str]:
 
 
 def reap() -> None:
-    """Collect the exit status of ended processes that this one started. Several threads may call it at once."""
+    """Collect the exit status of child processes that have exited. Several threads may call it at once."""
     for pid, child in list(_children.items()):
         if child.poll() is not None:
             _children.pop(pid, None)  # another thread may have reaped it meanwhile

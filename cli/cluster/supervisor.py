@@ -83,7 +83,7 @@ class Supervisor:
         return Api(self.http_addr(name), wait_s=wait_s, token=self.token)
 
     def process(self, name: str) -> Process | None:
-        """Return the process that the node's pid file names, dead or not."""
+        """Return the process in the node's pid file, even if it has exited."""
         return Process.read(self.layout.pid(name))
 
     def state(self, name: str) -> str:
@@ -101,11 +101,11 @@ class Supervisor:
             if not leader:
                 raise CliError("the cluster has no leader at the moment. See: lictor cluster status")
             return leader
-        fitting = [name for name in names if name.startswith(typed)]
-        if len(fitting) == 1:
-            return fitting[0]
-        known = ", ".join(fitting or names)
-        raise UsageError(f"{typed!r} {'could be' if fitting else 'is not a node of this cluster, which has'} {known}")
+        matches = [name for name in names if name.startswith(typed)]
+        if len(matches) == 1:
+            return matches[0]
+        known = ", ".join(matches or names)
+        raise UsageError(f"{typed!r} {'could be' if matches else 'is not a node of this cluster, which has'} {known}")
 
     def find_all(self, words: Iterable[str]) -> list[str]:
         """Like :meth:`find`, but the name of a service stands for all its instances."""
@@ -126,7 +126,7 @@ class Supervisor:
 
         starting = [name for name in names if self.state(name) == DEAD]
         if all(self.state(name) == DEAD for name in self.names):
-            self.layout.partition.unlink(missing_ok=True)  # it ended with the processes
+            self.layout.partition.unlink(missing_ok=True)  # the partition ended when the processes exited
         require_free_ports(self.config.nodes[name] for name in starting)
         ensure_local_pki(self.config)
         for name in starting:
@@ -135,7 +135,7 @@ class Supervisor:
         return starting
 
     def missing_servers(self) -> list[str]:
-        """Return the servers that are not running if there is no quorum; otherwise an empty list."""
+        """If there is no quorum, return the servers that are not running; otherwise return an empty list."""
         missing = [name for name in self.servers if self.state(name) != RUNNING]
         return missing if len(missing) * 2 >= len(self.servers) else []
 
@@ -203,13 +203,13 @@ class Supervisor:
 
         With ``one_way`` these nodes drop what the others send, and the others still get what these send.
         """
-        inside, external = set(names), [name for name in self.names if name not in names]
+        isolated, external = set(names), [name for name in self.names if name not in names]
         if not external:
             raise UsageError("lictor cluster partition: at least one node must stay on the other side")
         for name in self.names:
-            if self.state(name) == RUNNING and (name in inside or not one_way):
-                self._block(name, external if name in inside else sorted(inside), one_way=one_way)
-        self.layout.partition.write_text("\n".join(sorted(inside)))
+            if self.state(name) == RUNNING and (name in isolated or not one_way):
+                self._block(name, external if name in isolated else sorted(isolated), one_way=one_way)
+        self.layout.partition.write_text("\n".join(sorted(isolated)))
 
     def cut_off(self) -> list[str]:
         """Return the nodes that a partition cuts off from the others."""
@@ -316,7 +316,7 @@ def log_end(path: Path, lines: int) -> str:
 
 
 def remove(layout: Layout) -> None:
-    """Delete everything a local cluster wrote, but nothing that it did not."""
+    """Delete everything a local cluster wrote, and nothing else."""
     record = layout.record
     created = (
         [Path(path) for path in record.created] if record else [layout.directory / "data", layout.directory / "tls"]

@@ -35,7 +35,7 @@ def print_row(row: dict[str, Any], args: Args) -> None:
 
 
 def print_rows(args: Args, found: list[dict[str, Any]], columns: rows.Columns, *, policies: bool = False) -> None:
-    """Print a table, or JSON. Set ``policies`` if the rows are policies, which lists return without their rules."""
+    """Print a table, or JSON. Set ``policies`` if the rows are policies, whose rules the list API omits."""
     text = text_of_rows(found, policies=policies) if called_as_consul() and not args.on("json") else None
     if text is None:
         rows.print_rows(args, found, columns)
@@ -135,7 +135,7 @@ def _templated_policies(args: Args, before: str) -> list[dict[str, Any]]:
 
 
 def variables(args: Args) -> dict[str, str]:
-    """Return the variables that ``-var`` gives, as NAME:VALUE or NAME=VALUE. Raises :class:`UsageError`."""
+    """Return the variables set with ``-var``, as NAME:VALUE or NAME=VALUE. Raises :class:`UsageError`."""
     found: dict[str, str] = {}
     for text in args.many("var"):
         name, mark, value = re.split("([:=])", text, maxsplit=1) if re.search("[:=]", text) else (text, "", "")

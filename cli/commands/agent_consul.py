@@ -25,7 +25,7 @@ from raftstate.model.input_warnings import WarningsTo, lenient
 if TYPE_CHECKING:
     from node.consul_config.agent import ConsulAgent
 
-MEMORY = Path("/dev/shm")  # noqa: S108 - the directory made in it is ours alone
+MEMORY = Path("/dev/shm")  # noqa: S108 - the directory created in it is private
 SUFFIXES = (".json", ".hcl")
 READY = "Consul agent running!"
 """The log line that programs wait for after starting ``consul agent``."""

@@ -38,7 +38,7 @@ _KEYS = """
 """
 """FLAG=KEY:KIND:VALUE, where VALUE is the placeholder in the help."""
 
-_HELPS = {
+_HELP_TEXTS = {
     "advertise": "address advertised to other nodes (default: the host's private address)",
     "bind": "bind address for cluster traffic (default 0.0.0.0)",
     "bootstrap-expect": "number of servers to wait for before bootstrapping the cluster",
@@ -63,7 +63,7 @@ _HELPS = {
 def _flag(spec: str) -> tuple[str, str, str, Flag]:
     name, _, rest = spec.partition("=")
     key, kind, *value = rest.split(":", 2)
-    help = _HELPS.get(name, f"sets the Consul configuration key {key}")
+    help = _HELP_TEXTS.get(name, f"sets the Consul configuration key {key}")
     flag = Flag(name, help, value[0] if value else "VALUE", parse=_number if kind == "whole" else str,
                 switch=kind == "truth", many=kind in ("texts", "map"))  # fmt: skip
     return name, key, kind, flag
@@ -81,7 +81,7 @@ CONSUL_FLAGS = tuple(flag for _, _, _, flag in _ALL)
 
 
 def lists_of(args: Args) -> dict[str, Any]:
-    """Return the list values from flags, which go before the list items from files."""
+    """Return the list values from flags, which precede the list items from files."""
     found: dict[str, Any] = {}
     for name, key, kind, _ in _ALL:
         if kind == "texts" and args.given(name):

@@ -47,7 +47,7 @@ def apply(args: Args) -> int:
     existing = current_rows(api, wanted, prune=args.on("prune"))
     wanted.changed_secrets = changed_secrets(api, wanted, existing)
     changes = plan_with_entry_jwts(api, wanted, existing, prune=args.on("prune"))
-    _require_together(changes, existing)
+    _reject_conflicts(changes, existing)
     if not args.on("json"):
         show(changes)
     if changes and args.on("dry-run"):
@@ -98,25 +98,25 @@ def write(api: Api, changes: list[Change]) -> None:
         except CliError as error:
             if written:
                 note(f"{written} of {len(changes)} changes were written.")
-            raise _advised(error) if isinstance(error, Rejected) else error from None
+            raise _with_hint(error) if isinstance(error, Rejected) else error from None
         written += len(part)
         if len(parts) > 1:
             note(f"Part {number} of {len(parts)}: {written} of {len(changes)} changes")
 
 
 def _check(api: Api, changes: list[Change]) -> None:
-    """Have the agent validate the changes. Raises what writing them would, or warns if it cannot tell."""
+    """Have the agent validate the changes. Raises the error that a write would; warns if it cannot validate."""
     try:
         api.put("/v1/batch/check", body(changes))
     except Rejected as error:
-        if error.status == 403:  # a token that may only read is enough to detect drift
+        if error.status == 403:  # a read-only token is enough to detect drift
             reason = "the token may not write them"
         elif error.status in (404, 405):
             reason = "it runs an older release"
         elif error.status == 413 and len(parts_of(changes)) > 1:
             reason = "they are too large for one request"
         else:
-            raise _advised(error) from None
+            raise _with_hint(error) from None
         note(f"Warning: the agent did not validate the changes, because {reason}. Applying them may still fail")
 
 
@@ -145,7 +145,7 @@ def _json(change: Change) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _require_together(changes: list[Change], held: list[Row]) -> None:
+def _reject_conflicts(changes: list[Change], held: list[Row]) -> None:
     """Reject conflicting entries. This runs on the client, so that it covers dry runs with read-only tokens."""
     from raftstate.chain import problem_together, stored_kinds
     from raftstate.chain.plan_limits import size_problem
@@ -161,7 +161,7 @@ def _require_together(changes: list[Change], held: list[Row]) -> None:
             raise CliError(problem)
 
 
-def _advised(error: Rejected) -> CliError:
+def _with_hint(error: Rejected) -> CliError:
     text = str(error)
     if error.status == 409:
         text += ". Run the command again to compute a new plan"

@@ -34,14 +34,14 @@ class EmptyFile(UsageError):
 
 def documents_in(text: str, path: str) -> list[dict[str, Any]]:
     """Return the documents in the text of a file; see `read_documents`."""
-    name, looks = named(path), _guessed(text)
+    name, detected = named(path), _detect_format(text)
     if not text.replace("---", "").strip():
         raise EmptyFile(f"{name} is empty: it must contain {', '.join(SECTIONS)}")
-    kind = SUFFIXES.get(Path(path).suffix) or looks
+    kind = SUFFIXES.get(Path(path).suffix) or detected
     found: list[Any] = []
-    if looks != kind:
+    if detected != kind:
         with contextlib.suppress(UsageError):  # the content may not match the file extension
-            found = _parsed(text, looks, name)
+            found = _parsed(text, detected, name)
     if not found or not all(isinstance(document, dict) for document in found):
         found = _parsed(text, kind, name)
     if not all(isinstance(document, dict) for document in found):
@@ -53,7 +53,7 @@ def _parsed(text: str, kind: str, name: str) -> list[Any]:
     return _yaml_documents(text, name) if kind == YAML else [parsed(text, kind, name)]
 
 
-def _guessed(text: str) -> str:
+def _detect_format(text: str) -> str:
     first = first_line(text)
     return JSON if first.startswith("{") else YAML if _YAML_LINE.match(first) else HCL
 
@@ -156,7 +156,7 @@ def _hcl(value: Any, indent: str) -> str:
         lines = (f"{inner}{name} = {_hcl(one, inner)}\n" for name, one in zip(names, value.values(), strict=True))
         return f"{{\n{''.join(lines)}{indent}}}" if value else "{}"
     if isinstance(value, list | tuple):
-        # A heredoc ends with its line, so no comma can follow it.
+        # A heredoc's end marker must be alone on its line, so no comma can follow it.
         items = [json.dumps(one, ensure_ascii=False) if isinstance(one, str) else _hcl(one, inner) for one in value]
         if not any(isinstance(one, Mapping) for one in value):
             return f"[{', '.join(items)}]"

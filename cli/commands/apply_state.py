@@ -63,7 +63,7 @@ class StoredRows:
             try:
                 rows = list(reader(self._api) if reader else _entries_of_kind(self._api, row.kind))
             except CliError:
-                rows = []  # an error in the file is reported first; otherwise `current_rows` reports this one
+                rows = []  # report errors in the file first; `current_rows` raises this error later
             self._kinds[row.kind] = {item.name: item for item in rows}
         return self._kinds[row.kind].get(row.name) == row
 
@@ -106,7 +106,7 @@ def roles(api: Api) -> Iterator[Row]:
 
 
 def keys(api: Api, names: Iterable[str]) -> Iterator[Row]:
-    """Yield those of the keys that exist."""
+    """Yield the named keys, skipping those that do not exist."""
     for name in names:
         prefix = _addressable_prefix(name)
         response = api.get(f"/v1/kv/{quote(prefix)}", {} if prefix == name else {"recurse": ""}, allow_404=True)

@@ -88,7 +88,7 @@ class Archive:
             self._tar.addfile(entry, io.BytesIO(data))
 
     def close(self) -> None:
-        """Write the end of the file."""
+        """Finish and close the archive."""
         with self._writing():
             self._tar.close()
 
@@ -125,7 +125,7 @@ class _Capture:
         self._api, self._archive = api, archive
         self.secrets = (api.token, api.basic_auth)
         self.missing: dict[str, str] = {}
-        """Why something is not in the archive, by its name."""
+        """The reason why each missing item could not be collected, by name."""
 
     def json(self, name: str, path: str) -> None:
         """Add an API response."""

@@ -83,7 +83,7 @@ def read_text(source: str, bytes_max: int = BYTES_MAX) -> str:
 def text_of(provided: str, *, if_empty: str = "") -> str:
     """Return the argument itself, a file's content for ``@FILE``, or stdin for ``-``.
 
-    An empty file raises :class:`UsageError`, unless ``if_empty`` describes its effect for a warning.
+    An empty file raises :class:`UsageError`. If ``if_empty`` describes its effect, a warning is printed instead.
     """
     if provided != "-" and not provided.startswith("@"):
         return provided
@@ -135,7 +135,7 @@ def parsed(text: str, kind: str, name: str) -> Any:
 
 
 def lower_keys(value: dict[str, Any], name: str) -> dict[str, Any]:
-    """Return an object's fields by their names in lower case. Raises :class:`UsageError` where two conflict."""
+    """Return an object's fields with lowercase names. Raises :class:`UsageError` if two names conflict."""
     found: dict[str, Any] = {}
     for key, inner in value.items():
         if found.get(key.lower(), inner) != inner:

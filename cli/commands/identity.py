@@ -22,7 +22,7 @@ commands = Commands()
 
 
 def _subject(args: Args, command: str) -> dict[str, str]:
-    """Return the identity that the flags name; both -service-id and -service name an instance of that service."""
+    """Return the identity that the flags select. Together, -service-id and -service select one instance."""
     if args.given("service-id") and args.given("service") and not args.given("serial"):
         return {"Kind": "instance", "Value": args.text("service-id"), "Service": args.text("service")}
     provided = [flag for flag in _KINDS if args.given(flag)]

@@ -16,10 +16,8 @@ if TYPE_CHECKING:  # a slow import that the family's other commands do not need
 
 SINCE_S = 3600.0
 FRESH_S = 3.0
-"""How long to wait for the next report: sidecars report every 2 s while traffic is being watched, otherwise every 15
-s.
-"""
-EXIT_CUT = 2
+"""How long to wait for the next report. Sidecars report every 2 s while traffic is watched, otherwise every 15 s."""
+EXIT_WOULD_BLOCK = 2
 _COLOURS = {"cut": "red", "allowed": "green", "depends": "yellow"}
 
 commands = Commands()
@@ -28,7 +26,7 @@ commands = Commands()
 def _request_fresh_reports(api: Api) -> None:
     """Have the sidecars report what they have counted since their last report."""
     index = api.get("/v1/mesh/traffic").headers.get("X-Consul-Index", "0")
-    for _ in range(2):  # from the sidecars to their agents, and from these to the servers
+    for _ in range(2):  # from the sidecars to their agents, and from the agents to the servers
         blocking = {"index": index, "wait": f"{FRESH_S:.0f}s"}
         index = api.get("/v1/mesh/traffic", blocking, held_s=FRESH_S).headers.get("X-Consul-Index", "0")
 
@@ -120,8 +118,8 @@ def _notes(seen: Mapping[str, Any], since: float, rows: list[Row], held: list[Ro
     requested = time_text(since)
     if since < time.time() - KEEP_S - 1:
         yield f"a pair of services is forgotten {KEEP_S / 86400:.0f} days after its last call."
-    if late := [f"{node} since {at}" for node, at in sorted(seen["Since"].items()) if at > requested]:
-        yield f"agents remember traffic only while they run: {named(late)}. Earlier calls are not included."
+    if started_late := [f"{node} since {at}" for node, at in sorted(seen["Since"].items()) if at > requested]:
+        yield f"agents remember traffic only while they run: {named(started_late)}. Earlier calls are not included."
     if seen["Silent"]:
         yield f"no report from the agents of {named(seen['Silent'])}: calls to their services may be missing."
     if uncounted := seen.get("Uncounted"):
@@ -137,9 +135,9 @@ def _notes(seen: Mapping[str, Any], since: float, rows: list[Row], held: list[Ro
     ]
     if refused:
         yield f"denied calls are excluded: {named(refused)}."
-    wide = [row.name for row in held if row.name not in names]
-    if wide and not pruned:
-        yield f"these intentions allow more than was observed: {named(wide)}. -apply -prune deletes them."
+    too_broad = [row.name for row in held if row.name not in names]
+    if too_broad and not pruned:
+        yield f"these intentions allow more than was observed: {named(too_broad)}. -apply -prune deletes them."
 
 
 @commands.add(
@@ -195,4 +193,4 @@ def simulate(args: Args) -> int:
                 for row in effects
             ],
         )  # fmt: skip
-    return EXIT_CUT if args.on("detailed-exitcode") and any(row["Effect"] == "cut" for row in effects) else 0
+    return EXIT_WOULD_BLOCK if args.on("detailed-exitcode") and any(row["Effect"] == "cut" for row in effects) else 0

@@ -37,7 +37,7 @@ class _Stopped(CliError):
 
 @contextmanager
 def _signals(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
-    """Forward signals to the program; before it starts, they abort the wait. A terminal sends it Ctrl-C itself."""
+    """Forward signals to the program; before it starts, they abort the wait. It gets Ctrl-C from the terminal."""
 
     def handle(number: int, _: FrameType | None) -> None:
         if not child:
@@ -155,7 +155,7 @@ def lock(args: Args) -> int:
     if limit < 1:
         raise UsageError("lictor lock: flag -n must be at least 1")
     give_up_at = time.monotonic() + (args.seconds("timeout", 0.0) or float("inf"))
-    say_step = note if args.on("verbose") else lambda text: None
+    log_step = note if args.on("verbose") else lambda text: None
     child: list[subprocess.Popen[bytes]] = []
     with _signals(child):
         api, name = Api.of(args), args.text("name", f"lictor lock for {prefix}")
@@ -165,14 +165,14 @@ def lock(args: Args) -> int:
             else Semaphore(api, prefix, ttl_s, name, _FORWARDED, limit)
         )
         try:
-            say_step(f"Waiting for the lock {session_lock.key}")
+            log_step(f"Waiting for the lock {session_lock.key}")
             session_lock.open()
             session_lock.acquire(give_up_at)
-            say_step("The lock is held")
+            log_step("The lock is held")
             code = _run(session_lock, command, child, stdin=args.on("pass-stdin") or not args.given("pass-stdin"))
         finally:
             session_lock.release()
-            say_step("The lock is released")
+            log_step("The lock is released")
     if args.given("child-exit-code") or called_as_consul():
         if code:
             note(f"{command[0]} exited with code {code}")

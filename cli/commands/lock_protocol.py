@@ -27,7 +27,7 @@ from cli.output import note
 
 LOCK_FLAGS = 0x2DDCCBC058A50C18
 SEMAPHORE_FLAGS = 0xE0F69A2BAA414DE0
-"""The values by which Consul's client library recognises its keys."""
+"""The KV flag values by which Consul's client library recognises its keys."""
 RETRY_S = 0.5
 RETRYABLE = (NoLeader, NoAgent, OutcomeUnknown)
 """Errors that are worth retrying."""
@@ -46,7 +46,7 @@ class SessionLock(ABC):
     def __init__(self, api: Api, prefix: str, ttl_s: float, name: str, forwarded: Iterable[signal.Signals]) -> None:
         self.api = replace(api, wait_s=ttl_s / 3, query={})
         self.prefix, self.key, self.ttl_s = prefix, f"{prefix}/.lock", ttl_s
-        self._patient_api = api
+        self._long_timeout_api = api
         self._name = name
         self._blocked = tuple(forwarded)
         self.good_until = 0.0
@@ -55,15 +55,15 @@ class SessionLock(ABC):
 
     @abstractmethod
     def _try(self, index: int, wait_s: float) -> tuple[bool, int]:
-        """Try to acquire it, waiting up to ``wait_s``. Return (whether it is held, the next index)."""
+        """Try to acquire the lock, waiting up to ``wait_s``. Return (whether it is held, the next index)."""
 
     @abstractmethod
     def _holds(self, index: int, wait_s: float) -> tuple[bool, int]:
-        """Wait for a change or the timeout, then return (whether the session still holds it, the index)."""
+        """Wait for a change or the timeout, then return (whether the session still holds the lock, the index)."""
 
     @abstractmethod
-    def _give_back(self) -> None:
-        """Release it, and remove its keys if no other session uses them."""
+    def _release_keys(self) -> None:
+        """Release the lock, and remove its keys if no other session uses them."""
 
     def open(self) -> None:
         """Create the session."""
@@ -72,12 +72,12 @@ class SessionLock(ABC):
         signal.pthread_sigmask(signal.SIG_BLOCK, self._blocked)
         try:
             self.good_until = time.monotonic() + self.ttl_s
-            self.session = self._patient_api.put("/v1/session/create", body).json()["ID"]
+            self.session = self._long_timeout_api.put("/v1/session/create", body).json()["ID"]
         finally:
             signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked)
 
     def acquire(self, give_up_at: float) -> None:
-        """Wait to acquire it. Raises :class:`CliError` at ``give_up_at`` (monotonic), or on a permanent error."""
+        """Wait for the lock. Raises :class:`CliError` at ``give_up_at`` (monotonic), or on a permanent error."""
         index = 0
         while True:
             try:
@@ -126,12 +126,12 @@ class SessionLock(ABC):
         if not self.session:
             return
         try:
-            self._give_back()
+            self._release_keys()
         except (Rejected, *RETRYABLE) as error:
             note(f"the lock {self.key} was not released ({error}); it expires in {self.ttl_s:g} s")
 
     def _put(self, key: str, value: bytes, flags: int, **params: str) -> bool:
-        return bool(self._patient_api.put(key_path(key), value, {**params, "flags": str(flags)}).json())
+        return bool(self._long_timeout_api.put(key_path(key), value, {**params, "flags": str(flags)}).json())
 
     def _read(self, path: str, index: int, wait_s: float, **params: str) -> tuple[list[dict[str, Any]], int]:
         """Return the rows and their index, once it differs from ``index`` or the time has passed."""
@@ -165,13 +165,13 @@ class Lock(SessionLock):
         rows, index = self._read(key_path(self.key), index, wait_s)
         return bool(rows) and rows[0].get("Session") == self.session, index
 
-    def _give_back(self) -> None:
+    def _release_keys(self) -> None:
         self._put(self.key, b"", LOCK_FLAGS, release=self.session)
-        self._patient_api.put(f"/v1/session/destroy/{self.session}")
+        self._long_timeout_api.put(f"/v1/session/destroy/{self.session}")
         rows, _ = self._read(key_path(self.key), 0, 0.0)
         if rows and rows[0]["Flags"] == LOCK_FLAGS and not rows[0].get("Session"):
             params = {"cas": str(rows[0]["ModifyIndex"])}
-            self._patient_api.write("DELETE", key_path(self.key), params=params)
+            self._long_timeout_api.write("DELETE", key_path(self.key), params=params)
 
 
 class Semaphore(SessionLock):
@@ -220,14 +220,14 @@ class Semaphore(SessionLock):
         state = {"Limit": self.limit, "Holders": dict.fromkeys(sorted(holders), True)}
         return self._put(self.key, json.dumps(state).encode(), SEMAPHORE_FLAGS, cas=str(row_index))
 
-    def _give_back(self) -> None:
+    def _release_keys(self) -> None:
         with suppress(OtherUse):  # in which case there is no slot to release
             holders, row_index, _ = self._holders(0, 0.0)
             while self.session in holders and not self._write_holders(holders - {self.session}, row_index):
                 holders, row_index, _ = self._holders(0, 0.0)
-        self._patient_api.write("DELETE", key_path(f"{self.prefix}/{self.session}"))
-        self._patient_api.put(f"/v1/session/destroy/{self.session}")
+        self._long_timeout_api.write("DELETE", key_path(f"{self.prefix}/{self.session}"))
+        self._long_timeout_api.put(f"/v1/session/destroy/{self.session}")
         with suppress(OtherUse):
             holders, row_index, _ = self._holders(0, 0.0)
             if row_index and not holders:
-                self._patient_api.write("DELETE", key_path(self.key), params={"cas": str(row_index)})
+                self._long_timeout_api.write("DELETE", key_path(self.key), params={"cas": str(row_index)})

@@ -27,7 +27,7 @@ def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
 def is_healthy(found: dict[str, Any]) -> bool:
     """Whether nothing is failing or unknown. Agents of older releases list only problems."""
     return bool(
-        found["Healthy"] if "Healthy" in found else all(trouble["Level"] >= INFO for trouble in found["Troubles"])
+        found["Healthy"] if "Healthy" in found else all(problem["Level"] >= INFO for problem in found["Troubles"])
     )
 
 

@@ -17,7 +17,7 @@ commands = Commands()
 
 
 def distance_s(one: dict[str, Any], other: dict[str, Any]) -> float:
-    """Return the seconds of round-trip time between two coordinates (Vivaldi, with heights and adjustments)."""
+    """Return the round-trip time in seconds between two coordinates (Vivaldi, with heights and adjustments)."""
     distance = math.dist(one["Vec"], other["Vec"]) + float(one["Height"]) + float(other["Height"])
     adjusted = distance + float(one["Adjustment"]) + float(other["Adjustment"])
     return adjusted if adjusted > 0 else distance

@@ -1,4 +1,4 @@
-"""``lictor snapshot``: save, restore and inspect the replicated state, one file with a checksum."""
+"""``lictor snapshot``: save, restore and inspect the replicated state as a single checksummed file."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def _read(path: Path, on_chunk: Callable[[bytes], None]) -> SnapshotSummary:
 
 
 def _write_whole(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
-    """Write a file under a temporary name, sync and check it, then rename it. Return what it holds."""
+    """Write a file under a temporary name, sync and check it, then rename it. Return its summary."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)

@@ -34,7 +34,7 @@ class View:
     leader: str
     services: list[dict[str, Any]]
     refused: list[dict[str, Any]]
-    """Pairs that were denied, or would have been without audit mode; most recent first."""
+    """Source and destination pairs that were denied, or would have been without audit mode; most recent first."""
     silent: list[str]
 
 
@@ -81,7 +81,7 @@ def last_denial(pair: dict[str, Any]) -> str:
 
 
 def cells(service: dict[str, Any]) -> tuple[object, ...]:
-    """Return a service's row, below :data:`HEAD`."""
+    """Return a service's table row; :data:`HEAD` lists the columns."""
     sidecars = f"{service['Ready']}/{service['Sidecars']}"
     errors, measured = service["ErrorsPerSecond"], service["P99Ms"] or not service["CallsPerSecond"]
     return (

@@ -10,7 +10,7 @@ from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import note, say
 
-_SCREENS = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
+_DISPLAY_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 """Variables that are set where a browser can open a window."""
 
 commands = Commands()
@@ -29,7 +29,7 @@ def ui(args: Args) -> None:
     say(address)
     if args.on("print"):
         return
-    if not any(os.environ.get(name) for name in _SCREENS) or not webbrowser.open(address):
+    if not any(os.environ.get(name) for name in _DISPLAY_VARIABLES) or not webbrowser.open(address):
         note(
             "No browser is available. From another host, run ssh -L 8500:127.0.0.1:8500 THIS_HOST and open the "
             "same URL"

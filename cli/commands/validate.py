@@ -47,7 +47,7 @@ def subject_of(path: str, text: str) -> str:
         return "agent" if _has_bootstrap_entries(content) else "mesh"
     if keys & {"name", "kind"}:  # a bare service definition, or a configuration entry
         return "entry" if "kind" in keys and "service" not in keys else "services"
-    if _has_form_of_rules(content):
+    if _looks_like_acl_rules(content):
         return "rules"
     agents = keys & {*KEYS, *OLD_NAMES, *TABLES}
     return "agent" if agents - SHARED_KEYS or not agents & {"service", "services"} else "services"
@@ -75,14 +75,14 @@ def problems_of(path: str, text: str, rows: list[Row]) -> Iterator[str]:
         yield str(error).removeprefix(path).lstrip(": ")
 
 
-def _is_agents(path: str, text: str) -> bool:
+def _is_agent_config(path: str, text: str) -> bool:
     try:
         return subject_of(path, text) == "agent"
     except CliError:
         return False  # the per-file check reports the error
 
 
-def agents_problems(texts: Mapping[str, str]) -> Iterator[str]:
+def agent_config_problems(texts: Mapping[str, str]) -> Iterator[str]:
     """Yield the problems in an agent's configuration, and print the keys that are not needed."""
     from node.consul_config.translate import Refused
     from node.errors import ConfigErrors, NodeError
@@ -119,8 +119,8 @@ def _rules_problem(text: str) -> str:
         return str(error)
 
 
-def _has_form_of_rules(content: dict[str, Any]) -> bool:
-    """Whether all keys are those of rules, as in ``acl = "read"`` and ``key "config/" { … }``."""
+def _looks_like_acl_rules(content: dict[str, Any]) -> bool:
+    """Whether all keys are ACL rule keys, as in ``acl = "read"`` and ``key "config/" { … }``."""
     from raftstate.acl.rules import NAMED, SINGLETON_RESOURCES
 
     return all(
@@ -206,8 +206,8 @@ def validate(args: Args) -> int:
             texts[path] = text
         else:
             warn(f"{path} is empty")
-    if args.given("config-format") or any(_is_agents(path, text) for path, text in texts.items()):
-        found += agents_problems(texts)
+    if args.given("config-format") or any(_is_agent_config(path, text) for path, text in texts.items()):
+        found += agent_config_problems(texts)
     else:
         rows: list[Row] = []
         found += [f"{path}: {problem}" for path, text in texts.items() for problem in problems_of(path, text, rows)]

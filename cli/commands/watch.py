@@ -22,7 +22,7 @@ RETRY_S, RETRY_S_MAX = 1.0, 60.0
 _UNKNOWN = object()
 
 Query = tuple[str, list[tuple[str, str]]]
-"""A path of the API and its parameters."""
+"""An API path and its parameters."""
 
 commands = Commands()
 
@@ -43,7 +43,7 @@ _TYPES: dict[str, tuple[str, tuple[str, ...], tuple[str, ...]]] = {
 
 
 def query_of(args: Args) -> Query:
-    """Return the query that the flags describe. Raises :class:`UsageError` for a flag of another type."""
+    """Return the query that the flags describe. Raises :class:`UsageError` for a flag of another watch type."""
     kind = args.text("type")
     if kind not in _TYPES:
         raise UsageError(f"lictor watch: -type must be one of {', '.join(_TYPES)}, not {kind!r}")

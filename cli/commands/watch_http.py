@@ -65,7 +65,7 @@ class HttpHandler:
 
 
 def handler_of(config: Any) -> HttpHandler:
-    """Return what ``http_handler_config`` describes. Raises :class:`UsageError`."""
+    """Return the handler that ``http_handler_config`` describes. Raises :class:`UsageError`."""
     if isinstance(config, list) and len(config) == 1:
         config = config[0]  # an HCL block parses as a list
     if not isinstance(config, Mapping):
@@ -76,11 +76,11 @@ def handler_of(config: Any) -> HttpHandler:
     url, headers = str(fields.get("path") or ""), fields.get("header") or {}
     try:
         target = urlsplit(url)
-        right = target.scheme in ("http", "https") and bool(target.hostname) and "@" not in target.netloc
-        right = right and target.port != 0
+        is_valid = target.scheme in ("http", "https") and bool(target.hostname) and "@" not in target.netloc
+        is_valid = is_valid and target.port != 0
     except ValueError:
-        right = False
-    if not right:
+        is_valid = False
+    if not is_valid:
         raise UsageError(
             "http_handler_config: path must be a URL such as http://127.0.0.1:8080/changed, without credentials"
         )

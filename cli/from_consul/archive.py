@@ -36,7 +36,7 @@ _DURATIONS = (
     "RequestTimeout",
     "IdleTimeout",
 )
-"""Fields that the file has in nanoseconds, and the API as text."""
+"""Fields that the file stores as nanoseconds and the API returns as strings."""
 _TIMES = ("ExpirationTime",)
 _OWN = ("LocallyRegisteredAsSidecar",)
 """Fields that the API does not show."""
@@ -142,7 +142,7 @@ def _register(found: dict[str, Any], request: Mapping[str, Any]) -> None:
 
 
 def _plain(value: Any, name: str = "") -> Any:
-    """Return a value as the API's JSON has it."""
+    """Convert a value to its JSON form in the API."""
     if isinstance(value, dict):
         texts = {key.decode(): item for key, item in value.items() if item not in (None, b"")}
         return {key: _plain(item, key) for key, item in texts.items() if key not in _OWN}
@@ -156,6 +156,6 @@ def _plain(value: Any, name: str = "") -> Any:
 
 
 def _time(value: bytes) -> str:
-    """Return a time of Go's binary form: a version, seconds since the year 1, nanoseconds, a zone."""
+    """Decode a time in Go's binary format: version, seconds since the year 1, nanoseconds and zone."""
     time = _YEAR_1 + datetime.timedelta(seconds=int.from_bytes(value[1:9], "big"))
     return time.isoformat().replace("+00:00", "Z")

@@ -20,7 +20,7 @@ METHOD, RULE = "auth method", "binding rule"
 HIDDEN = "<hidden>"
 """The placeholder for a secret that the token may not read."""
 AGENT_CHECK = "serfHealth"
-"""The check that every node with an agent has, and no other."""
+"""The check that a node has if and only if it runs an agent."""
 
 _ONE_DATACENTER = "Lictor has one datacenter, and no partitions or peers"
 _EXACT = ("Weights", "Weight", "Config", "Meta")
@@ -49,7 +49,7 @@ class Content:
     rows: list[Row] = field(default_factory=list)
     skipped: list[Skipped] = field(default_factory=list)
     kinds: set[str] = field(default_factory=set)
-    """The kinds that were read. Of others nothing is known."""
+    """The kinds that were read. Nothing is known about the others."""
     agents: set[str] = field(default_factory=set)
     """Names of the nodes on which agents run."""
 
@@ -199,15 +199,15 @@ def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], che
 
 
 def with_results(row: Row, here: Row) -> Row:
-    """Return a node with this cluster's results for the checks that this cluster's agents run."""
+    """Return the node's row, keeping the current results of the checks that this cluster's agents run."""
     if not is_set(row.fields.get("Meta", {}), EXTERNAL_NODE):
         return row
     found = here.fields.get("Checks", {})
     checks = {NODE_HEALTH: found[NODE_HEALTH]} if NODE_HEALTH in found else {}
     for id, check in row.fields.get("Checks", {}).items():
-        made_here = id in found and (id == NODE_HEALTH or is_runnable(check.get("Definition") or {}))
-        own = {key: value for key, value in found[id].items() if key in _RESULT} if made_here else {}
-        checks[id] = (_without(check, _RESULT) | own) if made_here else check
+        runs_here = id in found and (id == NODE_HEALTH or is_runnable(check.get("Definition") or {}))
+        own = {key: value for key, value in found[id].items() if key in _RESULT} if runs_here else {}
+        checks[id] = (_without(check, _RESULT) | own) if runs_here else check
     return replace(row, fields=row.fields | {"Checks": checks}) if checks else row
 
 
@@ -231,8 +231,11 @@ def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str,
     yield "/v1/catalog/register", bare({**node, **about, "Checks": own})
     services = fields.get("Services", {})
     for id, service in services.items():
-        of_it = [check for check in checks if check.get("ServiceID") == id]
-        yield "/v1/catalog/register", bare({**node, "SkipNodeUpdate": True, "Service": service, "Checks": of_it})
+        service_checks = [check for check in checks if check.get("ServiceID") == id]
+        yield (
+            "/v1/catalog/register",
+            bare({**node, "SkipNodeUpdate": True, "Service": service, "Checks": service_checks}),
+        )
     if before is not None:
         for id in before.fields.get("Services", {}).keys() - services.keys():
             yield "/v1/catalog/deregister", {"Node": after.name, "ServiceID": id}

@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection
 import psutil
 
 POLL_S = 0.1
-GOES_ON_S = 1.0
+STILL_RUNNING_AFTER_S = 1.0
 """If an app is still listening after this long and has no calls in flight, it is not shutting down."""
 
 
@@ -27,8 +27,9 @@ def processes_listening(port: int) -> list[psutil.Process]:
 
 
 async def until_no_more_calls(port: int, live_calls: Callable[[], int]) -> bool:
-    """Wait until the app on ``port`` stops making calls: it has exited, or keeps running without its sidecar. Return
-    False if its processes are not visible.
+    """Wait until the app on ``port`` has exited, or is evidently not shutting down.
+
+    Return False if its processes are not visible.
     """
     found = await asyncio.to_thread(processes_listening, port)
     if not found:
@@ -36,7 +37,7 @@ async def until_no_more_calls(port: int, live_calls: Callable[[], int]) -> bool:
     ended = asyncio.ensure_future(until_ended(found))
     try:
         while not ended.done():
-            await asyncio.wait({ended}, timeout=GOES_ON_S)
+            await asyncio.wait({ended}, timeout=STILL_RUNNING_AFTER_S)
             listening = await asyncio.to_thread(processes_listening, port)
             if listening and not live_calls():
                 break

@@ -38,10 +38,10 @@ STARTING_HEADER = "X-Lictor-Starting"
 """Indicates that the sidecar has no configuration yet, so that a cached one is better than none."""
 HELD_WAIT_S = 10.0
 """How long the agent may keep the stream reserved for another process after that process has exited."""
-ANSWER_TIMEOUT_S = 5.0
-CALLS_AFTER_S = 0.2
+ACK_TIMEOUT_S = 5.0
+TAP_BATCH_S = 0.2
 """How long tapped calls are batched before they are sent."""
-LOOK_EVERY_S = 0.5
+FAILURE_POLL_S = 0.5
 """How often the sidecar checks for new failures while traffic is being watched."""
 SILENCE_S = 30.0
 """The agent sends a line every few seconds; after this long without one the connection counts as dead."""
@@ -75,27 +75,26 @@ class UpdateStream:
         """Cleared while another process is about to take over the stream, so that losing it is not reported."""
         self.ours.set()
         self.replaced = False
-        """Whether another process has taken over. This one still follows the configuration for its remaining calls.
-        """
+        """Whether another process has taken over. This one still applies updates while its calls drain."""
         self.token_error = ""
         """Why the ACL token was rejected; empty while it is valid."""
         self._configured = False
         self._api = api
         self._url = f"{api.endpoint.url}/v1/agent/connect/proxy/{quote(sidecar_id)}/stream"
-        self._answer_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
-        self._answering: asyncio.Task[None] | None = None
+        self._ack_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
+        self._ack_task: asyncio.Task[None] | None = None
         self._body = msgspec.json.encode(definition)
         self._say = say
         self._applied = applied
         """Called after each update that the sidecar has applied."""
-        self._traffic, self._trials = traffic, trials
+        self._traffic, self._prober = traffic, trials
         """Their reports and results are sent to the agent with the acknowledgements."""
-        traffic.on_call, trials.on_outcome = self.answer_soon, self._answer_anew
-        self._look: asyncio.TimerHandle | None = None
+        traffic.on_call, trials.on_outcome = self.answer_soon, self._send_fresh_ack
+        self._failure_timer: asyncio.TimerHandle | None = None
         """The timer that checks for new failures while traffic is being watched."""
         self._former = FormerInstances()
         self._former_sent = True
-        """Whether the agent knows the instances that calls went to before this stream."""
+        """Whether the agent has been told which instances the sidecar used before this stream opened."""
         self._upstreams_known = False
         """Whether the agent has sent the upstreams on this stream."""
         self._delta_decoder = DeltaDecoder()
@@ -157,9 +156,9 @@ class UpdateStream:
                         self.token_error = update.token_error or ""
                         if update.watch is not None:
                             self._traffic.watch(update.watch)
-                            self._look_on()
+                            self._poll_failures()
                         if update.trials is not None:
-                            self._trials.make(update.trials)
+                            self._prober.make(update.trials)
                         yield msgspec.structs.replace(update, watch=None, trials=None)
                         self._version = update.version
                         self._applied()
@@ -201,27 +200,27 @@ class UpdateStream:
             self._former.follow(update.upstreams)
         return update
 
-    def _look_on(self) -> None:
+    def _poll_failures(self) -> None:
         """Report immediately when calls begin to fail."""
-        if self._look is not None:
-            self._look.cancel()
+        if self._failure_timer is not None:
+            self._failure_timer.cancel()
         if self._traffic.is_watched:
-            self._look = asyncio.get_running_loop().call_later(LOOK_EVERY_S, self._look_on)
+            self._failure_timer = asyncio.get_running_loop().call_later(FAILURE_POLL_S, self._poll_failures)
             if self._traffic.begins_to_fail():
-                self._answer_anew()
+                self._send_fresh_ack()
 
     def announce_drain(self) -> None:
         """Report that the sidecar is draining, so that callers use other instances."""
         self._draining = True
-        self._answer_anew()
+        self._send_fresh_ack()
 
     async def close(self) -> None:
         """Close the connection. Idempotent."""
-        await self._trials.close()
-        if self._look is not None:
-            self._look.cancel()
-        if self._answering is not None:
-            answering, self._answering = self._answering, None
+        await self._prober.close()
+        if self._failure_timer is not None:
+            self._failure_timer.cancel()
+        if self._ack_task is not None:
+            answering, self._ack_task = self._ack_task, None
             answering.cancel()
             await asyncio.gather(answering, return_exceptions=True)
         if self._response is not None:
@@ -255,35 +254,35 @@ class UpdateStream:
         """Acknowledge the last update, so that the agent can detect a hung sidecar. One acknowledgement may cover
         several.
         """
-        if self._answering is None or self._answering.done():
-            self._answering = asyncio.get_running_loop().create_task(self._send_answer())
+        if self._ack_task is None or self._ack_task.done():
+            self._ack_task = asyncio.get_running_loop().create_task(self._send_ack())
 
-    def _answer_anew(self) -> None:
+    def _send_fresh_ack(self) -> None:
         """Send a fresh acknowledgement, after the one in flight."""
-        if self._answering is None or self._answering.done():
+        if self._ack_task is None or self._ack_task.done():
             self._answer()
         else:
-            self._answering.add_done_callback(lambda _: None if self._answering is None else self._answer())
+            self._ack_task.add_done_callback(lambda _: None if self._ack_task is None else self._answer())
 
     def answer_soon(self) -> None:
         """Schedule an acknowledgement shortly, batching what accumulates until then."""
-        asyncio.get_running_loop().call_later(CALLS_AFTER_S, self._answer_anew)
+        asyncio.get_running_loop().call_later(TAP_BATCH_S, self._send_fresh_ack)
 
-    async def _send_answer(self) -> None:
+    async def _send_ack(self) -> None:
         while self._session is not None:
             left = self._former.by_upstream() if self._upstreams_known and not self._former_sent else {}
-            timeout = aiohttp.ClientTimeout(total=ANSWER_TIMEOUT_S)
+            timeout = aiohttp.ClientTimeout(total=ACK_TIMEOUT_S)
             now = asyncio.get_running_loop().time()
             answer = msgspec.structs.replace(
                 self._traffic.answer(now, self._version),
                 left=left,
                 draining=self._draining,
-                tried=self._trials.outcomes(),
+                tried=self._prober.outcomes(),
             )
             body = to_json(answer) if answer != SidecarAck() else None
             try:
                 async with self._session.put(
-                    self._answer_url,
+                    self._ack_url,
                     data=body,
                     headers=self._headers(),
                     timeout=timeout,

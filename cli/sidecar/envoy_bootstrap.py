@@ -88,7 +88,7 @@ def bootstrap(
         "node": {
             "id": row["ID"],
             "cluster": row["Proxy"]["DestinationServiceName"],
-            # Envoy resends this after an agent restart, and it is all that the agent needs to know the sidecar. It
+            # Envoy resends this after an agent restart, and the agent needs nothing else to identify the sidecar. It
             # also has the address for Envoy's health checks of upstream instances.
             "metadata": {
                 "lictor.definition": json.dumps(row, sort_keys=True),
@@ -130,7 +130,7 @@ def _agent_cluster(agent: tuple[str, int] | str, token: str, authority: str) -> 
     if token:
         options["http_filters"] = _token_filters()
     if isinstance(agent, str):
-        cluster = _cluster_of_one(AGENT_CLUSTER, "STATIC", {"pipe": {"path": agent}})
+        cluster = _single_endpoint_cluster(AGENT_CLUSTER, "STATIC", {"pipe": {"path": agent}})
     else:
         cluster = _static_cluster(AGENT_CLUSTER, *agent)
     if authority:
@@ -148,12 +148,12 @@ def _agent_cluster(agent: tuple[str, int] | str, token: str, authority: str) -> 
 
 def _static_cluster(name: str, host: str, port: int) -> dict[str, Any]:
     if is_ip(host):
-        return _cluster_of_one(name, "STATIC", _address(host, port))
+        return _single_endpoint_cluster(name, "STATIC", _address(host, port))
     # Envoy resolves localhost to ::1 even if nothing listens there, so it has to try every address.
-    return _cluster_of_one(name, "LOGICAL_DNS", _address(host, port)) | {"dns_lookup_family": "ALL"}
+    return _single_endpoint_cluster(name, "LOGICAL_DNS", _address(host, port)) | {"dns_lookup_family": "ALL"}
 
 
-def _cluster_of_one(name: str, kind: str, address: dict[str, Any]) -> dict[str, Any]:
+def _single_endpoint_cluster(name: str, kind: str, address: dict[str, Any]) -> dict[str, Any]:
     return {
         "name": name,
         "type": kind,
@@ -179,7 +179,7 @@ def _token_filters() -> list[dict[str, Any]]:
     """Return the filters that send the token to the agent.
 
     If the token were in the stream's metadata, any local user could read it in the admin endpoint's ``config_dump``.
-    For a secret, that shows only the name.
+    For a secret, the dump shows only the name.
     """
     kind = _typed(
         "envoy.extensions.http.injected_credentials.generic.v3.Generic",

@@ -1,4 +1,4 @@
-"""The first step of a proxy that follows another process, taken before anything can fail, even its flags."""
+"""The first step of a proxy that replaces another process. It runs before anything can fail, even flag parsing."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from node.host.service_manager import own_kept_sockets
 
 
 def prepare_handover() -> None:
-    """Arrange that if this process exits during startup, its sockets close and a waiting reload fails."""
+    """Ensure that if this process exits during startup, its sockets are closed and a pending reload fails."""
     own_kept_sockets()
     if VARIABLE in os.environ:
         own_reload()

@@ -37,7 +37,7 @@ class Keeper:
 
     @property
     def environment(self) -> dict[str, str]:
-        """The variables by which a sidecar finds its service manager."""
+        """The variables through which a sidecar finds its service manager."""
         return {"NOTIFY_SOCKET": str(self._directory / "notify")}
 
     def _read(self) -> None:

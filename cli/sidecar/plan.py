@@ -45,7 +45,7 @@ class SidecarPlan:
     """How long to wait for the agent, and for a leader of its cluster."""
     command: tuple[str, ...] = ()
     deregister_app: bool = False
-    """Whether the instance was registered for this run of its app, and is deregistered at the end."""
+    """Whether the instance was registered for this run of its app, and is deregistered on exit."""
     gateway: str = ""
     """For a gateway: the kind of its configuration entry."""
     has_ttl_check: bool = False

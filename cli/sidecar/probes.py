@@ -22,16 +22,18 @@ class Prober:
 
     def make(self, trials: Sequence[ProbeRequest]) -> None:
         """Send probes in the background."""
-        for trial in trials:
-            self._tasks.spawn(self._make(trial))
+        for request in trials:
+            self._tasks.spawn(self._make(request))
 
-    async def _make(self, trial: ProbeRequest) -> None:
+    async def _make(self, request: ProbeRequest) -> None:
         config = self._config
         if config.leaf is None:
-            tried = (ProbeResult("certificate", "the caller's sidecar has no certificate yet"),) * len(trial.callees)
+            results = (ProbeResult("certificate", "the caller's sidecar has no certificate yet"),) * len(
+                request.callees
+            )
         else:
-            tried = await try_calls(config.leaf, config.roots, trial.callees)
-        self._outcomes.append(ProbeReport(trial.id, tried))
+            results = await try_calls(config.leaf, config.roots, request.callees)
+        self._outcomes.append(ProbeReport(request.id, results))
         self.on_outcome()
 
     def outcomes(self) -> tuple[ProbeReport, ...]:

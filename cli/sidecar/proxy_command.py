@@ -40,7 +40,7 @@ def _address(flag: str, text: str) -> tuple[str, int]:
 
 
 def _upstream(text: str) -> dict[str, Any]:
-    """Read ``SERVICE:PORT`` or ``SERVICE:ADDRESS:PORT``: where the upstream listens on this host."""
+    """Parse ``SERVICE:PORT`` or ``SERVICE:ADDRESS:PORT``: where the upstream listens on this host."""
     name, _, port_text = text.partition(":")
     if not name or not port_text:
         raise UsageError(f"lictor connect proxy: -upstream must be SERVICE:PORT, not {text!r}")

@@ -25,8 +25,8 @@ class PublicAddress:
 def public_address(config: Mapping[str, Any], host: str, port: int, node_address: str) -> PublicAddress:
     """Return where to listen so that others reach the sidecar at its registered ``host`` and ``port``.
 
-    ``config`` is the proxy's; its ``bind_address`` and ``bind_port`` have precedence. ``host`` may be empty, ``port``
-    0.
+    ``config`` is the proxy's configuration; its ``bind_address`` and ``bind_port`` take precedence. ``host`` may be
+    empty, and ``port`` may be 0.
     """
     bind_port = int(config.get("bind_port") or 0)
     return PublicAddress(

@@ -1,8 +1,8 @@
 """``ExecReload`` of the sidecar and gateway units: ``python -m cli.sidecar.reload PID``.
 
 It signals the proxy, waits for the end of the hot restart, and exits with 1 if that fails. The new process reports
-the result, so this also works if the running one is of an earlier release. It connects as soon as it has started, and
-sends `SUCCEEDED` once it has taken over.
+the result, so this also works if the old process runs an earlier release. The new process connects as soon as it
+starts, and sends `SUCCEEDED` once it has taken over.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ def reload(pid: int) -> None:
 
 
 def _handles_reload(pid: int) -> bool:
-    """Whether a process catches SIGUSR2, which would otherwise end it."""
+    """Whether a process catches SIGUSR2, which would otherwise kill it."""
     caught = re.search(r"^SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
     return caught is not None and bool(int(caught[1], 16) >> (signal.SIGUSR2 - 1) & 1)
 
@@ -85,7 +85,7 @@ def _result(listener: socket.socket) -> str:
 
 
 def main() -> int:
-    """Reload the process that the command line names, and return the exit code."""
+    """Reload the process given on the command line, and return the exit code."""
     try:
         reload(int(sys.argv[1]))
     except (CliError, OSError) as error:

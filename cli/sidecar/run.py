@@ -95,7 +95,7 @@ class Runner:
         self._ttl_refresher: asyncio.Task[None] | None = None
         self._replacing: asyncio.Task[None] | None = None
         self._replaced = False
-        """Whether another process is the sidecar now."""
+        """Whether another process has taken over as the sidecar."""
         self._keeper: Keeper | None = None
         """Tracks the replacement process, if this one has to stay alive."""
 
@@ -148,7 +148,7 @@ class Runner:
                 await asyncio.to_thread(self._deregister)
 
     async def _checked(self, updates: AsyncGenerator[SidecarUpdate, None]) -> AsyncGenerator[SidecarUpdate, None]:
-        """Yield the updates of a process that replaces another, or give up if it could not serve with them."""
+        """Yield updates during a hot restart, and abort the takeover if this process cannot serve with them."""
         late = f"the agent has no complete configuration after {CONFIGURED_WITHIN_S:g} s; can it reach a server?"
         timer = asyncio.get_running_loop().call_later(CONFIGURED_WITHIN_S, self._give_up, late)
         try:
@@ -186,8 +186,8 @@ class Runner:
             return
         from cli.sidecar.keeper import Keeper  # psutil is slow to import
 
-        stays = bool(self.plan.command) or not os.environ.get("NOTIFY_SOCKET")
-        keeper = Keeper() if stays else None
+        stays_alive = bool(self.plan.command) or not os.environ.get("NOTIFY_SOCKET")
+        keeper = Keeper() if stays_alive else None
         stream.ours.clear()
         try:
             successor = await start_successor(self.sidecar.sockets.all(), keeper.environment if keeper else {})
@@ -236,9 +236,9 @@ class Runner:
     async def _until_end(self, running: asyncio.Task[None]) -> int:
         stopped = asyncio.ensure_future(self.stopping.wait())
         ready = asyncio.ensure_future(self.ready.wait())
-        waits: set[asyncio.Future[Any]] = {running, stopped, ready}
+        futures: set[asyncio.Future[Any]] = {running, stopped, ready}
         try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(futures, return_when=asyncio.FIRST_COMPLETED)
             if running.done():
                 await running
                 return 0  # drained through the admin endpoint
@@ -336,7 +336,7 @@ class Runner:
 
     async def _end_child(self) -> None:
         if self._keeper is not None:
-            await asyncio.sleep(ANNOUNCE_S)  # that process announces it
+            await asyncio.sleep(ANNOUNCE_S)  # the replacement process announces the drain
         elif self._stream is not None:
             await self._announce(self._stream)
         self._signal_child(signal.SIGTERM)
@@ -367,17 +367,17 @@ class Runner:
         if config.outside is not None:
             for _, _, changed in difference(self._printed_external, config.outside):
                 for service in changed:
-                    self._say_of(service.name, _external_service_line(service))
+                    self._print_upstream_line(service.name, _external_service_line(service))
             self._printed_external = config.outside
             if not config.outside:
-                self._say_of(
+                self._print_upstream_line(
                     "",
                     "The gateway has no external services: write a terminating-gateway entry named "
                     f"{self.plan.service}",
                 )
         elif self.plan.gateway and config.upstreams_known and not config.upstreams:
             missing = f"The gateway has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
-            self._say_of("", f"{missing} (docs/tasks/ingress.md)")
+            self._print_upstream_line("", f"{missing} (docs/tasks/ingress.md)")
         printed, self._printed_upstreams = self._printed_upstreams, config.upstreams
         for spec in config.upstreams if config.upstreams is not printed else ():
             if spec.error:
@@ -389,9 +389,9 @@ class Runner:
             else:
                 count = len(by_key(_instances(spec)))
                 line = f"upstream {spec.name} routes to {spec.service}, {count} instance{'' if count == 1 else 's'}"
-            self._say_of(spec.name, line)
+            self._print_upstream_line(spec.name, line)
 
-    def _say_of(self, upstream: str, line: str) -> None:
+    def _print_upstream_line(self, upstream: str, line: str) -> None:
         """Print a line about an upstream, unless it is unchanged."""
         if self._upstream_lines.get(upstream) != line:
             self._upstream_lines[upstream] = line
@@ -461,7 +461,7 @@ def _external_service_line(service: ExternalService) -> str:
 
 
 def _instances(upstream: SidecarUpstream) -> Iterable[Endpoint]:
-    """Return the instances that calls may go to, with or without a plan."""
+    """Return the instances that calls may go to, with or without a routing plan."""
     if upstream.plan is None:
         return upstream.endpoints
     return chain.from_iterable(upstream.targets.values())

@@ -19,7 +19,7 @@ from raftstate.model.wire import Wire
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 2.0
 ATTEMPT_S = 10.0
 BRIEF_S = 1.0
-"""How long the servers may take to respond where the agent's cache can be used instead."""
+"""The timeout for requests to the servers that can fall back to the agent's cache."""
 
 
 def is_temporary(error: CliError) -> bool:
@@ -67,12 +67,12 @@ def waiting_text(error: CliError) -> str:
 
 
 class Startup(Wire, frozen=True):
-    """What the agent knows about a sidecar before it registers; the defaults apply to an agent before 0.4.0."""
+    """What the agent knows about a sidecar before it registers; the defaults apply to agents older than 0.4.0."""
 
     reserved_ports: frozenset[int] = frozenset()
-    """Registered for other services and sidecars of the host, which may not have started yet."""
+    """Ports registered for other services and sidecars on the host, which may not have started yet."""
     declared: bool = False
-    """Whether it was registered by something other than the sidecar process itself."""
+    """Whether the sidecar was registered by something other than the sidecar process itself."""
     gateway_kind: str = ""
     """The kind that a gateway last ran as."""
     proxy_defaults: dict[str, Any] | None = None
@@ -86,7 +86,7 @@ def startup_of(api: Api, service: str, instance: str) -> Startup:
 
 
 def briefly(api: Api) -> Api:
-    """Return a client that gives up on the servers soon."""
+    """Return a client with a short timeout and no retries."""
     brief = replace(api, wait_s=min(api.wait_s, BRIEF_S))
     return replace(brief, retry_for_s=0.0) if isinstance(brief, RetryingApi) else brief
 

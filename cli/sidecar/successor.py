@@ -2,8 +2,9 @@
 one drains.
 
 The old process starts the new one with its own command line, so that an upgrade runs the new version. They
-communicate over a socketpair: the sockets by name, an empty line, the new process's id once it runs, ``ready`` once
-it serves, and ``go`` once it is the service's main process.
+communicate over a socketpair. The old process sends the sockets by name, then an empty line. The new one sends its
+PID when it starts, and ``ready`` once it is serving. The old one replies ``go`` once the new one is the service's
+main process.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from contextlib import suppress
 from cli.errors import CliError
 
 VARIABLE = "LICTOR_PREDECESSOR"
-"""The old process's id, and the new one's descriptor of the socketpair."""
+"""The environment variable with the old process's PID and the new one's file descriptor for the socketpair."""
 READY_WITHIN_S = 300.0
 """How long the new process may take. It may wait for its agent; the old one serves meanwhile."""
 IN_BACKGROUND = ("/bin/sh", "-c", '"$@" &', "sh")
@@ -88,7 +89,7 @@ async def start_successor(sockets: Mapping[str, socket.socket], environment: Map
     variables = {**os.environ, **environment, VARIABLE: f"{os.getpid()} {theirs.fileno()}"}
     command = (*IN_BACKGROUND, sys.executable, *sys.orig_argv[1:])
     try:
-        shell = subprocess.Popen(  # noqa: ASYNC220 - a fork, milliseconds
+        shell = subprocess.Popen(  # noqa: ASYNC220 - the fork takes only milliseconds
             command, stdin=subprocess.DEVNULL, pass_fds=(theirs.fileno(),), env=variables
         )
         await asyncio.to_thread(shell.wait)
@@ -129,7 +130,7 @@ def _runs(pid: int) -> bool:
 
 
 def _send(link: socket.socket, sockets: Mapping[str, socket.socket]) -> None:
-    link.settimeout(READY_WITHIN_S)  # the new process reads them first of all
+    link.settimeout(READY_WITHIN_S)  # the new process reads them before doing anything else
     for name, sock in sockets.items():
         socket.send_fds(link, [f"{name}\n".encode()], [sock.fileno()])
     link.sendall(b"\n")

@@ -33,8 +33,8 @@ class TrafficReports:
         self._taken: dict[tuple[str, str], CallerCounts] = {}
         """The counts that the agent already has, by caller and destination."""
         self._due_at = 0.0
-        self._failed, self._fails = 0, False
-        """Failed and denied calls up to the last report, and whether there were new ones in it."""
+        self._failed, self._is_failing = 0, False
+        """The number of failed and denied calls as of the last report, and whether that report increased it."""
         self._calls: deque[TappedCall] = deque(maxlen=CALLS_MAX)
         self.on_call: Callable[[], None] = lambda: None
         """Called when a tapped call is queued."""
@@ -78,13 +78,13 @@ class TrafficReports:
         """Whether calls have started to fail or be denied since the last report. If so, the next report is due at
         once.
         """
-        begins = not self._fails and _failed(self._sidecar.report().traffic) > self._failed
+        begins = not self._is_failing and _failed(self._sidecar.report().traffic) > self._failed
         if begins:
             self._due_at = 0.0
         return begins
 
     def due(self, now: float) -> SidecarTraffic | None:
-        """Return the next report if it is time. ``now``: seconds, by any clock."""
+        """Return the next report if it is due. ``now`` is in seconds, from any clock."""
         if self._watch is None or now < self._due_at:
             return None
         report = self._sidecar.report()
@@ -102,12 +102,11 @@ class TrafficReports:
     def taken(self, report: SidecarTraffic, now: float) -> None:
         """Record that the agent has accepted a report."""
         if self._watch is not None:
-            self._due_at = (
-                now + self._watch.every_s * 0.9
-            )  # reports travel with acknowledgements, whose timing varies slightly
+            # Reports are sent with acknowledgements, whose timing varies slightly.
+            self._due_at = now + self._watch.every_s * 0.9
         self._taken.update({_key(counts): counts for counts in (*report.callers, *report.refused)})
         before, self._failed = self._failed, _failed(self._taken.values())
-        self._fails = self._failed > before
+        self._is_failing = self._failed > before
 
     def answer(self, now: float, version: int) -> SidecarAck:
         """Return the next acknowledgement. ``now`` is as for `due`; ``version`` is the last applied version."""
@@ -134,7 +133,7 @@ class TrafficReports:
 
 
 def _shown(states: tuple[ExternalState, ...]) -> tuple[ExternalState, ...]:
-    """Return as many states as the agent shows. If there are more, failing services come first."""
+    """Return at most `STATES_MAX` states, the most that the agent shows. Failing services take priority."""
     if len(states) <= STATES_MAX:
         return states
     failing = islice(filter(attrgetter("error"), states), STATES_MAX)

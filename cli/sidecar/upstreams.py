@@ -12,12 +12,12 @@ from raftstate.model.address import LOOPBACK, host_port
 
 _SPEC = re.compile(r"(?P<name>[^=:,\s]+)(?:=(?P<service>[^=:,\s]+))?(?::(?P<port>[^=:,\s]+))?")
 _NAME = re.compile(r"[^\W_]([\w.-]*[^\W_])?")
-_SHELLS_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
+_SHELL_VARIABLE = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 
 
 @dataclass(frozen=True)
 class UpstreamSpec:
-    """One upstream as given by the user. Without a ``service``, NAME is looked up, then the port."""
+    """One upstream as given by the user. Without a ``service``, it is resolved by NAME, then by port."""
 
     name: str
     service: str = ""
@@ -31,7 +31,7 @@ class UpstreamSpec:
 
     @property
     def variable(self) -> str:
-        """Return the stem of the environment variables: ``backend-v2`` -> ``BACKEND_V2``."""
+        """Return the prefix of its environment variables: ``backend-v2`` -> ``BACKEND_V2``."""
         return re.sub(r"\W", "_", self.name.upper())
 
     def registration(self, port: int) -> dict[str, Any]:
@@ -69,7 +69,7 @@ def parse_upstream(text: str) -> UpstreamSpec:
 
 
 def merge(*groups: tuple[UpstreamSpec, ...]) -> tuple[UpstreamSpec, ...]:
-    """Merge upstreams from several sources. Duplicates are merged, and conflicts are an error."""
+    """Merge upstreams from several sources. Duplicates are combined, and conflicts are an error."""
     merged: dict[str, UpstreamSpec] = {}
     for spec in (one for group in groups for one in group):
         earlier = merged.get(spec.variable)
@@ -103,7 +103,7 @@ def shell_exports(variables: dict[str, str]) -> Sequence[str]:
     """Return ``export`` lines for a shell. Names that are not valid shell variables are commented out."""
     return [
         f"export {name}={value}"
-        if _SHELLS_NAME.fullmatch(name)
+        if _SHELL_VARIABLE.fullmatch(name)
         else f"# {name}={value}: not a valid shell variable; give the upstream an ASCII name with NAME=SERVICE"
         for name, value in variables.items()
     ]

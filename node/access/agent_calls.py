@@ -38,7 +38,7 @@ _OPEN_VERBS = frozenset({
     v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb,
     mesh.REPORT, mesh.TRAFFIC, mesh.CALLS, mesh.TRY, mesh.TRIED, ListExternal.verb, *AGENT_VERBS,
 })  # fmt: skip
-"""Verbs that need no permission, or check a token themselves."""
+"""RPC verbs that need no permission, or check a token themselves."""
 _READING_VERBS = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb, mesh.SEEN})
 _KEYS = frozenset({"kv.list", "kv.keys", "kv.locked"})
 
@@ -113,7 +113,7 @@ class AgentCalls:
         await self._require(node, token, [Need("service", WRITE, service)])
 
     async def operate(self, node: str, token: str | None, verb: str) -> None:
-        """Authorize a verb. Raises Refused (403)."""
+        """Authorize an RPC verb. Raises Refused (403)."""
         if self.checked(token) and verb not in _OPEN_VERBS:
             await self._require(node, token, [Need("operator", READ if verb in _READING_VERBS else WRITE)])
 
@@ -183,8 +183,8 @@ def _is_own_registration(command: Any, node: str) -> bool:
 
 
 def _registered(held: Any, command: Any) -> set[str]:
-    """Return the services on a node, the service that the command's proxy already fronts, and the proxy's own name if
-    it serves a gateway on that node."""
+    """Return the service names that count as registered on a node: its services, the service that the command's
+    proxy already fronts, and the proxy's own name if it serves a gateway on that node."""
     if not held:
         return set()
     services, service = held["Services"], getattr(command, "service", None)

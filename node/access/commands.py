@@ -18,7 +18,7 @@ from raftstate.state import commands as c
 from raftstate.state.catalog_tables import destination_of
 
 RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
-"""(query, params) -> its value as builtins."""
+"""(query, params) -> the result as built-in types."""
 
 
 async def needs_of(command: Any, ask: RunQuery) -> tuple[Need, ...]:
@@ -35,10 +35,10 @@ async def needs_of(command: Any, ask: RunQuery) -> tuple[Need, ...]:
 
 
 def always_permits(token: Authorizer, command: Any) -> bool:
-    """Whether a token may write a frequent command regardless of the state; False if that depends on the state."""
+    """Fast path for frequent commands: whether the token permits one regardless of the stored state."""
     if isinstance(command, c.KVSet):
         return token.allows("key", command.key, WRITE)
-    # Whatever a registration replaces is a node, or belongs to a node or a service.
+    # A registration can only replace a node, or something that belongs to a node or a service.
     return isinstance(command, c.CatalogRegister) and all(
         token.allows_all(item, WRITE) for item in ("service", "node")
     )
@@ -203,7 +203,7 @@ async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, ask: RunQ
         return needs  # the state machine rejects it
     if _audits(command.entry):  # audit mode suspends the service's intentions
         needs.append(intention_need("*" if KINDS[command.kind].only_name else command.name, WRITE))
-    if KINDS[command.kind].write == "service":  # a mesh-wide writer may route calls anywhere
+    if KINDS[command.kind].write == "service":  # a token with mesh-wide write access may route calls anywhere
         needs += [Need("service", READ, name) for name in _destinations(command)]
     return needs
 

@@ -36,7 +36,7 @@ FREE_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskServers.verb, v.WriteAcl.verb, v.OpenSecrets.verb, v.Logout.verb,
     v.WriteBatch.verb, TRY,
 })  # fmt: skip
-"""Verbs that reveal nothing hidden, or check the token themselves."""
+"""RPC verbs that reveal nothing hidden, or check the token themselves."""
 
 
 class Reader:
@@ -46,7 +46,7 @@ class Reader:
         self.bearer, self._resolve = bearer, resolve
 
     async def renew(self) -> None:
-        """Look the token up again. Raises Refused if it is gone."""
+        """Look the token up again. Raises Refused if it no longer exists."""
         self.bearer = await self._resolve()
 
     def may(self, resource: str, name: str) -> bool:
@@ -58,7 +58,7 @@ class Reader:
         return all(self.bearer.authorizer.allows_all(resource, READ) for resource in resources)
 
     def require(self, need: Need) -> None:
-        """Raise Refused (403) if the token does not meet a need."""
+        """Raise Refused (403) if the token lacks a permission."""
         if unmet := first_unmet(self.bearer, (need,)):
             raise Refused(lacks(self.bearer, unmet), http_status=403)
 

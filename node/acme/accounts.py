@@ -9,7 +9,7 @@ from raftstate.model.acme import AcmeAccount
 
 
 def account_id(form: AcmeEntry, email: str = "") -> str:
-    """Return the ID of an entry's account. Release 0.3.0 includes the email address."""
+    """Return the ID of an entry's account. IDs from release 0.3.0 include the email address."""
     external = form.external_account.key_id if form.external_account is not None else ""
     return " ".join(filter(None, (form.url, email, external)))
 
@@ -17,8 +17,9 @@ def account_id(form: AcmeEntry, email: str = "") -> str:
 def account_for(form: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount | None:
     """Return the stored account for an entry; None if there is none.
 
-    Release 0.3.0 stored one for each email address. A binding may be valid only once, so the oldest is the one that
-    it created. Without a binding, an entry keeps the account that it had, because CAA records may name it.
+    Release 0.3.0 stored one account per email address. An external account binding may be single-use, so the oldest
+    account is the one that it was used for. Without a binding, an entry keeps its previous account, because CAA
+    records may name it.
     """
     found = [one for one in accounts if one.id in (account_id(form), account_id(form, _email_in(one.id)))]
     own = account_id(form, form.email) if form.external_account is None else ""

@@ -34,7 +34,7 @@ Publish = Callable[[str, str, str], Awaitable[None]]
 
 @asynccontextmanager
 async def published(challenges: Iterable[AcmeChallenge], publish: Publish) -> AsyncIterator[dict[str, str]]:
-    """Add the records, and remove them afterwards. Yields why records could not be added, by host."""
+    """Add the records, and remove them afterwards. Yields the errors from adding them, by host."""
     records, failed = [], {}
     try:
         for one in challenges:

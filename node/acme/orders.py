@@ -40,7 +40,7 @@ log = logging.getLogger("lictor.acme")
 
 POLL_S = 1.0
 CONCURRENCY_MAX = 4
-"""Maximum number of orders that are being placed at a time."""
+"""Maximum number of concurrent orders."""
 PROPAGATION_S, SELF_CHECK_TIMEOUT_S = 10.0, 120.0
 """How long gateways may take to serve the challenge responses before a problem is reported, and how long to wait for
 them in total.
@@ -48,15 +48,15 @@ them in total.
 After that the CA is asked to validate anyway, because it may reach gateways that a server cannot.
 """
 RECHECK_TIMEOUT_S = 30.0
-"""The shorter wait of an order that leaves out failed hosts: the others have had the full wait already."""
-ASK_RENEWAL_EVERY_S = 6 * 3600.0
+"""The shorter timeout when an order is retried without its failed hosts; the others already had the full wait."""
+RENEWAL_POLL_S = 6 * 3600.0
 """How often to poll the CA for its suggested renewal time."""
 WRITE_RETRY_S = 5.0
 """Delay after a failed write."""
 
 
 class Secrets(Protocol):
-    """Encrypts under the cluster key."""
+    """Encrypts and decrypts with the cluster key."""
 
     def seal(self, name: str, secret: str) -> bytes: ...
 
@@ -90,7 +90,7 @@ class CertificateOrders:
         self._slots, self._accounts = asyncio.Semaphore(CONCURRENCY_MAX), asyncio.Lock()
         self._asked_at: dict[str, float] = {}
         """When each certificate's suggested renewal time was last polled."""
-        self._same_hosts: WeakValueDictionary[tuple[str, frozenset[str]], asyncio.Lock] = WeakValueDictionary()
+        self._host_locks: WeakValueDictionary[tuple[str, frozenset[str]], asyncio.Lock] = WeakValueDictionary()
         """Locks by directory and hosts."""
         self._usable: dict[str, tuple[int, bool]] = {}
         """Whether each stored certificate can be served, with the ModifyIndex at which that was checked."""
@@ -150,7 +150,7 @@ class CertificateOrders:
             listeners = self._listeners(name)
             challenge = challenge_for(form, listeners)
             return self._order(name, replace(form, challenge=challenge), entry.modify_index) if listeners else None
-        if row.certificate and now - self._asked_at.get(name, 0.0) > ASK_RENEWAL_EVERY_S:
+        if row.certificate and now - self._asked_at.get(name, 0.0) > RENEWAL_POLL_S:
             self._asked_at[name] = now
             return self._poll_renewal_time(name, form)
         return None
@@ -167,7 +167,7 @@ class CertificateOrders:
 
     async def _is_usable(self, row: AcmeCertificate) -> bool:
         """Whether gateways can serve a stored certificate. The keys in a backup of another cluster cannot be
-        opened, and an older release may have stored a certificate for another key."""
+        decrypted, and an older release may have stored a certificate that does not match its key."""
         index, usable = self._usable.get(row.name, (None, False))
         if index != row.modify_index:
             try:
@@ -178,7 +178,7 @@ class CertificateOrders:
             self._usable[row.name] = row.modify_index, usable
         return usable
 
-    def _can_open(self, name: str, sealed: bytes) -> bool:
+    def _can_decrypt(self, name: str, sealed: bytes) -> bool:
         """Whether a secret was encrypted with this cluster's key."""
         try:
             self._secrets.opened(name, sealed)
@@ -210,9 +210,9 @@ class CertificateOrders:
             self._ordering.discard(name)
 
     async def _outcome(self, name: str, form: AcmeEntry) -> AcmeCertificate:
-        """Order a certificate. Return the row with it, or with the failure and the time of the next attempt."""
+        """Order a certificate. Return a row with the certificate, or with the error and the next retry time."""
         try:
-            return await self._ordered_in_turn(name, form, SELF_CHECK_TIMEOUT_S)
+            return await self._order_under_lock(name, form, SELF_CHECK_TIMEOUT_S)
         except (NodeError, RaftError) as error:
             log.warning("acme: no certificate for %s: %s", name, error)
             failures = self._row(name).failures + 1
@@ -235,14 +235,14 @@ class CertificateOrders:
             if not (hosts := schedule.fallback_hosts(form, current, failed, time.time())):
                 break
             try:
-                return await self._ordered_in_turn(name, replace(form, hosts=hosts), RECHECK_TIMEOUT_S), problem
+                return await self._order_under_lock(name, replace(form, hosts=hosts), RECHECK_TIMEOUT_S), problem
             except (NodeError, RaftError) as next_error:
                 error, problem = next_error, f"{problem}; {next_error}"
         return self._row(name), problem
 
-    async def _ordered_in_turn(self, name: str, form: AcmeEntry, check_s: float) -> AcmeCertificate:
-        # Let's Encrypt returns an open order again for the same hosts, and only one key can finalize it.
-        async with self._same_hosts.setdefault((form.url, frozenset(form.names)), asyncio.Lock()):
+    async def _order_under_lock(self, name: str, form: AcmeEntry, check_s: float) -> AcmeCertificate:
+        # Let's Encrypt reuses a pending order for the same hosts, and only one key can finalize it.
+        async with self._host_locks.setdefault((form.url, frozenset(form.names)), asyncio.Lock()):
             row = await self._ordered(name, form, check_s)
         log.info("acme: %s has a new certificate; next renewal at about %s", name, row.renew_at)
         return row
@@ -327,7 +327,7 @@ class CertificateOrders:
 
         async with self._accounts:
             rows = self._store().of(AcmeAccounts).rows.values()
-            account = account_for(form, [row for row in rows if self._can_open(row.id, row.sealed_key)])
+            account = account_for(form, [row for row in rows if self._can_decrypt(row.id, row.sealed_key)])
             if account is None:
                 id = account_id(form)
                 account = AcmeAccount(id, self._secrets.seal(id, new_account_key()))

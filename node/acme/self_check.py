@@ -16,7 +16,7 @@ from raftstate.model.address import host_port
 from raftstate.model.internal_address import internal_address_kind
 
 CONNECT_S = 3.0
-ANSWER_BYTES_MAX = 8192
+RESPONSE_BYTES_MAX = 8192
 
 
 async def addresses_of(host: str) -> list[str] | None:
@@ -26,7 +26,7 @@ async def addresses_of(host: str) -> list[str] | None:
     """
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):  # the latter for a label that is too long
+    except (OSError, UnicodeError):  # UnicodeError: a label that is too long
         return None
     return [one for one in dict.fromkeys(str(one[4][0]) for one in found) if not internal_address_kind(one)]
 
@@ -65,7 +65,7 @@ async def _by_http(address: str, challenge: AcmeChallenge) -> bool:
         head = b"GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n"
         writer.write(head % (challenge_path(challenge.token), challenge.host.encode()))
         data = b""
-        while len(data) < ANSWER_BYTES_MAX and (more := await reader.read(ANSWER_BYTES_MAX)):
+        while len(data) < RESPONSE_BYTES_MAX and (more := await reader.read(RESPONSE_BYTES_MAX)):
             data += more
         return data.rstrip().endswith(challenge.answer.encode())
     finally:

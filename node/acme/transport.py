@@ -23,12 +23,12 @@ from node.version import LICTOR_VERSION
 
 REQUEST_TIMEOUT_S, BYTES_MAX = 30.0, 1024 * 1024
 NONCE_ATTEMPTS, ATTEMPTS, RETRY_S, RETRY_AFTER_MAX_S = 10, 6, 1.0, 120.0
-"""A longer ``Retry-After`` ends the attempt, and schedules the next one."""
+"""A ``Retry-After`` above `RETRY_AFTER_MAX_S` ends the attempt, and determines when the next one starts."""
 
 
 @dataclass(frozen=True)
 class Response:
-    """A response of the CA."""
+    """A response from the CA."""
 
     status: int
     headers: Mapping[str, str]
@@ -36,7 +36,7 @@ class Response:
 
     @property
     def document(self) -> dict[str, Any]:
-        """The body as a JSON object; empty if it is none."""
+        """The body as a JSON object; empty if it is not one."""
         try:
             found = json.loads(self.body)
         except (ValueError, RecursionError):

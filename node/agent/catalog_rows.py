@@ -48,7 +48,7 @@ def without_output(row: Check) -> Check:
 
 
 def under_name(command: CatalogRegister, node: str) -> CatalogRegister:
-    """Rewrite a registration for the node's name in the catalog, omitting the liveness check that it has there."""
+    """Rewrite a registration to use the node's name in the catalog. Omit the liveness check, which exists there."""
     service = command.service
     return replace(
         command,

@@ -1,6 +1,6 @@
 """Connectivity probes from an instance on this host, run by its sidecar or else by this agent.
 
-Envoys and sidecars of older releases cannot run probes. The agent then uses the instance's leaf certificate.
+Envoy and sidecars of older releases cannot run probes. The agent then uses the instance's leaf certificate.
 """
 
 from __future__ import annotations

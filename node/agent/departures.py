@@ -22,7 +22,7 @@ class Departures:
     def __init__(self) -> None:
         self._routed_to: Instances = {}
         self._left: dict[Key, Endpoint] = {}
-        """No longer routed to, still registered."""
+        """Instances that are no longer routed to, but are still registered."""
         self._gone: dict[Key, Endpoint] = {}
 
     @property

@@ -43,12 +43,12 @@ class ExternalServices:
         self._agents, self._nodes = held.hold("health.agents"), held.hold("catalog.nodes")
         self._linked: dict[str, GatewayLink] = {}
         self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
-        """By service, with the function that unsubscribes from each view."""
+        """The views of each service, with the function that unsubscribes from each view."""
         self._stale: set[str] = set()
         self._everyone: Entry | None = None
         self._built: dict[str, ExternalService] = {}
         self._jwts: dict[str, tuple[JwtRequirement, ...]] = {}
-        """By service, if its intentions require any."""
+        """The JWT requirements of each service whose intentions have any."""
         self._services: tuple[ExternalService, ...] | None = None
         self._hosts: tuple[str, ...] = ()
         self._hosts_are_current: Callable[[], bool] = lambda: False

@@ -59,9 +59,9 @@ class GatewayCertificates:
         self._entries: dict[CertificateRef, tuple[View, Callable[[], None]]] = {}
         """Each view, with the function that unsubscribes from it."""
         self._ready: dict[CertificateRef, tuple[ListenerCertificate, ...]] = {}
-        """What `_stored` returned, until its view changes."""
+        """The results of `_stored`, each cached until its view changes."""
         self._with_keys: dict[CertificateRef, ListenerCertificate] = {}
-        """The last certificate of each entry whose key is known."""
+        """For each entry, the latest certificate whose key is known."""
         self._keyless: dict[CertificateRef, str] = {}
         """Certificates whose keys must be fetched."""
         self._fetched: dict[str, str] = {}

@@ -60,7 +60,7 @@ class GatewayListeners:
 
         ``require_hosts`` requests a leaf certificate that also covers the given hosts.
         """
-        self._name_hosts = require_hosts
+        self._require_hosts = require_hosts
         self._certificates, self._challenges = certificates, GatewayChallenges(held)
         self._source, self._address, self._options, self._held = source, address, options, held
         self._entry: View = held.hold("config.get", {"kind": API_GATEWAY.name, "name": source.service})
@@ -98,7 +98,7 @@ class GatewayListeners:
             form, hosts = self._older.memo("listeners", self._ingress_gateway_listeners)
         else:
             form, hosts = self._entry.memo("listeners", self._api_gateway_listeners)
-        self._name_hosts(hosts)
+        self._require_hosts(hosts)
         if form is not self._retained:
             self._retained = form
             self._certificates.retain(form.listeners)

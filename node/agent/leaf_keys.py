@@ -1,4 +1,4 @@
-"""Keys, CSRs and certificates of leaves. Pure, except for key generation.
+"""Leaf certificates, their keys and CSRs. Pure, except for key generation.
 
 :mod:`node.agent.leaf` imports this module on first use, because the cryptography package takes 7 MiB that an agent
 without sidecars never needs.

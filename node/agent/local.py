@@ -24,7 +24,7 @@ from raftstate.model.catalog import (
 )
 
 Item = tuple[Literal["node", "service", "check"], str]
-"""A row of this node in the catalog: the node's own, a service's by id, or a check's by id."""
+"""Identifies one of this node's catalog rows: the node itself, or a service or check by id."""
 NODE_ITEM: Item = ("node", "")
 
 
@@ -80,7 +80,7 @@ class LocalState:
         self.services: dict[str, LocalService] = {}
         self.checks: dict[str, LocalCheck] = {}
         self.ports: Counter[int] = Counter()
-        """How many services have each port."""
+        """How many services use each port."""
         self._checks_of: dict[str, dict[str, LocalCheck]] = {}
         """By service id; empty for checks of the node."""
         self._listeners: list[Callable[[Item], None]] = []
@@ -96,7 +96,7 @@ class LocalState:
             listener(item)
 
     def put_service(self, definition: ServiceDefinition, token: str = "", origin: SidecarOrigin = NO_ORIGIN) -> None:
-        """Add or replace a service; its checks are put after it."""
+        """Add or replace a service; the caller adds its checks afterwards."""
         service_id = definition.service_id()
         if (before := self.services.get(service_id)) is not None:
             self.ports[before.row.port] -= 1
@@ -105,7 +105,7 @@ class LocalState:
         self.changed(("service", service_id))
 
     def drop_service(self, service_id: str) -> LocalService | None:
-        """Remove a service; its checks are dropped before it."""
+        """Remove a service; the caller removes its checks first."""
         dropped = self.services.pop(service_id, None)
         if dropped is not None:
             self.ports[dropped.row.port] -= 1

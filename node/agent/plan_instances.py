@@ -21,7 +21,7 @@ from raftstate.model.sidecar import Endpoint, Instances, by_key
 
 
 class PlanInstances:
-    """Watches the services that a plan routes to, and those with instances that it recently routed to.
+    """Watches the services that a plan routes to, and those whose instances it recently stopped routing to.
 
     The exposed dictionaries are replaced rather than mutated. Unchanged values keep their object identity.
     """
@@ -29,9 +29,9 @@ class PlanInstances:
     def __init__(self, held: HeldViews) -> None:
         self._held = held
         self.endpoints: dict[str, tuple[Endpoint, ...]] = {}
-        """By target."""
+        """The endpoints of each target."""
         self.targets: dict[str, Target] = {}
-        """The plan's targets. A protocol registered by their instances overrides the one from entries."""
+        """The plan's targets. A protocol registered by their instances overrides configuration entries."""
         self._wanted: Mapping[str, Target] = {}
         self._by_service: dict[str, dict[str, Target]] = {}
         self._protocols: dict[str, str] = {}
@@ -44,7 +44,7 @@ class PlanInstances:
         """Targets that have left the plan."""
         self._departures = Departures()
         self._followed: bool | None = None
-        """The ``routed`` for which the departures are current; None after a change."""
+        """The value of ``routed`` with which the departures were last updated; None if they are stale."""
 
     @property
     def protocol(self) -> str:

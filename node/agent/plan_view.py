@@ -1,4 +1,4 @@
-"""The plan in a view, which a server sends whole or, for a gateway's listener, as rows."""
+"""The routing plan in a view, which a server sends whole or, for a gateway's listener, as rows."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftstate.model.plan import TABLES, Plan
 
 
 class PlanView:
-    """Assembles a plan from its rows. Parts that have not changed stay the same objects."""
+    """Assembles a plan from its rows. Parts that have not changed keep their object identity."""
 
     def __init__(self, view: View) -> None:
         self.view = view
@@ -23,7 +23,7 @@ class PlanView:
         self._plan: Plan | None = None
 
     def plan(self, *, flat: bool) -> Plan | None:
-        """Return the plan; None while it is not known. ``flat``: as gateways of release 0.3.0 need it."""
+        """Return the plan; None while it is not known. ``flat`` selects the form for 0.3.0 gateways."""
         if (rows := self.view.mapped("plan", _typed)) is not self._rows:
             self._assemble(rows)
         plan = self._plan

@@ -16,7 +16,7 @@ class UpstreamDefinition(Upstream, frozen=True):
     """An upstream as registered."""
 
     datacenter: str = ""
-    """Empty, or the agent's own."""
+    """Must be empty or the agent's own datacenter."""
 
 
 class ProxyDefinition(ServiceProxy, frozen=True):
@@ -26,7 +26,7 @@ class ProxyDefinition(ServiceProxy, frozen=True):
     expose: Expose = Expose()
 
     def to_row(self) -> ServiceProxy:
-        """Return the catalog's part."""
+        """Return the fields that are stored in the catalog."""
         return from_fields_of(
             ServiceProxy, self, upstreams=tuple(from_fields_of(Upstream, upstream) for upstream in self.upstreams)
         )

@@ -18,7 +18,7 @@ from raftstate.model.request_tests import RequestTests
 
 
 class RequestRules:
-    """Watches both kinds. There are few such entries, so all sidecars of an agent share one view per kind."""
+    """Watches both entry kinds. There are few such entries, so all sidecars of an agent share one view per kind."""
 
     def __init__(self, held: HeldViews) -> None:
         self._limits = held.hold("config.list", {"kind": REQUEST_LIMITS.name})

@@ -1,6 +1,6 @@
 """The configuration stream of one sidecar, built from views of the catalog.
 
-A change in a view is sent in the next turn of the event loop. A section is sent when it differs from the one sent
+A change in a view is sent in the next event loop iteration. A section is sent when it differs from the one sent
 last. Sections that are not known yet, because no server was reached, are left out: the sidecar keeps those it has.
 """
 
@@ -55,7 +55,7 @@ from raftstate.model.sidecar_changes import Accepts, DeltaEncoder
 ENVOY_HOLDER = "of Envoy"
 """Stands in for the process ID in messages about an Envoy's stream."""
 FIRST_LINE_WAIT_S = 3.0
-"""How long the first line waits for all sections; after that it is sent with those that are known."""
+"""How long the first update waits for all sections; after that it is sent with those that are known."""
 
 DEMANDS_EVERY_S = 0.5
 """How often a sidecar reports its demand on shared rate limits."""
@@ -126,7 +126,7 @@ class SidecarFeed:
         self._takes_over = False
         self._version = 0
         self._configured = 0
-        """Version of the last line that changed the configuration."""
+        """Version of the last update that changed the configuration."""
         self._sent: dict[str, Any] = {}
         self._upstreams: list[UpstreamFeed] = []
         self._views, self._held = views, HeldViews(views, self._wake.set)
@@ -136,7 +136,7 @@ class SidecarFeed:
             return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, self._held)
 
         self._registered_upstreams, self._mirrors = UpstreamSet(feed_of), UpstreamSet(feed_of)
-        """The targets of mirrored requests."""
+        """The registered upstreams, and the targets of mirrored requests."""
         self._sources: View | None = None
         """The intentions with this sidecar as their source; watched only if an upstream is specified by port."""
         # Views that `updates` acquires:
@@ -218,7 +218,7 @@ class SidecarFeed:
 
     @property
     def version(self) -> int:
-        """Version of the last line."""
+        """Version of the last update."""
         return self._version
 
     def is_current(self, applied: int) -> bool:
@@ -247,13 +247,13 @@ class SidecarFeed:
         self._wake.set()
 
     def close(self, *, deregistered: bool = False) -> None:
-        """End the stream. If ``deregistered``, the last line tells the sidecar that it was deregistered."""
+        """End the stream. If ``deregistered``, the last update tells the sidecar that it was deregistered."""
         self._closed = True
         self._registered = self._registered and not deregistered
         self._wake.set()
 
     def suspend(self, token_error: str) -> None:
-        """End the stream because the sidecar's ACL token is no longer valid. The last line makes the sidecar reject
+        """End the stream because the sidecar's ACL token is no longer valid. The last update makes the sidecar reject
         incoming calls: it cannot learn of revoked intentions any more."""
         self.token_error = token_error
         self._suspended.set()
@@ -385,7 +385,7 @@ class SidecarFeed:
             "self": self._self(bundle) if bundle is not None and self._entries_known else None,
             "leaf": leaf.leaf,
             "roots": _bundle(bundle) if bundle is not None and bundle.roots else None,
-            # A sidecar admits nothing without intentions, and must not before it knows which headers to remove.
+            # Withhold intentions until the headers to strip are known: without them, a sidecar denies all calls.
             "intentions": decided if self._trust.known else None,
             "jwt_providers": self._providers.of(
                 (
@@ -439,8 +439,8 @@ class SidecarFeed:
         services = [self._proxy.destination_service_name]
         if self._external is not None:
             services += filter(self._external.includes, self._rules.tested_services())
-        of_tests = (target for service in services for target in self._rules.mirror_targets(service, time.time()))
-        targets = sorted({*of_tests, *of_routes})
+        from_entries = (target for service in services for target in self._rules.mirror_targets(service, time.time()))
+        targets = sorted({*from_entries, *of_routes})
         upstreams = [Upstream(target, upstream_name=f"copies for {target}") for target in targets]
         return self._mirrors.follow(upstreams, self._proxy.local_service_port)
 

@@ -14,7 +14,7 @@ TICK_S = 0.05
 
 
 class Echo(BaseHTTPRequestHandler):
-    """One connection of a client."""
+    """Handles one client connection."""
 
     protocol_version = "HTTP/1.1"
 

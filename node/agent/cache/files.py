@@ -21,7 +21,7 @@ T = TypeVar("T")
 
 BATCH = 16
 PAUSE_FACTOR = 20
-"""Writes that are not urgent take at most a twentieth of the time."""
+"""Non-urgent writes are spaced out so that at most a twentieth of the time is spent on them."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
 
 Content = Callable[[], msgspec.Struct]
@@ -29,7 +29,7 @@ Content = Callable[[], msgspec.Struct]
 
 
 class CacheFiles:
-    """The files below one directory. Of several changes to a file, only the last is written."""
+    """The files below one directory. Pending changes to a file are coalesced into one write."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -51,7 +51,7 @@ class CacheFiles:
             except (OSError, ValueError, msgspec.DecodeError) as error:
                 log.warning("%s cannot be read and is removed from the cache: %s", path, error)
             with suppress(OSError):
-                path.unlink()  # or the temporary file of an interrupted write, which may hold a key
+                path.unlink()  # damaged, or left by an interrupted write; it may hold a key
         return found
 
     def put(self, folder: str, key: str, content: Content | None, *, urgent: bool = True) -> None:
@@ -81,7 +81,7 @@ class CacheFiles:
             self._urgent.clear()
             began = time.monotonic()
             for _ in range(0, len(self._pending), BATCH):
-                # Newest first: a revoked intention must not wait for the first files of a large gateway.
+                # Newest first: a revoked intention must not queue behind the initial files of a large gateway.
                 pending = [self._pending.popitem() for _ in range(min(BATCH, len(self._pending)))]
                 batch = {path: content() if content is not None else None for path, content in pending}
                 await asyncio.to_thread(self._write, batch)
@@ -102,4 +102,4 @@ class CacheFiles:
                     log.warning("cannot write %s, so sidecars may need a server to start: %s", path, error)
                 self._failing = True
                 with suppress(OSError):
-                    path.unlink()  # an outdated file could allow what has been denied since
+                    path.unlink()  # an outdated file could allow what has since been denied

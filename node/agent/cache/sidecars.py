@@ -33,7 +33,7 @@ SWEEPS = 10
 
 
 class SidecarFile(msgspec.Struct, frozen=True):
-    """The file of a sidecar."""
+    """A sidecar's cache file."""
 
     id: str
     service: str
@@ -47,11 +47,11 @@ class SidecarFile(msgspec.Struct, frozen=True):
 class _Sidecar:
     file: SidecarFile
     unused_s: float = 0.0
-    """For how long it has been deregistered while the cluster had a leader."""
+    """How long it has been deregistered while the cluster had a leader."""
 
 
 class SidecarCache:
-    """The cached views of all sidecars. ``on_forget`` is called with the id of a sidecar that leaves the cache."""
+    """The cached views of all sidecars. ``on_forget`` is called with the id of each evicted sidecar."""
 
     def __init__(
         self,
@@ -122,14 +122,14 @@ class SidecarCache:
         return self._saved[view_id]
 
     def release(self, view_id: str) -> None:
-        """Release a view; with its last user it leaves the cache."""
+        """Release a view; it is evicted once its last user has released it."""
         saved = self._saved[view_id]
         saved.users -= 1
         if not saved.users and not self._stopped:
             self._saved.pop(view_id).remove()
 
     def keep(self, file: SidecarFile) -> None:
-        """Keep these views for a sidecar, replacing those kept so far. All of them are in use."""
+        """Keep these views for a sidecar, replacing those kept so far. They must already be acquired."""
         known = self._sidecars.get(file.id)
         if known is None or known.file == file:
             return
@@ -155,7 +155,9 @@ class SidecarCache:
             await asyncio.sleep(RESTORING_POLL_S)
 
     async def _sweep(self) -> None:
-        """Forget deregistered sidecars. A restart deregisters too, so not immediately, and not without a leader."""
+        """Evict deregistered sidecars after a delay, because a restarting sidecar also deregisters. Time without a
+        leader does not count.
+        """
         keep_s = self._options.cache_keep_s
         while True:
             await asyncio.sleep(keep_s / SWEEPS)
@@ -180,7 +182,7 @@ class SidecarViews:
     def __init__(self, cache: SidecarCache, file: SidecarFile) -> None:
         self._cache, self._file = cache, file
         self.is_starting = False
-        """Whether the sidecar has no configuration yet, so that the files are better than nothing."""
+        """Whether the sidecar has no configuration yet, so that even cached data is better than none."""
         self._saved: dict[View, SavedView] = {}
         self._holds = Counter[View]()
         self._changed = False
@@ -207,7 +209,7 @@ class SidecarViews:
             self._changed = True
 
     def complete(self) -> None:
-        """Record that the views held now make a complete configuration: they stay cached after the stream."""
+        """Record that the views held now form a complete configuration, to be cached after the stream ends."""
         if self._changed:
             self._changed = False
             views = frozenset({saved.id for saved in self._saved.values()})

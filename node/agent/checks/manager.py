@@ -167,7 +167,7 @@ class CheckManager:
             if not (aliased.checks.known and aliased.rows.known):
                 return
             rows = [row for row in aliased.checks.typed(Check) if row.service_id in ("", service_id)]
-            if service_id not in aliased.rows.rows:  # with an empty id: the node itself
+            if service_id not in aliased.rows.rows:  # an empty id means the node itself
                 self._set_status(check_id, CRITICAL, f"Service {service_id} could not be found on node {node}")
                 return
         elif service_id and service_id not in self._local.services:

@@ -92,7 +92,7 @@ async def run_probe(probe: Probe, definition: CheckDefinition) -> CheckResult:
 
 
 async def run_check(definition: CheckDefinition, probe: Probe, report: Report, *, is_known: bool = False) -> None:
-    """Repeat a probe until cancelled. The pause begins when a run has ended, so runs never overlap.
+    """Repeat a probe until cancelled. The interval starts when a run ends, so runs never overlap.
 
     ``is_known``: see `Thresholds`.
     """
