@@ -92,7 +92,7 @@ class SignRequest(_Body, frozen=True):
 
 
 class OperatorRequest(_Body, frozen=True):
-    """A request to run a verb (`node.verbs`)."""
+    """A request to run an operator RPC, or *verb* (`node.verbs`)."""
 
     verb: str
     params: dict[str, Any] = {}
@@ -231,12 +231,12 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def encode(body: Any) -> bytes:
-    """Return a body's bytes."""
+    """Serialize a body."""
     return _encoder.encode(body)
 
 
 def decode(data: bytes, kind: type[T]) -> T:
-    """Parse a body. Raises BadRequest that names the field."""
+    """Parse a body. Raises BadRequest, naming the invalid field."""
     try:
         return msgspec.msgpack.decode(data, type=kind)
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError) as error:
@@ -244,7 +244,7 @@ def decode(data: bytes, kind: type[T]) -> T:
 
 
 def read_mode(text: str) -> ReadMode:
-    """Return the mode. Raises BadRequest."""
+    """Parse a read consistency mode. Raises BadRequest."""
     for mode in READ_MODES:
         if mode == text:
             return mode

@@ -27,7 +27,7 @@ class Changes(msgspec.Struct, frozen=True, rename="pascal"):
 def reloaded(running: ClusterConfig, read: ClusterConfig, name: str) -> tuple[ClusterConfig, Changes]:
     """Return the configuration that the node `name` has after a reload of the file, and what has changed.
 
-    Raises ConfigErrors when the file no longer has the node.
+    Raises ConfigErrors if the node is no longer in the file.
     """
     own, wanted = running.node(name), read.node(name)
     live = LIVE_KEYS if own.is_server else LIVE_KEYS + LIVE_CLIENT_KEYS

@@ -7,7 +7,7 @@ LICTOR_VERSION = "0.4.0"
 CONSUL_VERSION, CONSUL_BUILD_DATE = "1.20.0", "2025-01-01T00:00:00Z"
 """The Consul version whose API and CLI Lictor implements; clients use it to detect features."""
 ENVOY_VERSIONS = ("1.40.2", "1.39.3")
-"""The versions of Envoy that agents can configure, the tested one first. Nomad starts that one."""
+"""The versions of Envoy that agents can configure, the tested one first. Nomad uses the first."""
 ENVOY_LOWEST = (1, 39, 1)
 """Older versions allow some requests that permissions deny, and route requests with repeated headers differently."""
 

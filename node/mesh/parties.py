@@ -97,7 +97,7 @@ def blockers(one: Party, service: str) -> Iterator[Reason]:
 
 
 def token_reason(whose: str, node: str, error: str) -> Reason:
-    """Return the reason for a sidecar or gateway whose ACL token was rejected."""
+    """Return the diagnosis for a sidecar or gateway whose ACL token was rejected."""
     return Reason(
         "sidecar",
         f"{whose} no longer receives configuration: {error}",
@@ -137,7 +137,9 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
     external = is_set(app.node.meta, EXTERNAL_NODE)
     outside = external and not own
     critical = [check for check in app.checks if check.status == CRITICAL]
-    maintained = [check for check in critical if check.check_id.startswith((NODE_MAINTENANCE, SERVICE_MAINTENANCE))]
+    maintenance_checks = [
+        check for check in critical if check.check_id.startswith((NODE_MAINTENANCE, SERVICE_MAINTENANCE))
+    ]
     return Party(
         service.id,
         node,
@@ -148,7 +150,7 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
         failing=next(
             (f"{check.name!r}: {_output(check)}" for check in critical if check.check_id != SERF_HEALTH), ""
         ),
-        maintenance=next(iter(maintained), None),
+        maintenance=next(iter(maintenance_checks), None),
         clock=clock,
         revoked=revoked,
         outside=outside,
@@ -163,11 +165,11 @@ def proxied_id(row: InstanceHealth) -> str:
 
 def gateways_among(proxies: Iterable[InstanceHealth], service: str) -> list[str]:
     """Return the terminating gateways that serve an external service; none for a service with sidecars."""
-    answering = {
+    serving = {
         row.service.proxy.destination_service_name if row.service.proxy is not None else row.service.service
         for row in proxies
     }
-    return sorted(answering) if service.lower() not in {name.lower() for name in answering} else []
+    return sorted(serving) if service.lower() not in {name.lower() for name in serving} else []
 
 
 def _sidecar_problem(own: Sequence[InstanceHealth]) -> str:

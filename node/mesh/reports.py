@@ -102,7 +102,7 @@ class SidecarState(_Row, frozen=True):
     outside: tuple[ExternalState, ...] = ()
     """Terminating gateways only: the external services that it serves."""
     tested_by: str = ""
-    """The name of the ``request-tests`` entry that ``tested`` describes last."""
+    """The name of the last ``request-tests`` entry described in ``tested``."""
     observations: ProxyObservations | None = None
     """None unless it is a connected Lictor proxy of release 0.4.0 or later."""
     dependencies: Dependencies | None = None
@@ -128,7 +128,7 @@ class TrialRequest(_Row, frozen=True):
     instance: str
     """The caller. If empty, the agent itself opens plain connections."""
     callees: tuple[tuple[str, str, str], ...]
-    """Service, node and instance of each."""
+    """The service, node and instance ID of each callee."""
     id: str = ""
     """Assigned by the server that forwards the request."""
     own: bool = False

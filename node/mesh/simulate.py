@@ -33,7 +33,7 @@ class Effect(Wire, frozen=True):
 
 
 def changed(held: Iterable[Intention], put: Iterable[Intention], deleted: Iterable[str]) -> list[Intention]:
-    """Return the intentions after a change. ``deleted``: ids."""
+    """Return the intentions after a change. ``deleted`` holds intention IDs."""
     gone = set(deleted)
     after = {intention_key(item): item for item in held if item.id not in gone}
     return list((after | {intention_key(item): item for item in put}).values())
@@ -44,7 +44,7 @@ def simulated(
     before: tuple[Sequence[Intention], bool],
     after: tuple[Sequence[Intention], bool],
 ) -> list[Effect]:
-    """Return the effects of a change on the pairs of ``/v1/mesh/seen``.
+    """Return the effects of a change on the service pairs from ``/v1/mesh/seen``.
 
     ``before`` and ``after``: the intentions, and whether a call that none of them matches is allowed.
     """
@@ -89,31 +89,31 @@ def _row(pair: Mapping[str, Any], effect: str, reason: str, method: str = "", pa
 
 def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tuple[str, ...]]:
     source, destination = Identity(service=pair["Source"]), pair["Destination"]
-    was, will = old.decide(source, destination, ""), new.decide(source, destination, "")
-    if (was.allowed, was.permissions) == (will.allowed, will.permissions):
+    old_decision, new_decision = old.decide(source, destination, ""), new.decide(source, destination, "")
+    if (old_decision.allowed, old_decision.permissions) == (new_decision.allowed, new_decision.permissions):
         return
-    if not will.permissions:
+    if not new_decision.permissions:
         # Without permissions, all of the pair's requests are either allowed or blocked.
-        if will.allowed and (not was.allowed or pair["Refusals"]):
-            yield ALLOWED, _reason(will)
-        elif not will.allowed and (pair["Calls"] or pair["Active"]):
-            yield CUT, _reason(will)
+        if new_decision.allowed and (not old_decision.allowed or pair["Refusals"]):
+            yield ALLOWED, _reason(new_decision)
+        elif not new_decision.allowed and (pair["Calls"] or pair["Active"]):
+            yield CUT, _reason(new_decision)
         return
     known = [request for request in pair["Requests"] if request["Path"]]
     for request in known:
         requested = Request(request["Method"], request["Path"])
-        first = old.decide_request(source, destination, "", requested)
-        then = new.decide_request(source, destination, "", requested)
-        if first.allowed != then.allowed:
-            yield ALLOWED if then.allowed else CUT, _reason(then), request["Method"], request["Path"]
-    if _has_headers(was) or _has_headers(will):
+        old_result = old.decide_request(source, destination, "", requested)
+        new_result = new.decide_request(source, destination, "", requested)
+        if old_result.allowed != new_result.allowed:
+            yield ALLOWED if new_result.allowed else CUT, _reason(new_result), request["Method"], request["Path"]
+    if _has_headers(old_decision) or _has_headers(new_decision):
         yield DEPENDS, "the permissions match on headers, which are not recorded"
     elif len(known) < len(pair["Requests"]) or not known:
         yield DEPENDS, "the permissions apply to each request, and some methods and paths were not recorded"
 
 
 def _reason(decision: Decision) -> str:
-    """Return a description of what made the decision."""
+    """Return a description of the rule behind the decision."""
     if decision.intention is None:
         return decision.reason
     verdict = "allows it" if decision.allowed else "denies it"

@@ -13,9 +13,9 @@ POLL_INTERVAL_S = 1.0
 WATCHED_S = 12.0
 """Sidecars keep reporting every two seconds for at least this long after a read."""
 FRESH_S = 3.0
-"""Time until all sidecars have reported, after a long period without readers."""
+"""How long it takes for all sidecars to report after a long period without readers."""
 FAILURE_DELAY_S = 1.5
-"""Time until newly failing calls are reported, while there are readers."""
+"""How long it takes for new failures to be reported while there are readers."""
 
 
 class MeshView:

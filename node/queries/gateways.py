@@ -17,7 +17,7 @@ from raftstate.model.plan import Plan
 
 
 async def entries_of(backend: Reads) -> Entries:
-    """Return all entries that can be read here."""
+    """Return all configuration entries that the backend can read."""
     rows: list[dict[str, Any]] = (await backend.query("config.list", {"kind": ""})).value
     kinds = ("Kind", "Name", "CreateIndex", "ModifyIndex")
     return {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in kinds} for row in rows}

@@ -44,7 +44,7 @@ def distance(here: Location, other: Location) -> int:
     """Return one of :data:`SAME_NODE`, :data:`SAME_ZONE`, :data:`SAME_REGION`, :data:`ELSEWHERE`."""
     if here.node == other.node:
         return SAME_NODE
-    apart = here.region and other.region and here.region != other.region
-    if here.zone and here.zone == other.zone and not apart:  # two regions may have zones with the same name
+    regions_differ = here.region and other.region and here.region != other.region
+    if here.zone and here.zone == other.zone and not regions_differ:  # zone names may repeat across regions
         return SAME_ZONE
     return SAME_REGION if here.region and here.region == other.region else ELSEWHERE

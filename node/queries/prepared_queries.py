@@ -75,7 +75,7 @@ def _has(meta: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
 async def backend_for(
     whole: Reads, access: AccessControl, query: PreparedQuery, requester: Bearer
 ) -> tuple[Reads, Reader]:
-    """Return the state as a query may read it: with its own token, or else the caller's. Raises Refused (403)."""
+    """Return a backend that reads with the query's own token, or else the caller's. Raises Refused (403)."""
 
     async def resolve() -> Bearer:
         return await access.tokens.resolve_hash(query.token_hash) if query.token_hash else requester

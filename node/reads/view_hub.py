@@ -31,14 +31,14 @@ log = logging.getLogger("lictor.views")
 
 HISTORY_EVENTS = 64
 LAG_WAIT_S = 2.0
-"""How long a server that lags behind a subscriber may take to catch up, before it sends the subscriber elsewhere."""
+"""How long a server that lags behind a subscriber may take to catch up, before the subscriber must try another."""
 REFRESH_PAUSE_MAX_S = 0.05
 THROTTLED_VIEWS = frozenset({"catalog.node_rows", "health.node"})
 """Per-node views, which an agent compares with its own registrations. They are refreshed less often: on a node with
 thousands of services, a refresh takes tens of milliseconds and every registration is a change."""
-PATIENT_PAUSE_FACTOR, PATIENT_PAUSE_MAX_S = 20, 1.0
+THROTTLED_PAUSE_FACTOR, THROTTLED_PAUSE_MAX_S = 20, 1.0
 SLICE_S = 0.004
-SERVED_BETWEEN = 16
+SUBSCRIBERS_PER_BATCH = 16
 """Subscribers that are served between two refreshes of views, so that neither kind of work starves the other."""
 
 
@@ -125,7 +125,7 @@ class _View:
         """Whether a refresh is scheduled."""
         self.owed = 0
         """The number of RPC subscribers waiting to be served."""
-        self.rested_at = 0.0
+        self.next_refresh_at = 0.0
         self._whole: ViewEvent | None = None
         self._news = asyncio.Event()
         self._failure: BaseException | None = None
@@ -201,14 +201,14 @@ def _noop() -> None:
 
 
 class ViewHub:
-    """All views of one node, and the sliced processing of their changes."""
+    """All views of one node. Their changes are processed in short time slices."""
 
     def __init__(self, source: Source, listen: Listen, applied_index: Callable[[], int]) -> None:
         self._source, self._listen, self._applied_index = source, listen, applied_index
         self._views: dict[str, _View] = {}
         self._stale: deque[_View] = deque()
         self._owed: deque[_FedSubscriber] = deque()
-        self._turning = False
+        self._slice_scheduled = False
         self._closed = False
 
     def __len__(self) -> int:
@@ -293,31 +293,31 @@ class ViewHub:
         if view.owed:
             return  # rescheduled when the last of them has been served
         loop = asyncio.get_running_loop()
-        if view.rested_at > loop.time():
-            loop.call_at(view.rested_at, self._due, view)
+        if view.next_refresh_at > loop.time():
+            loop.call_at(view.next_refresh_at, self._due, view)
         else:
             self._due(view)
 
     def _due(self, view: _View) -> None:
         self._stale.append(view)
-        self._schedule_turn()
+        self._schedule_slice()
 
-    def _schedule_turn(self) -> None:
-        if not self._turning and not self._closed and (self._stale or self._owed):
-            self._turning = True
+    def _schedule_slice(self) -> None:
+        if not self._slice_scheduled and not self._closed and (self._stale or self._owed):
+            self._slice_scheduled = True
             asyncio.get_running_loop().call_soon(self._turn)
 
     def _turn(self) -> None:
-        self._turning = False
+        self._slice_scheduled = False
         ends = time.perf_counter() + SLICE_S
         while self._stale or self._owed:
             if self._stale:
                 self._refresh(self._stale.popleft())
-            for _ in range(min(SERVED_BETWEEN, len(self._owed))):
+            for _ in range(min(SUBSCRIBERS_PER_BATCH, len(self._owed))):
                 self._serve(self._owed.popleft())
             if time.perf_counter() >= ends:
                 break
-        self._schedule_turn()
+        self._schedule_slice()
 
     def _refresh(self, view: _View) -> None:
         if self._views.get(view.key) is not view:
@@ -340,8 +340,8 @@ class ViewHub:
         took_s = time.perf_counter() - began
         pause_s = min(REFRESH_PAUSE_MAX_S, 2 * took_s)
         if view.name in THROTTLED_VIEWS:
-            pause_s = min(PATIENT_PAUSE_MAX_S, PATIENT_PAUSE_FACTOR * took_s)
-        view.rested_at = asyncio.get_running_loop().time() + pause_s
+            pause_s = min(THROTTLED_PAUSE_MAX_S, THROTTLED_PAUSE_FACTOR * took_s)
+        view.next_refresh_at = asyncio.get_running_loop().time() + pause_s
 
     def _serve(self, subscriber: _FedSubscriber) -> None:
         view = subscriber.view

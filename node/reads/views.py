@@ -107,11 +107,11 @@ def plan_rows(plan: Plan) -> Rows:
 
 
 def put_changed(rows: Rows, changed: Mapping[tuple[str, str], Any]) -> tuple[Rows, tuple[str, ...]]:
-    """Apply possibly changed instances (None if removed) to a view's rows; return what `difference` would."""
+    """Apply instance updates (None if removed) to a view's rows; return the delta, as `difference` does."""
     upserts: Rows = {}
     deletes = []
-    for place, row in changed.items():
-        key = SEPARATOR.join(place)
+    for instance_key, row in changed.items():
+        key = SEPARATOR.join(instance_key)
         old = rows.get(key)
         if row is None:
             if rows.pop(key, None) is not None:

@@ -1,4 +1,4 @@
-"""The joining host's side of a join: it generates a key, and trades a join token for its first certificate.
+"""The joining host's side of a join: it generates a key, and exchanges a join token for its first certificate.
 
 The server's certificate cannot be verified yet. So the server first proves that it knows the token, with a proof that
 is bound to its certificate (`node.tls.join_tokens`). Only then does the host send its own proof.

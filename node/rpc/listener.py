@@ -31,10 +31,10 @@ ACCEPT_PAUSE_S = 0.1
 BACKLOG = 1024
 ACCEPTS_AT_ONCE = 64
 SILENT_MAX = 256
-"""Connections that have sent nothing yet; beyond this number the oldest is closed."""
+"""Maximum connections that have sent nothing yet; beyond it, the oldest is closed."""
 WAITING_MAX = 1024
 """Maximum connections waiting for their handshake; fewer if they would wait too long."""
-STARTS_A_TURN = 4
+HANDSHAKES_PER_ITERATION = 4
 CROWDED_WAIT_S, CROWDED_FOR_S = 0.1, 1.0
 FULL_PAUSE_S = 0.05
 HANDSHAKE_S_MIN = 0.5
@@ -47,7 +47,7 @@ JOINING_MAX, JOINING_BYTES_MAX, JOINING_S = 32, 64 * 1024, 20.0
 
 @dataclass
 class Joining:
-    """The methods for hosts that have no certificate yet, and the TLS context for them."""
+    """The RPC methods and the TLS context for hosts that have no certificate yet."""
 
     context: ssl.SSLContext
     methods: Methods
@@ -190,7 +190,7 @@ class Listener:
         if self._scheduled is not None:
             self._scheduled.cancel()
         for pending in tuple(self._silent):
-            self._forget_silent(pending)
+            self._untrack_idle(pending)
             pending.sock.close()
         for pending in self._queue.clear():
             pending.sock.close()
@@ -214,7 +214,7 @@ class Listener:
         except BlockingIOError:
             pass
         except OSError as error:
-            log.error("rpc: cannot accept connections for now: %s", error)  # noqa: TRY400 - the text is enough
+            log.error("rpc: cannot accept connections for now: %s", error)  # noqa: TRY400 - no traceback is needed
             loop = asyncio.get_running_loop()
             loop.remove_reader(listening)
             self._paused = loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting)
@@ -229,21 +229,21 @@ class Listener:
             return
         if len(self._silent) >= SILENT_MAX:
             oldest = next(iter(self._silent))
-            self._forget_silent(oldest)
+            self._untrack_idle(oldest)
             self._refuse(oldest, f"it has sent nothing, and {SILENT_MAX} newer connections are idle too")
         self._silent[pending] = loop.call_later(timeout_s, self._timed_out, pending)
         loop.add_reader(sock, self._readable, pending)
 
     def _timed_out(self, pending: _PendingConnection) -> None:
-        self._forget_silent(pending)
+        self._untrack_idle(pending)
         self._refuse(pending, _cause(TimeoutError()))
 
     def _readable(self, pending: _PendingConnection) -> None:
         if (data := self._first_data(pending)) is not None:
-            self._forget_silent(pending)
+            self._untrack_idle(pending)
             self._enqueue(pending, data)
 
-    def _forget_silent(self, pending: _PendingConnection) -> None:
+    def _untrack_idle(self, pending: _PendingConnection) -> None:
         self._silent.pop(pending).cancel()
         asyncio.get_running_loop().remove_reader(pending.sock)
 
@@ -320,7 +320,7 @@ class Listener:
         """Start a few handshakes, so that the loop's other work is delayed by a few milliseconds at most."""
         self._scheduled = None
         now = asyncio.get_running_loop().time()
-        for _ in range(STARTS_A_TURN):
+        for _ in range(HANDSHAKES_PER_ITERATION):
             if (found := self._queue.next(now)) is None:
                 self._schedule(FULL_PAUSE_S)
                 return

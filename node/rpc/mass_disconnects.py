@@ -9,13 +9,13 @@ LOSSES_S, LOSSES_MIN, LOSSES_SHARE = 5.0, 16, 0.1
 
 
 class ConnectionLosses:
-    """The times at which connections broke recently."""
+    """The times of recent disconnects."""
 
     def __init__(self) -> None:
         self._at: deque[float] = deque()
 
     def note(self, now: float) -> None:
-        """Count one broken connection."""
+        """Record one disconnect."""
         self._at.append(now)
 
     def many(self, now: float, left: int) -> bool:

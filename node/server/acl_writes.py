@@ -43,7 +43,7 @@ _encoder = msgspec.msgpack.Encoder()
 
 
 def encode_write(token: str, command: AclCommand, request_id: str, secret: str = "") -> WriteAcl:
-    """Return the verb that writes a command. ``secret``: the secret of the token that the command writes."""
+    """Return the RPC request for a write. ``secret``: the secret of the token that the command writes."""
     return WriteAcl(token, _encoder.encode(command), request_id, secret)
 
 
@@ -70,7 +70,7 @@ def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> Acl
 
 
 def outcome(applied: Applied) -> Outcome:
-    """Convert an outcome to a verb's result."""
+    """Convert a write's outcome to an RPC result."""
     refusal = applied.refusal
     rendered = None if refusal is None else (refusal.code, refusal.message, refusal.http_status)
     return {"index": applied.index, "value": applied.value, "refusal": rendered}

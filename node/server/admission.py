@@ -37,7 +37,7 @@ def needs_admission(name: str) -> bool:
 
 
 class Admission:
-    """The leader's checks of one write at a time."""
+    """Validates writes on the leader, one at a time."""
 
     def __init__(self, store: Callable[[], Store]) -> None:
         self._store = store
@@ -51,7 +51,7 @@ class Admission:
         return self._entry_write if command_name(command) in _ENTRY_WRITES else nullcontext()
 
     async def admit(self, encoded: msgspec.Raw) -> msgspec.Raw:
-        """Return the command to append to the log. Raises the state machine's ``Refused``."""
+        """Validate a command, and return what to append to the log. Raises the state machine's ``Refused``."""
         try:
             command: Admitted = _decoder.decode(encoded)
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):

@@ -55,25 +55,25 @@ def health(
     of this term, over a working connection, and has responded within `silent_s_max`.
     """
     servers: list[AutopilotServer] = []
-    well_voters = voters = 0
+    healthy_voters = voters = 0
     for member in status.members:
-        leads, name = member.id == status.leader, names.get(member.id, member.id)
-        lag = 0 if leads else status.lag.get(member.id, status.last_index)
+        is_leader, name = member.id == status.leader, names.get(member.id, member.id)
+        lag = 0 if is_leader else status.lag.get(member.id, status.last_index)
         last_index = max(0, status.last_index - lag)
-        silent_s = 0.0 if leads else status.silent_s.get(member.id, 0.0)
-        heard = member.id not in status.cut_off and silent_s <= silent_s_max
-        healthy = leads or (alive(name) and heard and last_index > 0 and lag <= config.max_trailing_logs)
+        silent_s = 0.0 if is_leader else status.silent_s.get(member.id, 0.0)
+        in_contact = member.id not in status.cut_off and silent_s <= silent_s_max
+        healthy = is_leader or (alive(name) and in_contact and last_index > 0 and lag <= config.max_trailing_logs)
         voters += member.voter
-        well_voters += member.voter and healthy
+        healthy_voters += member.voter and healthy
         servers.append(
             {
                 "ID": member.id,
                 "Name": name,
                 "Address": member.address,
-                "SerfStatus": "alive" if leads or alive(name) else "failed",
+                "SerfStatus": "alive" if is_leader or alive(name) else "failed",
                 "Version": version(name),
-                "Leader": leads,
-                "LastContact": "0s" if leads else f"{int(silent_s * 1000)}ms",
+                "Leader": is_leader,
+                "LastContact": "0s" if is_leader else f"{int(silent_s * 1000)}ms",
                 "LastTerm": status.term,
                 "LastIndex": last_index,
                 "Healthy": healthy,
@@ -81,7 +81,7 @@ def health(
                 "StableSince": since.get(member.id, ""),
             }
         )
-    tolerance = max(0, well_voters - (voters // 2 + 1))
+    tolerance = max(0, healthy_voters - (voters // 2 + 1))
     return {
         "Healthy": all(server["Healthy"] for server in servers),
         "FailureTolerance": tolerance,

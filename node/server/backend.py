@@ -120,7 +120,7 @@ class ServerBackend:
         return Contact(status.leader is not None, status.last_contact_ms)
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
-        """See Backend.query_now. A stale barrier never waits, so a single step of it returns the stamp."""
+        """See Backend.query_now. A stale read barrier never awaits, so its coroutine is run synchronously."""
         if self.replica.applied_index < self._seen_index(name):
             return None
         barrier = self.replica.reads.barrier("stale")
@@ -197,7 +197,7 @@ class ServerBackend:
         return body.decode()
 
     async def sign_raw(self, request: SignRequest, *, forwarded: bool) -> bytes:
-        """Sign for `request.node`; return the chain, PEM."""
+        """Sign a leaf certificate for `request.node`; return the PEM chain."""
 
         async def here(left_s: float) -> bytes:
             await self.replica.reads.barrier("default", left_s)

@@ -49,7 +49,7 @@ log = logging.getLogger("lictor.external")
 MONITOR = "consul-esm"
 """While a service with this name or ``external-source`` is healthy, it runs the checks instead."""
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 3.0
-"""As for `node.server.monitored_nodes.Roster`."""
+"""Throttling of catalog reads, as in `node.server.monitored_nodes.Roster`."""
 NO_PING = "no agent may send ICMP: allow it with the sysctl net.ipv4.ping_group_range"
 NOT_RUN = "it defines no HTTP, TCP, UDP, GRPC or H2PING check that an agent could run"
 
@@ -150,11 +150,11 @@ class ExternalChecks:
         if now < self._again_at or read == self._read:
             return
         self._read = read
-        self._nodes = {item.node.node: item for item in self._shared_out(store)}
+        self._nodes = {item.node.node: item for item in self._assign_all(store)}
         self._versions = _versions(self._nodes.values())
         self._again_at = time.monotonic() + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.monotonic() - now))
 
-    def _shared_out(self, store: Store) -> Iterator[_NodeChecks]:
+    def _assign_all(self, store: Store) -> Iterator[_NodeChecks]:
         checks = store.checks.rows
         external = [
             row
@@ -175,17 +175,17 @@ class ExternalChecks:
 
 def _shared(node: Node, held: dict[str, Check], sharing: Sharing, monitor: str) -> Iterator[_Assignment]:
     """Yield the checks of an external node, each with its assigned agent."""
-    usual = sharing.checker_of(node.node)
-    nobody = f"the service {monitor} runs it" if monitor else NO_AGENT
+    default_checker = sharing.checker_of(node.node)
+    unassigned_reason = f"the service {monitor} runs it" if monitor else NO_AGENT
     if is_set(node.meta, EXTERNAL_PROBE) and node.address:
         ping = held.pop(NODE_HEALTH, None) or Check(node.node, NODE_HEALTH, "External Node Status", status="")
-        inside = _PING | needs_of_host(node.address)
-        by = sharing.checker_of(node.node, inside) or sharing.checker_of(node.node, _PING)
-        yield _Assignment(ping, by, "" if by else NO_PING if usual else nobody)
+        ping_needs = _PING | needs_of_host(node.address)
+        by = sharing.checker_of(node.node, ping_needs) or sharing.checker_of(node.node, _PING)
+        yield _Assignment(ping, by, "" if by else NO_PING if default_checker else unassigned_reason)
     for check in held.values():
         if is_runnable(check.definition):
-            by = sharing.checker_of(node.node, needs_of(check.definition)) or usual
-            yield _Assignment(check, by, "" if by else nobody)
+            by = sharing.checker_of(node.node, needs_of(check.definition)) or default_checker
+            yield _Assignment(check, by, "" if by else unassigned_reason)
         else:
             yield _Assignment(check, why_not=NOT_RUN)
 
@@ -213,7 +213,7 @@ def _healthy_esm(store: Store) -> str:
 
 
 def _versions(nodes: Iterable[_NodeChecks]) -> dict[str, str]:
-    """Return a version of each agent's assignment. Versions differ by server, so an agent refetches after a move."""
+    """Return a version of each agent's assignment. They differ by server, so an agent refetches on failover."""
     totals: dict[str, int] = {}
     for node, checks in nodes:
         for check_id, item in checks.items():

@@ -42,7 +42,7 @@ class Recovered:
 
 
 def read_recovery(disk: Disk, directory: Path) -> Recovery | None:
-    """Return what an operator has forced on this server, if anything. Raises NodeError, OSError."""
+    """Return the membership that an operator has forced on this server, if any. Raises NodeError, OSError."""
     path = directory / RECOVERY_FILE
     try:
         return msgspec.json.decode(disk.read(str(path)), type=Recovery)

@@ -34,7 +34,7 @@ class KeyAdmission:
         self._store, self._keys = store, keys
 
     async def admit(self, command: Any) -> Any:
-        """Return the command as it may be logged. Raises the state machine's ``Refused``."""
+        """Return the command in a form that is safe for the Raft log. Raises the state machine's ``Refused``."""
         try:
             match command:
                 case c.Batch():

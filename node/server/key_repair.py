@@ -1,6 +1,6 @@
 """Removes private keys that older releases stored in plain text, and records them for ``lictor status``.
 
-A repair is an ordinary check-and-set batch, so servers of every release apply it alike. Every server may propose it,
+A repair is an ordinary check-and-set batch, so all releases apply it identically. Every server may propose it,
 because during an upgrade the leader may be an older one.
 """
 
@@ -45,7 +45,7 @@ class KeyRepair:
         """The store's identity and feature level when its intentions were last found to hold no key."""
 
     async def run(self, is_current: Callable[[], bool]) -> None:
-        """Repair whatever needs it; runs forever. ``is_current``: whether this server has caught up with a leader."""
+        """Run repairs as needed, forever. ``is_current``: whether this server has caught up with a leader."""
         while True:
             await asyncio.sleep(CHECK_S)
             if is_current() and not await self.repair():

@@ -20,7 +20,7 @@ from raftstate.state.machine import StateMachine
 
 
 def names_in(store: Any, members: Iterable[Member]) -> dict[str, str]:
-    """Return each server's node name by Raft ID, from a state."""
+    """Return each server's node name by Raft ID, according to a state store."""
     registered = {}
     for row in store.services.by_name.get(SERVER_SERVICE, {}).values():
         registered[row.node] = host_port(row.address or store.nodes.rows[row.node].address, row.port)

@@ -79,7 +79,7 @@ class LeaderDuties:
         self._tasks = Tasks("leader")
         self._room = asyncio.Semaphore(PROPOSALS_MAX)
         self._wake = asyncio.Event()
-        self._judging: set[str] = set()
+        self._status_pending: set[str] = set()
         self.leading = False
         self._ticked_at = 0.0
         replica.on_leader(lambda leader: self._wake.set())
@@ -112,8 +112,8 @@ class LeaderDuties:
         self._grace.note(asyncio.get_running_loop().time())
 
     def _set_status(self, node: str, status: str, output: str) -> None:
-        if node not in self._judging:
-            self._judging.add(node)
+        if node not in self._status_pending:
+            self._status_pending.add(node)
             self._tasks.spawn(self._verdict(node, status, output))
 
     async def _verdict(self, node: str, status: str, output: str) -> None:
@@ -125,7 +125,7 @@ class LeaderDuties:
             row = Check(node=node, check_id=SERF_HEALTH, name=check.name, status=status, output=output)
             await self._propose(RegisterCheck(row))
         finally:
-            self._judging.discard(node)
+            self._status_pending.discard(node)
 
     # -- leadership --------------------------------------------------------------------------------------------------
 
@@ -210,7 +210,7 @@ class LeaderDuties:
     # -- servers -----------------------------------------------------------------------------------------------------
 
     def _note_servers(self, now: float) -> None:
-        """Record since when each server has been healthy or failed, for operators and for dead server cleanup."""
+        """Record when each server's health last changed, for operators and for dead server cleanup."""
         names = names_in(self._store, self._replica.members())
         for member in self._replica.members():
             check = self._store.checks.rows.get((names[member.id], SERF_HEALTH))
@@ -245,11 +245,15 @@ class LeaderDuties:
         rows = self._store.sessions.rows
         for row in rows.values():
             # A new leader does not know when a session was last renewed, so it gives each its full TTL.
-            if row.id not in self.session_deadlines and row.id not in self._judging and (ttl_s := _ttl_s(row)) > 0:
+            if (
+                row.id not in self.session_deadlines
+                and row.id not in self._status_pending
+                and (ttl_s := _ttl_s(row)) > 0
+            ):
                 self.session_deadlines.beat(row.id, now, SESSION_GRACE * ttl_s)
         for session in self.session_deadlines.expired(now):
             if session in rows:
-                self._judging.add(session)
+                self._status_pending.add(session)
                 self._tasks.spawn(self._end_session(session))
 
     async def _end_session(self, session: str) -> None:
@@ -258,7 +262,7 @@ class LeaderDuties:
             _SESSIONS_EXPIRED.labels().add()
             await self._propose(SessionDestroy(session))
         finally:
-            self._judging.discard(session)
+            self._status_pending.discard(session)
 
     async def _delete_expired_tokens(self) -> None:
         """Delete expired tokens. Each node already rejects them after their expiry, using its own clock."""

@@ -1,4 +1,4 @@
-"""The leader's part in rate limits shared by several sidecars or gateways: it tracks the demand at each of them."""
+"""Divides shared rate limits among sidecars or gateways. Runs on the leader, which tracks the demand at each."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ class SharedLimits:
             self._agents = {node: at for node, at in self._agents.items() if at > now - 2 * EXPIRY_INTERVAL_S}
         self._agents[request.node] = now
         workers = {
-            (sidecar, worker): [demand for demand in place.demands if demand.worker == worker]
-            for sidecar, place in request.places.items()
-            for worker in {demand.worker for demand in place.demands} or {0}
+            (sidecar, worker): [demand for demand in sidecar_report.demands if demand.worker == worker]
+            for sidecar, sidecar_report in request.places.items()
+            for worker in {demand.worker for demand in sidecar_report.demands} or {0}
         }
         for (sidecar, worker), demands in workers.items():
             self._shares.take(f"{request.node}/{sidecar}/{worker}", request.places[sidecar].limits, demands, now)

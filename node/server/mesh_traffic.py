@@ -1,4 +1,4 @@
-"""A server's part in live traffic: it keeps the last report of each of its agents in memory, and collects the reports
+"""The server side of live traffic data: it keeps its agents' latest reports in memory, and collects the reports
 of all servers on request.
 
 The response to an agent's report is held until the next report is due. When a client starts watching, all held
@@ -53,7 +53,7 @@ AGENTS_MAX = 20_000
 PEER_TIMEOUT_S = 2.0
 FRESH_S = 0.8
 """How long a collected result is reused for all clients."""
-COST_SHARE = 0.05
+COLLECT_TIME_SHARE = 0.05
 """The fraction of its time that a server may spend collecting; a large mesh is collected less often."""
 
 T = TypeVar("T")
@@ -91,7 +91,7 @@ class MeshTraffic:
         """
         self._node, self._ask_server, self._servers, self._agents = node, ask, servers, agents
         self._reports: dict[str, _LastReport] = {}
-        self._looked_until = 0.0
+        self._watched_until = 0.0
         self._waiting: dict[str, asyncio.Event] = {}
         """By node: set to release the held response to its report."""
         self.taps = Taps(self._release_all)
@@ -127,14 +127,14 @@ class MeshTraffic:
         return Wanted(self._every_s(), self.taps.wanted(), self.probes.wanted(node))
 
     def _every_s(self) -> float:
-        if self._now() >= self._looked_until:
+        if self._now() >= self._watched_until:
             return UNSEEN_S
         return max(LOOKED_AT_S, len(self._reports) / AGENTS_PER_S)
 
     def _release_all(self) -> None:
         """Release all held responses."""
-        for news in self._waiting.values():
-            news.set()
+        for event in self._waiting.values():
+            event.set()
 
     def _release_one(self, node: str) -> None:
         """Release the held response of one agent."""
@@ -143,9 +143,9 @@ class MeshTraffic:
 
     async def traffic(self, params: dict[str, Any]) -> Any:
         """Return the traffic of the mesh; with ``own`` set, what this server's agents have reported."""
-        begins = self._now() >= self._looked_until
-        self._looked_until = self._now() + WATCHER_TTL_S
-        if begins:
+        first_watcher = self._now() >= self._watched_until
+        self._watched_until = self._now() + WATCHER_TTL_S
+        if first_watcher:
             self._release_all()
         if params.get("own") is True:
             return self._own()
@@ -182,7 +182,7 @@ class MeshTraffic:
         self._latest = reports, set(self._agents()) - recent
         self._gathered = traffic_of(*self._latest)
         now = self._now()
-        self._fresh_until = now + max(FRESH_S, (now - began) / COST_SHARE)
+        self._fresh_until = now + max(FRESH_S, (now - began) / COLLECT_TIME_SHARE)
         return self._gathered
 
     async def calls(self, params: dict[str, Any]) -> None:

@@ -103,7 +103,7 @@ log = logging.getLogger("lictor.server")
 WARM_EVERY_S = 1.0
 COLLECT_EVERY_S = 1800.0
 QUIET_TTLS = 3
-"""Agents of older releases count as gone after this many `node_ttl` periods without a heartbeat from one."""
+"""After this many `node_ttl` periods without a heartbeat from an older agent, none is assumed to remain."""
 
 
 class ServerNode:
@@ -118,7 +118,7 @@ class ServerNode:
         silent_since: float | None = None,
         shared_key: bytes = b"",
     ) -> None:
-        """`silent_since`: see `RaftCore`; on `boot_clock`. `shared_key`: see `NodeCertificates`."""
+        """`silent_since`: a `boot_clock` time; see `RaftCore`. `shared_key`: see `NodeCertificates`."""
         self._shared_key = shared_key
         self.config, self.node = config, node
         self._member = node
@@ -135,7 +135,7 @@ class ServerNode:
         """Whether there is anything to stop, and whether startup has completed."""
 
     async def start(self) -> None:
-        """Open disk, port and replica. Raises NodeError, RaftError (damaged data), OSError (port in use)."""
+        """Start storage, listener and replica. Raises NodeError, RaftError (damaged data), OSError (port in use)."""
         config, node, files = self.config, self.node, self._files
         cluster_key = load_cluster_key(files.cluster_key)
         disk, directory = RealDisk(), node.data_dir / "raft"
@@ -447,7 +447,7 @@ class ServerNode:
         return Joining(joining_context(self._files, self._member.name), self.certificates.joining)
 
     async def _follow_changes(self) -> None:
-        """Report on the changes that wait for all nodes; on the leader, also complete them."""
+        """Report the progress of cluster-wide changes; on the leader, complete those that all nodes have applied."""
         reports = self.reports
         while True:
             await asyncio.sleep(REPORT_EVERY_S)

@@ -45,7 +45,7 @@ async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, ow
     """Check that the other servers have a leader and a quorum without this one; otherwise its data may still be
     needed.
 
-    ``node`` is named by the server's Raft ID, and ``own`` is its name in the file.
+    ``node`` has the server's Raft ID as its name; ``own`` is its name in the cluster file.
     """
     others = [server for server in config.servers() if server.name != own]
     if not others:
@@ -61,14 +61,14 @@ async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, ow
         await asyncio.sleep(0.01)  # let the loop close the sockets before it exits with this coroutine
     voters = [member["ID"] for member in members if member["Voter"] and member["ID"] != node.name]
     if not members:
-        few = (
+        hint = (
             f" A cluster of two has no quorum without {node.name}: if its data is beyond repair, {_BACKUP}."
             if len(others) == 1
             else ""
         )
         raise Refused(
             f"no other server has a leader, so {node.name} could not rejoin; nothing was changed. Start the other "
-            f"servers, check that they have a leader (`lictor operator raft list-peers`), and try again.{few} "
+            f"servers, check that they have a leader (`lictor operator raft list-peers`), and try again.{hint} "
             f"Tried: {'; '.join(failures)}"
         )
     if len(voters) < 2 and any(member["ID"] == node.name for member in members):

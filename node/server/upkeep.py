@@ -37,7 +37,7 @@ async def keep_address_current(node: NodeConfig, replica: Replica, verbs: Operat
 
 
 async def give_cluster_id(replica: Replica, peers: PeerConnections) -> None:
-    """Assign an ID to a version 0.1.0 cluster once all its servers are upgraded. Return when it has one.
+    """Assign an ID to a cluster created by 0.1.0, once all its servers are upgraded. Return when it has one.
 
     An older server would drop the ID's entry when it compacts its log.
     """

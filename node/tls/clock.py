@@ -22,14 +22,14 @@ class HostClock:
     def compare(self, server_s: float, sent_s: float, received_s: float) -> None:
         """Record a server's time, from a call that started and finished at these local times."""
         self.offset_s = (sent_s + received_s) / 2 - server_s
-        off = abs(self.offset_s) > OFFSET_S_MAX
-        if off and not self.warning:
-            way = "ahead of" if self.offset_s > 0 else "behind"
+        skewed = abs(self.offset_s) > OFFSET_S_MAX
+        if skewed and not self.warning:
+            direction = "ahead of" if self.offset_s > 0 else "behind"
             self.warning = (
-                f"the clock of {self.node} is {abs(self.offset_s):.0f} s {way} the servers': other hosts will "
+                f"the clock of {self.node} is {abs(self.offset_s):.0f} s {direction} the servers': other hosts will "
                 "reject the certificates of its services, and it will reject theirs; synchronize its clock with NTP"
             )
             log.warning("%s", self.warning)
-        elif not off and self.warning:
+        elif not skewed and self.warning:
             self.warning = ""
             log.info("the clock of %s agrees with the servers' again", self.node)

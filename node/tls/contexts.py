@@ -124,7 +124,7 @@ def client_context(files: TlsFiles, node: str, *alpn: str) -> ssl.SSLContext:
 
 
 def offer_protocols(context: ssl.SSLContext, protocols: Iterable[str], cluster_id: str) -> None:
-    """Offer these protocols in new connections, and the cluster's id unless it is unknown."""
+    """Set the ALPN values for new connections: these protocols, and the cluster ID if it is known."""
     context.set_alpn_protocols([*protocols, *([ALPN_CLUSTER + cluster_id] if cluster_id else [])])
 
 

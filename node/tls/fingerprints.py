@@ -25,7 +25,7 @@ def private_key_fingerprints(text: str) -> Iterator[str]:
     """Yield the fingerprint of each readable private key in a PEM text."""
     for block in pem.blocks(text):
         with suppress(ValueError, TypeError, UnsupportedAlgorithm):
-            # The validation is slow, and the key signs nothing here.
+            # Skip key validation: it is slow, and the key is not used for signing here.
             key = load_pem_private_key(block.text.encode(), None, unsafe_skip_rsa_key_validation=True)
             yield _fingerprint(key.public_key())
 

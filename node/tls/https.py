@@ -25,7 +25,7 @@ class AlertingTls(ssl.SSLObject):
             try:
                 raise self._failure
             finally:
-                self._failure = None  # its traceback refers to this call, and so to this object
+                self._failure = None  # break the reference cycle through its traceback
         try:
             super().do_handshake()
         except ssl.SSLError as error:
@@ -39,7 +39,7 @@ def https_context(node: NodeConfig) -> ssl.SSLContext:
     """Return the API's TLS context. Raises PkiError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.sslobject_class = AlertingTls
-    context.minimum_version = ssl.TLSVersion.TLSv1_2  # for Consul clients of any age
+    context.minimum_version = ssl.TLSVersion.TLSv1_2  # for older Consul clients
     https_key_pair(node).load_into(context)
     if node.https_client_ca_file:
         try:
@@ -79,7 +79,7 @@ def https_key_pair(node: NodeConfig) -> KeyPair:
 
 
 def grpc_key_pair(node: NodeConfig) -> KeyPair:
-    """Read the certificate and key of xDS. Raises PkiError."""
+    """Read the xDS server's certificate and key. Raises PkiError."""
     try:
         return read_key_pair(node.grpc_tls_cert_file, node.grpc_tls_key_file)
     except PkiError as error:

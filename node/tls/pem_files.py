@@ -17,7 +17,7 @@ _BLOCK = {
     CERTIFICATE: re.compile(rb"-----BEGIN ([A-Z0-9]+ )?CERTIFICATE-----.*?-----END [^\n]*-----", re.DOTALL),
     KEY: re.compile(rb"-----BEGIN ([A-Z]+ )?PRIVATE KEY-----"),
 }
-"""Patterns for their PEM blocks (RFC 7468)."""
+"""Patterns for the PEM blocks of certificates and private keys (RFC 7468)."""
 
 
 @dataclass(frozen=True)
@@ -33,7 +33,7 @@ class KeyPair:
             context.load_cert_chain(certificate, key, password="")  # keeps OpenSSL from prompting for one
 
     def problem(self) -> ssl.SSLError | None:
-        """Return why a server cannot use this pair."""
+        """Return the error that prevents a server from using this pair, or None."""
         try:
             self.load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
         except ssl.SSLError as error:

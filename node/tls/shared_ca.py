@@ -29,7 +29,7 @@ def make_shared_ca(seed: bytes) -> tuple[x509.Certificate, ec.EllipticCurvePriva
 
 
 def install_shared_ca(directory: Path, seed: bytes, cluster_key: bytes, node: str, datacenter: str) -> None:
-    """Write a server's TLS directory: the CA of the secret, the cluster key, and the server's own certificate."""
+    """Write a server's TLS directory: the derived CA, the cluster key, and the server's own certificate."""
     files = TlsFiles(directory)
     make_directory(directory)
     certificate, key = make_shared_ca(seed)

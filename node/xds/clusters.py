@@ -194,7 +194,7 @@ def _assignment(
 
 
 def _endpoint(one: Endpoint, cluster: str, checked: Checked | None, *, withdrawn: bool) -> Rule:
-    about = {"instance": one.service_id, "node": one.node}
+    identity = {"instance": one.service_id, "node": one.node}
     endpoint: Rule = {"address": address(one.address, one.port)}
     if checked is not None:
         endpoint["health_check_config"] = {
@@ -206,7 +206,7 @@ def _endpoint(one: Endpoint, cluster: str, checked: Checked | None, *, withdrawn
         "endpoint": endpoint,
         "health_status": "HEALTHY" if one.healthy and not withdrawn else "UNHEALTHY",
         "load_balancing_weight": min(max(one.weight, 1), WEIGHT_MAX),
-        "metadata": {"filter_metadata": {"lictor": about, "envoy.transport_socket_match": matched}},
+        "metadata": {"filter_metadata": {"lictor": identity, "envoy.transport_socket_match": matched}},
     }
 
 
@@ -220,7 +220,7 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
     bundle: Rule = {"trusted_ca": {"inline_string": "\n".join(snapshot.roots)}}
     names: list[Rule] = [{"prefix": f"spiffe://{own.trust_domain}/"}]
     if not http and access.sources is not None:
-        # Nobody is allowed: a name that no certificate has, because an empty list would match every name.
+        # If no caller is allowed, use a name that no certificate has: an empty list would match every name.
         names = [{"exact": uri} for uri in access.sources] or [{"exact": _nobody(snapshot)}]
     return {
         types.LEAF_SECRET: {
@@ -239,7 +239,7 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
 
 
 def common_tls(validation: Rule) -> Rule:
-    """Return the TLS settings of both directions: TLS 1.3, our certificate, and the peer's validation."""
+    """Return the TLS settings for both directions: TLS 1.3, our certificate, and peer validation."""
     return {
         "tls_params": {"tls_minimum_protocol_version": "TLSv1_3", "tls_maximum_protocol_version": "TLSv1_3"},
         "tls_certificate_sds_secret_configs": [secret(types.LEAF_SECRET)],
@@ -248,7 +248,7 @@ def common_tls(validation: Rule) -> Rule:
 
 
 def secret(name: str) -> Rule:
-    """Return a reference to a secret of this stream."""
+    """Return an SDS reference to a secret that is delivered on this stream."""
     return {"name": name, "sds_config": types.ADS}
 
 

@@ -23,7 +23,7 @@ class Push:
 
 
 NAMES_MAX = 10_000
-"""Names that one subscriber may subscribe to or report, for one type."""
+"""Maximum resource names per type that one subscriber may subscribe to or report."""
 TYPES_MAX = 32
 RESEND = ""
 """Version that matches no resource."""

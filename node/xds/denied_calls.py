@@ -1,4 +1,4 @@
-"""The gRPC access log through which Envoy reports calls that intentions deny to its agent. Pure.
+"""The gRPC access log through which Envoy tells its agent about calls that intentions deny. Pure.
 
 It covers calls that Envoy rejected and calls that audit mode allowed. Other calls are not logged and cost nothing.
 """
@@ -20,18 +20,18 @@ SHADOW, ENFORCED = "shadow_engine_result", "enforced_engine_result"
 
 
 def http_log() -> dict[str, Any]:
-    """Return the fields of a connection manager."""
+    """Return the access log fields for an HTTP connection manager."""
     return _log("HttpGrpcAccessLogConfig", _denied(HTTP_FILTER))
 
 
 def tcp_log() -> dict[str, Any]:
-    """Return the fields of a TCP proxy."""
+    """Return the access log fields for a TCP proxy."""
     options = {"access_log_flush_interval": LOG_EVERY}
     return {**_log("TcpGrpcAccessLogConfig", _denied(NETWORK_FILTER)), "access_log_options": options}
 
 
 def handshake_log() -> dict[str, Any]:
-    """Return the fields of a listener. Callers without any intention are rejected during the TLS handshake."""
+    """Return the access log fields for a listener, which rejects callers without an intention in the handshake."""
     failed = extension(
         "failed",
         "envoy.extensions.access_loggers.filters.cel.v3.ExpressionFilter",

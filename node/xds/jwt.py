@@ -50,7 +50,7 @@ def verification(providers: Iterable[SidecarJwtProvider]) -> Rule:
 
 def _provider(one: SidecarJwtProvider) -> Rule:
     headers = [location.header for location in one.locations if location.header is not None]
-    made: Rule = {
+    config: Rule = {
         "issuer": one.issuer,
         "audiences": list(one.audiences),
         "local_jwks": {"inline_string": _public(one.key_set)},
@@ -70,7 +70,7 @@ def _provider(one: SidecarJwtProvider) -> Rule:
         "forward_payload_header": one.forwarding.header_name,
         "pad_forward_payload_header": one.forwarding.pad_forward_payload_header,
     }
-    return {name: value for name, value in made.items() if value}
+    return {name: value for name, value in config.items() if value}
 
 
 def _spellings(prefix: str) -> Iterable[str]:
@@ -102,14 +102,14 @@ def header_key(provider: str) -> str:
 def has_token(required: JwtRequirement) -> Rule:
     """Return the permission for requests whose JWT meets the requirement."""
     verified = [_is([header_key(use.name), "alg"], PRESENT) for use in required.providers]
-    found = [all_of([one, *_as_claimed(use)]) for one, use in zip(verified, required.providers, strict=True)]
+    found = [all_of([one, *_claim_rules(use)]) for one, use in zip(verified, required.providers, strict=True)]
     if required.allow_missing:
         invalid = all_of([_is(FAILURE, PRESENT), negated(_is(FAILURE, MISSING))])
         found.append(all_of([negated(one) for one in (invalid, *verified)]))
     return any_of(found)
 
 
-def _as_claimed(use: ProviderUse) -> Iterator[Rule]:
+def _claim_rules(use: ProviderUse) -> Iterator[Rule]:
     for claim in use.verify_claims:
         values = _values(claim)
         in_list = [{"list_match": {"one_of": one}} for one in values]
@@ -117,7 +117,7 @@ def _as_claimed(use: ProviderUse) -> Iterator[Rule]:
 
 
 def _values(claim: VerifyClaim) -> list[Rule]:
-    """Return the matchers for a claim's value: as a string, and as the number or boolean that it spells."""
+    """Return the matchers for a claim's value: as a string, and as a number or boolean if it parses as one."""
     values: list[Rule] = [{"string_match": {"exact": claim.value}}]
     if claim.path[-1] in SPACED:
         values.append({"string_match": {"safe_regex": {"regex": rf"(?:.* )?{re.escape(claim.value)}(?: .*)?"}}})

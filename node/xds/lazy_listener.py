@@ -24,7 +24,7 @@ from proxy.net.channel import EarlyBuffer, join
 log = logging.getLogger("lictor.xds")
 
 CONNECTIONS_MAX = 1024
-"""Connections at a time; more are closed."""
+"""Maximum concurrent connections; further ones are closed."""
 FIRST_BYTES_S = 10.0
 """How long a connection may take to send its first bytes."""
 _CHECK = b"GET "
@@ -98,15 +98,15 @@ class LazyXdsListener:
     async def _relay(self, connection: _PendingConnection) -> None:
         try:
             port = await self._started()
-            inside = _End(self)
-            await dial(inside, _LOOPBACK, port)
+            backend = _End(self)
+            await dial(backend, _LOOPBACK, port)
         except (OSError, NodeError, ImportError) as error:
             log.warning("cannot start the xDS server, so an Envoy gets no configuration: %s", error)
             connection.abort()
             return
-        join(connection, inside)
-        connection.early.release(inside)
-        inside.early.release(connection)
+        join(connection, backend)
+        connection.early.release(backend)
+        backend.early.release(connection)
 
     async def _started(self) -> int:
         async with self._starting:

@@ -22,13 +22,13 @@ from raftstate.model.expose import ExposedPath
 from raftstate.model.sidecar import HANDSHAKE_TIMEOUT_S, SidecarSelf, SidecarUpstream
 
 HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
-SHARED_FOR = "5s"
+SHARED_CONNECTION_LIFETIME = "5s"
 """Lifetime of a connection in the common filter chain."""
 LINGER = "0.1s"
 """How long Envoy waits for the peer to close a connection after a truncated response. Its default is 1 s."""
 ATTEMPTS = 5
-"""Attempts of a TCP call, each with the next instance."""
-HEAD_WITHIN = "10s"
+"""Maximum connection attempts for a TCP call, each to a different instance."""
+REQUEST_HEADERS_TIMEOUT = "10s"
 """Timeout for receiving request headers. Without it, a partial request would be kept forever."""
 _PROTECTED = frozenset(
     (
@@ -105,9 +105,9 @@ def _chain(chain: Chain, snapshot: Snapshot, access: rbac.Access, *, http: bool,
         disable_stateless_session_resumption=True,
         disable_stateful_session_resumption=True,
     )
-    who = ":".join(part for part in chain.caller if part) or "everyone else"
+    caller_label = ":".join(part for part in chain.caller if part) or "everyone else"
     return {
-        "name": f"{who} #{chain.generation}",
+        "name": f"{caller_label} #{chain.generation}",
         **match,
         "transport_socket": tls,
         "transport_socket_connect_timeout": own_timeout(snapshot.self, "handshake_timeout_ms", HANDSHAKE_TIMEOUT_S),
@@ -139,12 +139,12 @@ def _with_manager(given: list[Rule], ours: Rule) -> list[Rule]:
     for number, one in enumerate(given):
         theirs = one.get("typed_config") or {}
         if theirs.get("@type") == config["@type"]:
-            free = {name: value for name, value in theirs.items() if name not in _PROTECTED}
+            overrides = {name: value for name, value in theirs.items() if name not in _PROTECTED}
             *authorization, router = config["http_filters"]
             filters = [*authorization, *(theirs.get("http_filters") or [router])]
-            merged = {**config, **free, "http_filters": filters}
-            _logged(merged, config.get("access_log", []) if "access_log" in free else [])
-            if "rds" in free or "scoped_routes" in free:
+            merged = {**config, **overrides, "http_filters": filters}
+            _logged(merged, config.get("access_log", []) if "access_log" in overrides else [])
+            if "rds" in overrides or "scoped_routes" in overrides:
                 merged.pop("route_config", None)
             return [*given[:number], {**one, "typed_config": merged}, *given[number + 1 :]]
     return []
@@ -158,7 +158,7 @@ def _stats(dedicated: object) -> str:
 def _only(service: str, instance: str) -> Rule:
     """Return the filter that restricts a chain to one instance.
 
-    Other callers on it would survive their revocation.
+    Otherwise, other callers could use the chain and stay connected after being revoked.
     """
     policy = {"permissions": [{"any": True}], "principals": [rbac.instance_is(service, instance)]}
     rules = {"action": "ALLOW", "policies": {"caller": policy}}
@@ -183,7 +183,7 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
         cluster = exposed_cluster(own, paths[0])
         routes = [{"match": {"path": one.path}, "route": {"cluster": cluster, "timeout": timeout}} for one in paths]
         more = {
-            "request_headers_timeout": HEAD_WITHIN,
+            "request_headers_timeout": REQUEST_HEADERS_TIMEOUT,
             "common_http_protocol_options": {
                 "max_headers_count": http1.REQUEST_FIELDS_MAX,
                 "idle_timeout": f"{EXPOSED_IDLE_S:g}s",
@@ -291,7 +291,7 @@ def _peer_state() -> Rule:
             (rbac.SERIAL_KEY, "%DOWNSTREAM_PEER_SERIAL%"),
         )
     ]
-    # As a TypedStruct, because Python's messages are older than the field.
+    # As a TypedStruct, because the Python protobuf bindings predate this field.
     return extension(
         "peer",
         "xds.type.v3.TypedStruct",
@@ -317,8 +317,8 @@ def _tcp_proxy(cluster: str, prefix: str, destination: Rule | None = None) -> Ru
 
 def _connect_retries() -> Rule:
     """Return the TCP connect retry settings. The backoff leaves time to eject an unreachable instance."""
-    pauses = {"base_interval": "0.02s", "max_interval": "0.25s"}
-    return {"max_connect_attempts": ATTEMPTS, "backoff_options": pauses}
+    backoff = {"base_interval": "0.02s", "max_interval": "0.25s"}
+    return {"max_connect_attempts": ATTEMPTS, "backoff_options": backoff}
 
 
 def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shared: bool) -> Rule:
@@ -331,11 +331,11 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
     routes = {"route_config": _route_table("inbound", types.LOCAL_APP, timeout)}
     denial = json.dumps({"error": f"destination {snapshot.self.service!r} denies this request"}) + "\n"
     more: Rule = {
-        # On, because a path policy reaches the old listener before its replacement is active. Escaped slashes
+        # Always on, because a path policy reaches the old listener before its replacement is active. Escaped slashes
         # are left to the policies, which never allow them.
         "normalize_path": True,
         "merge_slashes": True,
-        "request_headers_timeout": HEAD_WITHIN,
+        "request_headers_timeout": REQUEST_HEADERS_TIMEOUT,
         "forward_client_cert_details": "SANITIZE_SET",
         "set_current_client_cert_details": {"uri": True},
         "local_reply_config": {
@@ -365,7 +365,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
     if access.headers and "headers_with_underscores_action" not in options:
         options["headers_with_underscores_action"] = "REJECT_REQUEST"
     if shared:
-        options["max_connection_duration"] = SHARED_FOR
+        options["max_connection_duration"] = SHARED_CONNECTION_LIFETIME
         more["http1_safe_max_connection_duration"] = True
     more["common_http_protocol_options"] = options
     filters = [_discovered(_of(_http_rbac(access), service), types.HTTP_RBAC_TYPE), OWN_CONNECTION]

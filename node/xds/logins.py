@@ -6,7 +6,7 @@ from node.xds.types import Rule, extension
 
 _SCHEMES = "(?i)(NTLM|Negotiate|Nego2|Kerberos)( .*)?"
 _FIELDS = ("authorization", "proxy-authorization")
-_LOGS_IN: list[Rule] = [
+_HAS_CONNECTION_AUTH: list[Rule] = [
     {
         "single_predicate": {
             "input": extension(field, "envoy.type.matcher.v3.HttpRequestHeaderMatchInput", header_name=field),
@@ -16,23 +16,25 @@ _LOGS_IN: list[Rule] = [
     for field in _FIELDS
 ]
 _SKIP = extension("skip", "envoy.extensions.filters.common.matcher.action.v3.SkipFilter")
-_OF_CLIENT: Rule = {
+_CLIENT_FILTER_STATE: Rule = {
     "object_key": "lictor.login",
     "factory_key": "envoy.hashable_string",
     "format_string": {"text_format_source": {"inline_string": "%CONNECTION_ID%"}},
     "shared_with_upstream": "ONCE",
 }
 
-_UNLESS_LOGS_IN: Rule = {
-    "predicate": {"not_matcher": {"or_matcher": {"predicate": _LOGS_IN}}},
+_NO_CONNECTION_AUTH: Rule = {
+    "predicate": {"not_matcher": {"or_matcher": {"predicate": _HAS_CONNECTION_AUTH}}},
     "on_match": {"action": _SKIP},
 }
 OWN_CONNECTION = extension(
     "logins",
     "envoy.extensions.common.matching.v3.ExtensionWithMatcher",
-    xds_matcher={"matcher_list": {"matchers": [_UNLESS_LOGS_IN]}},
+    xds_matcher={"matcher_list": {"matchers": [_NO_CONNECTION_AUTH]}},
     extension_config=extension(
-        "own-connection", "envoy.extensions.filters.http.set_filter_state.v3.Config", on_request_headers=[_OF_CLIENT]
+        "own-connection",
+        "envoy.extensions.filters.http.set_filter_state.v3.Config",
+        on_request_headers=[_CLIENT_FILTER_STATE],
     ),
 )
 """The HTTP filter that sends such requests over upstream connections dedicated to their client.

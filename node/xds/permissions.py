@@ -34,10 +34,10 @@ from raftstate.model.jwt import JwtRequirement
 
 JOINED = "lictor.headers"
 """The metadata namespace that holds the comma-joined header values."""
-_HEX, _NEXT = "[0-9a-fA-F]", "%[89abAB][0-9a-fA-F]"
+_HEX, _CONTINUATION = "[0-9a-fA-F]", "%[89abAB][0-9a-fA-F]"
 PLAIN_PATH = (
     r"(?:[!-$&-\[\]-~]|%(?:2[0-9a-cA-C]|3[a-fA-F]|40|5[bBdDeE]|60|7[b-dB-D]"
-    rf"|(?:[cCdD]|[eE]{_HEX}%[89abAB]|[fF]{_HEX}{_NEXT}%[89abAB]){_HEX}{_NEXT}))*"
+    rf"|(?:[cCdD]|[eE]{_HEX}%[89abAB]|[fF]{_HEX}{_CONTINUATION}%[89abAB]){_HEX}{_CONTINUATION}))*"
 )
 """Paths without a backslash, in which only reserved characters and multibyte UTF-8 are percent-encoded.
 
@@ -46,7 +46,7 @@ decodes.
 """
 NOT_UTF8 = r".*%(?:[cC][01]|[eE]0%[89]|[eE][dD]%[abAB]|[fF](?:0%8|4%[9abAB]|[5-9a-fA-F])).*"
 """Percent-encoded sequences that are invalid UTF-8 (RFC 3629, section 4), such as an overlong slash."""
-READ_TWICE = r".*(?:%25(?:2[eEfF]|5[cC])|/\.\.?(?:;|%3[bB])).*"
+DOUBLE_DECODING = r".*(?:%25(?:2[eEfF]|5[cC])|/\.\.?(?:;|%3[bB])).*"
 """Double encoding, and dot segments with a parameter."""
 _PATH_SAFE = "/!$&'()*+,;=:@~"
 _COMMAS = (1, 2, 4)
@@ -54,7 +54,7 @@ FLAT_STEPS_MAX = 8
 
 
 class _Step(NamedTuple):
-    """Requests that meet all conditions are allowed, or denied."""
+    """One rule of a first-match list: it allows or denies the requests that meet all its conditions."""
 
     allows: bool
     conditions: list[Rule]
@@ -79,7 +79,7 @@ def _methods(permission: Permission) -> set[str]:
 
 
 def _unambiguous_method(methods: set[str]) -> Rule:
-    """Return the condition that a request names no method in a way that an app may accept and the rules do not see.
+    """Return the condition that a request does not specify a method in a form that apps accept but the rules miss.
 
     CGI-like apps read ``_`` and ``.`` in a header name as ``-``, and some frameworks ignore the case of the method.
     """
@@ -106,17 +106,17 @@ def _head_as_get(permissions: tuple[Permission, ...]) -> list[Rule]:
     as_get: list[_Step] = []
     for permission in permissions:
         methods, http = _methods(permission), replace(permission.http, methods=())
-        certainly, possibly = _conditions(http, deny=False), _conditions(http, deny=True)
+        strict_match, loose_match = _conditions(http, deny=False), _conditions(http, deny=True)
         if not methods:
-            named.append(_Step(False, possibly))
+            named.append(_Step(False, loose_match))
         elif "HEAD" in methods:
-            named.append(_Step(True, certainly))
+            named.append(_Step(True, strict_match))
         if methods and "GET" not in methods:
             continue
         if permission.jwt is None or permission.action == DENY:
-            as_get.append(_Step(True, certainly))
+            as_get.append(_Step(True, strict_match))
         else:
-            as_get += [_Step(True, [*certainly, has_token(permission.jwt)]), _Step(False, possibly)]
+            as_get += [_Step(True, [*strict_match, has_token(permission.jwt)]), _Step(False, loose_match)]
     is_head = all_of(_conditions(HTTPMatch(methods=("HEAD",)), deny=True))
     return [any_of([negated(is_head), *_first_match(named), *_first_match(as_get)])]
 
@@ -129,7 +129,7 @@ def _steps(permissions: tuple[Permission, ...], of_all: JwtRequirement | None) -
         tokens = [has_token(one) for one in (of_all, permission.jwt) if one is not None]
         if permission.action != DENY:
             parts = [*_conditions(permission.http, deny=False), _path_regex(PLAIN_PATH)]
-            parts += [negated(_path_regex(one)) for one in (NOT_UTF8, READ_TWICE)]
+            parts += [negated(_path_regex(one)) for one in (NOT_UTF8, DOUBLE_DECODING)]
             if escapes_refused:
                 parts.append(negated({"url_path": {"path": {"contains": "%"}}}))
             steps.append(_Step(True, [*parts, *tokens]))
@@ -223,11 +223,11 @@ def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:
     if http.path_exact:
         exact = quote(http.path_exact, safe=_PATH_SAFE)
         rule: Rule = {"url_path": {"path": {"exact": exact}}}
-        return _or_bare(rule, exact, "") if deny and ";" not in exact else rule
+        return _or_without_parameters(rule, exact, "") if deny and ";" not in exact else rule
     if http.path_prefix:
         prefix = quote(http.path_prefix, safe=_PATH_SAFE)
         rule = {"url_path": {"path": {"prefix": prefix}}}
-        return _or_bare(rule, prefix, ".*") if deny and ";" not in prefix else rule
+        return _or_without_parameters(rule, prefix, ".*") if deny and ";" not in prefix else rule
     if not http.path_regex:
         return None
     rule = _path_regex(http.path_regex)
@@ -243,7 +243,7 @@ _EMPTY = "(?:/;[^/]*)*"
 """Path segments that are empty without their parameters."""
 
 
-def _or_bare(rule: Rule, path: str, rest: str) -> Rule:
+def _or_without_parameters(rule: Rule, path: str, rest: str) -> Rule:
     """Extend a rule to also match the path without its parameters. After a ``deny``, encoded paths are rejected."""
     first, *segments = path.split("/")
     bare = re.escape(first) + "".join(f"{_EMPTY}/{re.escape(one)}{_PARAMETER}" for one in segments if one)
@@ -278,15 +278,15 @@ def _some_value(match: HeaderMatch) -> Rule:
 
 
 def _each_value(match: HeaderMatch) -> Rule:
-    """Return the condition that there are values, and each matches."""
+    """Return the condition that the header is present and all of its values match."""
     one, name = _element(match), _name(match)
     if match.regex or "," in _wanted(match):
-        return all_of([_value(name, one), _comes_once(name)])
+        return all_of([_value(name, one), _occurs_once(name)])
     found = _joined(name, {"safe_regex": {"regex": rf"(?:{one})(?:\s*,\s*(?:{one}))*"}})
     return all_of([found, negated(_value(name, ".*,.*"))]) if match.exact else found
 
 
-def _comes_once(name: str) -> Rule:
+def _occurs_once(name: str) -> Rule:
     """Return the condition that a header has a single value, with up to 8 commas.
 
     That is true if the joined values have no comma. It is also true if they have at most 2n commas and each value has
@@ -294,8 +294,8 @@ def _comes_once(name: str) -> Rule:
     """
     rules = [_joined(name, {"safe_regex": {"regex": "[^,]*"}})]
     for n in _COMMAS:
-        all_in_all = _joined(name, {"safe_regex": {"regex": f"[^,]*(?:,[^,]*){{{n},{2 * n}}}"}})
-        rules.append(all_of([all_in_all, negated(_value(name, f"[^,]*(?:,[^,]*){{0,{n - 1}}}"))]))
+        total_commas = _joined(name, {"safe_regex": {"regex": f"[^,]*(?:,[^,]*){{{n},{2 * n}}}"}})
+        rules.append(all_of([total_commas, negated(_value(name, f"[^,]*(?:,[^,]*){{0,{n - 1}}}"))]))
     return any_of(rules)
 
 

@@ -23,7 +23,7 @@ from raftstate.model.plan import (
 )
 
 DEFAULT_RETRY: Rule = {"retry_on": "connect-failure,refused-stream,reset-before-request", "num_retries": 2}
-"""Retries requests that no app can have processed."""
+"""Retries only requests that cannot have reached an app."""
 
 
 def resolvers(plan: Plan) -> dict[str, ResolverNode]:

@@ -72,15 +72,15 @@ class Rejections:
 
     def accept(self, type_url: str, nonce: str, names: Iterable[str]) -> bool:
         """Record an ACK. Return whether a removed listener can be restored as a result."""
-        offered, opens = self._offered.pop((type_url, nonce), {}), False
+        offered, listener_restored = self._offered.pop((type_url, nonce), {}), False
         for name in names:
             key = type_url, name
             if name in offered:
                 self._accepted[key] = offered[name]
             if not (type_url == types.EXTENSION and name in self._fallbacks):
                 self.rejected.pop(key, None)
-                opens |= self._closed.pop(key, None) is not None
-        return opens
+                listener_restored |= self._closed.pop(key, None) is not None
+        return listener_restored
 
     def reject(self, type_url: str, names: Collection[str], why: str) -> None:
         """Record a NACK."""
@@ -115,7 +115,7 @@ class Rejections:
             revokes = self._revokes(key, resource, accepted, rights)
             if type_url == types.EXTENSION and name not in (types.JOINED_HEADERS, types.TOKENS):
                 # Even if no access is revoked: Envoy accepts no listener that uses a rejected filter.
-                fallback = _Offer(_admitting_nobody(resource), None) if revokes else accepted
+                fallback = _Offer(_deny_all(resource), None) if revokes else accepted
                 if fallback is None:
                     continue
                 self._fallbacks[name] = version_of(resource), fallback
@@ -190,7 +190,7 @@ def _service(key: Key) -> str:
     return key[1].partition(":")[2] if key[0] == types.EXTENSION else ""
 
 
-def _admitting_nobody(resource: dict[str, Any]) -> dict[str, Any]:
+def _deny_all(resource: dict[str, Any]) -> dict[str, Any]:
     """Return an RBAC filter configuration that allows nothing."""
     config = resource["typed_config"]
     kept = {name: config[name] for name in ("@type", "stat_prefix") if name in config}

@@ -43,10 +43,10 @@ def resources(
     found[types.LISTENER] |= listeners.exposed_listeners(snapshot)
     for upstream in snapshot.upstreams:
         name = cluster_name(upstream)
-        asks = checked if withdrawn is not None and name in withdrawn.checked else None
+        health_checks = checked if withdrawn is not None and name in withdrawn.checked else None
         gone = {one: withdrawn.of(one) for one in groups(upstream)} if withdrawn is not None else {}
-        found[types.CLUSTER] |= clusters.upstream_clusters(upstream, snapshot, asks)
-        found[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, asks, gone)
+        found[types.CLUSTER] |= clusters.upstream_clusters(upstream, snapshot, health_checks)
+        found[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, health_checks, gone)
         found[types.LISTENER][name] = listeners.upstream_listener(upstream, snapshot.self, generations.get(name, 0))
         if is_http(upstream.protocol):
             found[types.ROUTES][name] = listeners.upstream_routes(upstream)

@@ -46,17 +46,17 @@ log = logging.getLogger("lictor.xds")
 METHOD_SERVICE = "envoy.service.discovery.v3.AggregatedDiscoveryService"
 LOG_SERVICE = "envoy.service.accesslog.v3.AccessLogService"
 LOGS_MAX = 256
-"""Streams of access logs; each thread of an Envoy that denies calls has one or two."""
+"""Maximum access log streams; each thread of an Envoy that denies calls has one or two."""
 COUNTED_EVERY_S = 2.0
 FIRST_REQUEST_S = 10.0
 REQUEST_BYTES_MAX = 4 << 20
 """A request has names, versions and, initially, a registration: about 50 KB for an Envoy with 256 callers."""
 STREAMS_MAX = 1024
 """Maximum streams from all Envoys together."""
-STREAMS_OF_ONE_MAX = 16
-"""Streams of one connection; an Envoy needs one."""
+STREAMS_PER_CONNECTION_MAX = 16
+"""Maximum streams per connection; an Envoy needs one."""
 SHOWN_MAX = 200
-"""Length of a client's id in the log."""
+"""Maximum length of a client's ID in the log."""
 PING_S = PING_TIMEOUT_S = 5.0
 """gRPC keepalive interval and timeout.
 
@@ -103,7 +103,7 @@ class XdsServer:
         options = [
             ("grpc.so_reuseport", 0),
             ("grpc.max_receive_message_length", REQUEST_BYTES_MAX),
-            ("grpc.max_concurrent_streams", STREAMS_OF_ONE_MAX),
+            ("grpc.max_concurrent_streams", STREAMS_PER_CONNECTION_MAX),
             *_PINGS,
         ]
         self._server = grpc.aio.server(options=options, maximum_concurrent_rpcs=STREAMS_MAX)
@@ -154,9 +154,11 @@ class XdsServer:
                     feed.start_anew(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))
                 session = Session(first.node.id, self._checks, _checked(first))
-                if remark := unsupported_envoy(messages.envoy_version(first)):
-                    log.warning("Envoy of %s: %s", _log_id(first), remark)
-                note = functools.partial(self._agent.streams.health.report_unapplied, first.node.id, remark=remark)
+                if version_warning := unsupported_envoy(messages.envoy_version(first)):
+                    log.warning("Envoy of %s: %s", _log_id(first), version_warning)
+                note = functools.partial(
+                    self._agent.streams.health.report_unapplied, first.node.id, remark=version_warning
+                )
                 gone = self._is_gone(first.node.id, feed)
                 stream = _Stream(first, requests, context, feed, session, gone, feed.until_suspended, note)
                 calls = self._calls[first.node.id] = EnvoyCalls(lambda: session.snapshot, time.time)
@@ -234,8 +236,8 @@ class XdsServer:
             return lambda: None
         needs = tuple(registration_needs(self._agent, definition))
         bearer = await access.bearer(token)
-        if lacking := first_unmet(bearer, needs):
-            raise Refused(lacks(bearer, lacking), http_status=403)
+        if unmet := first_unmet(bearer, needs):
+            raise Refused(lacks(bearer, unmet), http_status=403)
         return lambda: self._agent.sidecar_tokens.watch(access, definition.service_id(), token, bearer, needs)
 
     def _is_gone(self, sidecar_id: str, feed: SidecarFeed) -> Callable[[], bool]:
@@ -247,10 +249,10 @@ class XdsServer:
         sidecar_id = first.node.id
         if not sidecar_id:
             raise BadDefinition("the Envoy's node.id must be the id of its sidecar: lictor connect envoy -bootstrap")
-        brought = messages.metadata_of(first).get("lictor.definition")
-        if isinstance(brought, str):
+        from_metadata = messages.metadata_of(first).get("lictor.definition")
+        if isinstance(from_metadata, str):
             try:
-                definition = loads(brought.encode(), ServiceDefinition)
+                definition = loads(from_metadata.encode(), ServiceDefinition)
             except BadJson as error:
                 raise BadDefinition(f"lictor.definition in the node's metadata: {error}") from error
             if definition.service_id() != sidecar_id:
@@ -278,7 +280,7 @@ class _Stream:
         token_rejected: TokenRejected | None = None,
         on_unapplied: Callable[[str], None] = lambda text: None,
     ) -> None:
-        """``on_unapplied`` is called with what Envoy rejects, at first and whenever that changes."""
+        """``on_unapplied`` is called with the configuration that Envoy rejects, initially and on each change."""
         self._first, self._requests, self._context, self._feed = first, requests, context, feed
         self._deregistered = deregistered
         self._token_rejected = token_rejected

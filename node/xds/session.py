@@ -25,8 +25,8 @@ AGAIN_S = 5.0
 """Delay before rejected resources are resent."""
 READY_S = 0.5
 """How long routes and listeners wait for a new cluster to warm. Revocations queue behind them."""
-STATE_ENDS = "|"
-"""Separator in a listener's version: before it the state for a later stream, after it the hash of the content."""
+STATE_SEPARATOR = "|"
+"""Separates the two parts of a listener's version: the state that a later stream resumes from, and the hash."""
 
 
 class Session:
@@ -47,7 +47,7 @@ class Session:
         """Clusters that have finished warming."""
         self._awaited: dict[str, float] = {}
         """When the wait began for each cluster that is still warming."""
-        self._brought: dict[str, dict[str, str]] = {}
+        self._initial_versions: dict[str, dict[str, str]] = {}
         """Versions of clusters and endpoints from an earlier stream of the Envoy, not compared yet."""
         self._merge = Merge()
         self._subscriber = Subscriber()
@@ -71,7 +71,7 @@ class Session:
         if url == types.LISTENER and initial:
             self._resume(initial)
         if url in _OF_UPSTREAMS and initial:
-            self._brought.setdefault(url, {}).update(initial)
+            self._initial_versions.setdefault(url, {}).update(initial)
             if url == types.CLUSTER:
                 self._ready.update(initial)
             self._compare()
@@ -103,7 +103,7 @@ class Session:
     def _resume(self, versions: Mapping[str, str]) -> None:
         """Resume from the filter chains that Envoy has from an earlier stream."""
         for name, version in versions.items():
-            state, _, _ = version.rpartition(STATE_ENDS)
+            state, _, _ = version.rpartition(STATE_SEPARATOR)
             if name == types.MESH_LISTENER:
                 self._chains.resume(state)
             elif state:
@@ -175,7 +175,7 @@ class Session:
         after = self._versions[types.CLUSTER]
         # Calls through a replaced cluster continue, and the new cluster's health checks do not close them.
         mixed |= {upstream_of(name) for name in before.keys() & after.keys() if before[name] != after[name]}
-        self._mix(mixed)
+        self._mark_mixed(mixed)
         self._compare()
         self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
 
@@ -183,10 +183,16 @@ class Session:
         """Compare the versions that Envoy has from an earlier stream with the current ones."""
         for url in _OF_UPSTREAMS if self._versions else ():
             ours = self._versions[url]
-            brought = self._brought.pop(url, {})
-            self._mix({upstream_of(name) for name, version in brought.items() if ours.get(name, version) != version})
+            initial_versions = self._initial_versions.pop(url, {})
+            self._mark_mixed(
+                {
+                    upstream_of(name)
+                    for name, version in initial_versions.items()
+                    if ours.get(name, version) != version
+                }
+            )
 
-    def _mix(self, upstreams: set[str]) -> None:
+    def _mark_mixed(self, upstreams: set[str]) -> None:
         upstreams = upstreams & self._withdrawn_endpoints.checked  # the others always close all their calls together
         if not upstreams <= self._generations.mixed:
             self._generations.mixed |= upstreams
@@ -209,10 +215,10 @@ class Session:
             for url, name in self._rejections.again():
                 self._subscriber.again(url, [name])
             self._make()
-        done, late = self._withdrawn_endpoints.settle(self._checks.acknowledged(self._sidecar_id), self._clock())
+        done, overdue = self._withdrawn_endpoints.settle(self._checks.acknowledged(self._sidecar_id), self._clock())
         if not done:
             return
-        for name in sorted(late):
+        for name in sorted(overdue):
             log.warning(
                 "Envoy of %s did not close its connections to a removed instance of %s; closing all "
                 "connections of that upstream",
@@ -237,7 +243,7 @@ class Session:
         listeners = self._versions[types.LISTENER]
         for name, version in listeners.items():
             state = self._chains.state() if name == types.MESH_LISTENER else self._generations.state(name)
-            listeners[name] = f"{state}{STATE_ENDS}{version}"
+            listeners[name] = f"{state}{STATE_SEPARATOR}{version}"
 
     def responses(self) -> list[Any]:
         """Return the ``DeltaDiscoveryResponse`` messages to send now, in order."""
@@ -289,10 +295,10 @@ class Session:
                 self._checks.expect(self._sidecar_id, self._withdrawn_endpoints.labels_of(name))
                 unchecked = self._checks.unchecked(self._sidecar_id)
             since = self._awaited.get(name, now)
-            made = self._subscriber.has(types.ENDPOINTS, name) and unchecked.isdisjoint(
+            warmed = self._subscriber.has(types.ENDPOINTS, name) and unchecked.isdisjoint(
                 self._withdrawn_endpoints.labels_of(name)
             )
-            if made or now - since >= READY_S:
+            if warmed or now - since >= READY_S:
                 self._ready.add(name)
             else:
                 awaited[name] = since

@@ -16,13 +16,13 @@ from proxy.clusters.settings import UpstreamSettings
 from raftstate.model.plan import ResolverNode
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream
 
-UNBOUND = 1_000_000
+UNLIMITED = 1_000_000
 """Replaces Envoy's default limits (1,024 connections and requests), which a Lictor sidecar does not have."""
-ONLY_WHEN_NONE_IS_LEFT = 1_000_000
+FAILOVER_OVERPROVISIONING = 1_000_000
 """Overprovisioning factor in percent: a priority gets all calls while 0.01% of its instances are healthy."""
 YEAR_S = 366 * 86_400.0
 """Maximum duration sent to Envoy, which rejects durations of thousands of years."""
-NEAR_ENOUGH = 140
+LOCALITY_OVERPROVISIONING = 140
 """Overprovisioning factor for local instances: if fewer than 1/1.4 of them are healthy, some calls spill over."""
 _LB = {"random": "RANDOM", "round_robin": "ROUND_ROBIN", "ring_hash": "RING_HASH", "maglev": "MAGLEV"}
 
@@ -43,7 +43,7 @@ class ClusterSettings:
             "lb_policy": _LB.get(options.policy, "LEAST_REQUEST"),
             "connect_timeout": seconds(options.connect_timeout_s),
             # As in Lictor's balancer, health is ignored when no instance is healthy (0 would mean never), and a
-            # critical check ends no call: it may be the remote agent that is down, not the instance.
+            # critical check closes no connection: it may be the remote agent that is down, not the instance.
             "common_lb_config": {"healthy_panic_threshold": {"value": max(1.0, options.panic_threshold * 100)}},
             "ignore_health_on_host_removal": True,
             "circuit_breakers": self._bounds(),
@@ -107,10 +107,10 @@ class ClusterSettings:
         stay on local instances until none of them is usable.
         """
         levels = self._levels()
-        found = [part for group in groups for part in _divided(group, levels)]
+        found = [part for group in groups for part in _split_by_locality(group, levels)]
         if len(groups) > 1:
-            return found, ONLY_WHEN_NONE_IS_LEFT
-        return found, NEAR_ENOUGH if levels else 0
+            return found, FAILOVER_OVERPROVISIONING
+        return found, LOCALITY_OVERPROVISIONING if levels else 0
 
     def _levels(self) -> list[Callable[[Endpoint], bool]]:
         node, zone = self._options.prefer_node, self._options.prefer_zone
@@ -122,7 +122,7 @@ class ClusterSettings:
         return levels
 
 
-def _divided(group: Sequence[Endpoint], levels: list[Callable[[Endpoint], bool]]) -> list[list[Endpoint]]:
+def _split_by_locality(group: Sequence[Endpoint], levels: list[Callable[[Endpoint], bool]]) -> list[list[Endpoint]]:
     parts, left = [], list(group)
     for within in levels:
         parts.append([one for one in left if within(one)])
@@ -136,9 +136,9 @@ def bounds(
     """Return circuit breakers; None means no limit."""
     threshold = {
         "priority": "DEFAULT",
-        "max_connections": UNBOUND if max_connections is None else max_connections,
-        "max_pending_requests": UNBOUND if max_pending_requests is None else max_pending_requests,
-        "max_requests": UNBOUND if max_requests is None else max_requests,
+        "max_connections": UNLIMITED if max_connections is None else max_connections,
+        "max_pending_requests": UNLIMITED if max_pending_requests is None else max_pending_requests,
+        "max_requests": UNLIMITED if max_requests is None else max_requests,
         "max_retries": 100,
     }
     return {"thresholds": [threshold]}
@@ -179,14 +179,14 @@ def own_json(me: SidecarSelf, name: str) -> Rule | None:
 
 
 def whole(value: object) -> int | None:
-    """Return a number of 0 or more, limited to Envoy's unsigned 32 bits; None for anything else."""
+    """Return a non-negative number, clamped to Envoy's uint32; None for any other value."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < float("inf"):
         return None
     return min(int(value), 2**32 - 1)
 
 
 def seconds(value: float) -> str:
-    """Return a duration in protobuf's JSON form; a year for one that is too long for Envoy, or not a number."""
+    """Return a duration in protobuf's JSON form; one year if it is too long for Envoy, or NaN."""
     if not value <= YEAR_S:
         value = YEAR_S
     return f"{value:.9f}".rstrip("0").rstrip(".") + "s"

@@ -18,9 +18,9 @@ from raftstate.model.certificates import Revocation
 from raftstate.model.sidecar import SidecarUpstream
 
 GENERATION_DIGITS_MAX = 15
-"""Longer numbers are not ours, and Python refuses to parse thousands of digits."""
+"""Lictor never generates longer numbers, and Python refuses to parse thousands of digits."""
 Withdrawn = frozenset[tuple[str, str, str]]
-"""Revocations: kind, service and value of each."""
+"""Revocations, as (kind, service, value)."""
 
 
 def withdrawn(upstream: SidecarUpstream, revocations: Iterable[Revocation]) -> Withdrawn:

@@ -177,7 +177,7 @@ class WithdrawnEndpoints:
         return done, late
 
     def next_at(self) -> float | None:
-        """Return when :meth:`settle` is due at the latest; None while no instance is withdrawn."""
+        """Return the deadline for the next call of :meth:`settle`; None while no instance is withdrawn."""
         return min(
             (one.since + REMOVAL_TIMEOUT_S for rows in self._gone.values() for one in rows.values()), default=None
         )

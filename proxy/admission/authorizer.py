@@ -59,7 +59,7 @@ class Authorizer:
                 return _DEREGISTERED
             decision = config.policy.decide(identity, config.self.service, config.self.service_id)
             if self.audits and decision.permissions and config.self.protocol not in HTTP_PROTOCOLS:
-                # Parsing its bytes as HTTP could break the connection.
+                # The service is not declared as HTTP, so parsing its traffic could break the connection.
                 reason = "its requests cannot be authorized: set the service's protocol to http"
                 decision = Decision(False, decision.intention, reason)
             if len(self._decisions) >= DECISIONS_MAX:
@@ -70,7 +70,7 @@ class Authorizer:
     def needs_http(self, decision: Decision) -> bool:
         """Whether a connection must be served as HTTP.
 
-        That is so if the app speaks HTTP, its requests are authorized individually, or claim headers must be removed.
+        True if the app speaks HTTP, its requests are authorized individually, or claim headers must be removed.
         """
         me = self._config.self
         if decision.permissions or self._config.claim_headers:

@@ -1,4 +1,4 @@
-"""The HTTP connections from the mesh to one service, of either version."""
+"""The HTTP connections from the mesh to one service, both HTTP/1.1 and HTTP/2."""
 
 from __future__ import annotations
 

@@ -32,7 +32,7 @@ from raftstate.model.traffic import CallerCounts
 
 APP_CONNECT_TIMEOUT_S: Final = 5.0
 ABANDONED_S: Final = 1.0
-"""Age at which a request without a response counts as failed if its caller has closed its side."""
+"""Age at which a request without a response counts as failed if its caller has half-closed."""
 
 
 class AppService:
@@ -50,7 +50,7 @@ class AppService:
         self.apps: set[AppChannel] = set()
         """Open connections to the cluster. Some outlive their calls until the app closes its side."""
         self.memory = MemoryBudget()
-        """Set before the first call, like the next two."""
+        """Set before the first call, as are ``tracer`` and ``mirrors``."""
         self.tracer: Tracer | None = None
         self.mirrors: Mirrors | None = None
         self.http_if_used: AppHttp | None = None

@@ -18,7 +18,7 @@ RSA_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 EC_ALGORITHMS = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 OKP_ALGORITHMS = "EdDSA"
 """Algorithms by key type. Only asymmetric ones are accepted: never HMAC, and never ``none``."""
-_SIGNATURE_ALONE: Any = dict.fromkeys(
+_SKIP_CLAIM_CHECKS: Any = dict.fromkeys(
     ("verify_exp", "verify_nbf", "verify_iat", "verify_aud", "verify_iss", "verify_sub", "verify_jti"), False
 )
 
@@ -48,7 +48,7 @@ class SigningKey:
     """The algorithms that it may be used with."""
     key: Any
     jwk: Mapping[str, Any]
-    """Its public members."""
+    """The public fields of its JWK."""
 
 
 def signing_keys(document: Mapping[str, Any]) -> list[SigningKey]:
@@ -89,13 +89,13 @@ def _signing_key(member: Any) -> SigningKey | None:
 
 def _algorithms(found: Any) -> tuple[str, ...]:
     if found.key_type == "RSA":
-        able: tuple[str, ...] = RSA_ALGORITHMS
+        supported: tuple[str, ...] = RSA_ALGORITHMS
     elif found.key_type == "EC":
-        able = (EC_ALGORITHMS.get(found.key.curve.name, ""),)
+        supported = (EC_ALGORITHMS.get(found.key.curve.name, ""),)
     else:
-        able = (OKP_ALGORITHMS,) if found.key_type == "OKP" else ()
+        supported = (OKP_ALGORITHMS,) if found.key_type == "OKP" else ()
     declared = getattr(found, "_jwk_data", {}).get("alg")
-    return tuple(item for item in able if item and declared in (None, item))
+    return tuple(item for item in supported if item and declared in (None, item))
 
 
 def claims_of(token: bytes) -> dict[str, Any]:
@@ -105,7 +105,7 @@ def claims_of(token: bytes) -> dict[str, Any]:
     if len(token) > TOKEN_BYTES_MAX:
         raise BadSignature(f"the token is longer than {TOKEN_BYTES_MAX} bytes")
     try:
-        found: dict[str, Any] = jwt.decode(token, options={"verify_signature": False} | _SIGNATURE_ALONE)
+        found: dict[str, Any] = jwt.decode(token, options={"verify_signature": False} | _SKIP_CLAIM_CHECKS)
     except (jwt.PyJWTError, ValueError, RecursionError):
         raise BadSignature("the token is not a valid JWT") from None
     return found
@@ -138,7 +138,9 @@ def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
     for item in named:
         if algorithm in item.algorithms:
             try:
-                found: dict[str, Any] = jwt.decode(token, item.key, algorithms=[algorithm], options=_SIGNATURE_ALONE)
+                found: dict[str, Any] = jwt.decode(
+                    token, item.key, algorithms=[algorithm], options=_SKIP_CLAIM_CHECKS
+                )
             except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
                 continue  # try the next key
             return found

@@ -13,14 +13,14 @@ from raftstate.model.jwt import SidecarJwtProvider
 
 WAITING_MAX = 256
 ABSENT_S, ABSENT_MAX = 10.0, 1024
-"""How long, and for how many keys, it is remembered that a refresh did not find them."""
+"""TTL and size of the negative cache of keys that a refresh did not find."""
 
 UnknownKey = tuple[str, str]
 """(provider name, key ID)"""
 
 
 class KeyRefreshes:
-    """Follows the refreshes of all providers' keys."""
+    """Tracks the key refreshes of all providers."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
@@ -42,13 +42,13 @@ class KeyRefreshes:
         return self._versions.get(provider)
 
     def wait_for(self, keys: Sequence[UnknownKey]) -> KeyWait | None:
-        """Return what a request with these unknown keys waits for; None if it is rejected immediately."""
+        """Return the wait for a request with these unknown keys; None if it must be rejected immediately."""
         now = self._clock()
         awaited = [key for key in keys if key[0] in self._versions and self._absent_until.get(key, 0.0) <= now]
         return KeyWait(self, awaited) if awaited and len(self.listeners) < WAITING_MAX else None
 
     def note_awaited(self, key: UnknownKey) -> None:
-        """Record that waiting for a key has ended, so that it is absent if it is still unknown."""
+        """Record that the wait for a key has ended. If the key is still unknown, it is cached as absent."""
         self._absent_until.pop(key, None)
         self._absent_until[key] = self._clock() + ABSENT_S
         if len(self._absent_until) > ABSENT_MAX:
@@ -74,7 +74,7 @@ class KeyWait:
         self._refreshes.listeners.add(listener)
 
     def end(self, *, completed: bool) -> None:
-        """Stop waiting. ``completed`` is false if the client has left first."""
+        """Stop waiting. ``completed`` is false if the client disconnected first."""
         if self._listener is not None:
             self._refreshes.listeners.discard(self._listener)
         for key in self._versions if completed else ():

@@ -5,7 +5,7 @@ Source: ``Permissions`` of Consul's service-intentions configuration entry. Wher
 - A header that occurs several times satisfies a condition of an ``allow`` only if each value does, and that of a
   ``deny`` if any does: whichever value the app uses, it fails closed.
 - ``invert`` does not match an absent header in an ``allow``, as in Consul, and does in a ``deny``: it fails closed.
-- ``path_prefix`` is a prefix of the text, as in Consul: ``/admin`` covers ``/administrator``.
+- ``path_prefix`` is a plain string prefix, as in Consul: ``/admin`` covers ``/administrator``.
 - An ``allow`` covers a CONNECT only if it names that method: no permission sees what the tunnel carries.
 """
 
@@ -105,7 +105,7 @@ def _path_condition(http: HTTPMatch, *, every: bool) -> Condition | None:
 
 
 def _rule_path(path: str) -> str:
-    """Return a rule's path decoded, as the paths of requests are matched."""
+    """Decode a rule's path in the same way as request paths."""
     escaped = "".join(c if " " < c < "\x7f" else "".join(f"%{byte:02X}" for byte in c.encode()) for c in path)
     try:
         matched, _ = normal_path(escaped)

@@ -15,7 +15,7 @@ A permission can be enforced only if the sidecar and the app agree on what a pat
    matches the path literally.
 
 These rules apply only where a permission matches on paths. Otherwise a path is forwarded unchanged. The mesh entry
-relaxes them: ``KEEP_UNCHANGED`` forwards a path with escaped slashes if all of its readings are allowed, and
+relaxes them: ``KEEP_UNCHANGED`` forwards a path with escaped slashes if every interpretation is allowed, and
 ``InsecureDisablePathNormalization`` matches and forwards every path as it was sent.
 """
 
@@ -120,7 +120,7 @@ def normal_path(path: str) -> tuple[str, str]:
 
 
 def _literal(path: str) -> str:
-    """Return a path decoded as rules are, with its structure as it was sent."""
+    """Decode a path in the same way as a rule's path, without normalizing its segments."""
     kept = _ESCAPED_SLASH.sub(_escape_again, path)
     return unquote_to_bytes(kept.encode("latin-1", "replace")).decode(errors="replace")
 
@@ -173,7 +173,7 @@ class Request:
             self._matched = path
             return
         if self.method == "CONNECT" and path[:1] != "/":
-            self._matched = ""  # a host and its port
+            self._matched = ""  # the target is host:port, not a path
             return
         settings = self.normalization
         if settings is not None and settings.disabled:
@@ -211,7 +211,7 @@ class Request:
 
     @property
     def other_paths(self) -> tuple[str, ...]:
-        """The readings that must be allowed besides :attr:`path`, for escaped slashes that are kept."""
+        """Other interpretations of :attr:`path` that must also be allowed when escaped slashes are kept."""
         if self._matched is None:
             self._read()
         return self._other_paths

@@ -92,7 +92,7 @@ class ForeignChannel(PeerChannel):
         super().connection_lost(exc)
 
     def is_stale(self) -> bool:
-        """Whether the connection was made under settings that have changed, and so takes no more requests."""
+        """Whether the connection was made under settings that have changed, and so must not be reused."""
         return False
 
     def cut(self, reason: str) -> None:

@@ -31,7 +31,7 @@ class AppChannel(SocketChannel):
         owner: AppChannelOwner | None = None,
         waiter: asyncio.Future[None] | None = None,
     ) -> None:
-        """``owner``, or ``waiter``, gets the outcome of connecting."""
+        """The result of the connection attempt is reported to ``owner`` or ``waiter``."""
         super().__init__()
         self.http_counter: PassiveHttpCounter | None = None
         """Counts the requests of a relayed call, as long as it may carry HTTP."""

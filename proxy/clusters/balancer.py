@@ -75,11 +75,11 @@ class BalancerOptions(NamedTuple):
     """Consecutive 5xx responses after which an instance is ejected, unless ``passive_health_check`` is set; 0: never.
     """
     enforced_share: float = 1.0
-    """Share of the due ejections that are carried out."""
+    """Share of the triggered ejections that are enforced."""
     ejected_share_max: float = 1.0
-    """Share of the instances that may be ejected at a time; one always may."""
+    """Maximum share of the instances that may be ejected at a time. One instance can always be ejected."""
     interval_s: float = 0.0
-    """Ejections end at multiples of this; 0: each at its own time."""
+    """Ejections end at multiples of this; 0: no rounding."""
     prefer_zone: str = ""
     """Use instances of this zone while any is usable."""
     prefer_node: str = ""
@@ -94,7 +94,7 @@ class BalancerOptions(NamedTuple):
 
 
 DEFAULT_OPTIONS = BalancerOptions()
-FOR_ERRORS = BalancerOptions(
+SERVER_ERROR_EJECTION = BalancerOptions(
     passive_health_check=True, base_ejection_s=30.0, max_ejection_s=300.0, ejected_share_max=0.1
 )
 """Ejection settings for an instance that only returns 5xx responses.
@@ -110,7 +110,7 @@ class Balancer:
         self.instances: dict[Key, Instance] = {}
         self.options = options
         self._endpoints: Sequence[Endpoint] = ()
-        """As last applied."""
+        """The endpoints of the last update."""
         self.ejections_total = 0
         self._random = random
         self._healthy: list[Instance] = []
@@ -144,7 +144,7 @@ class Balancer:
                 key = key_of(endpoint)
                 instance = left.pop(key, None) or self.instances.get(key)
                 if instance is None:
-                    # Instances of the first list are not new.
+                    # Instances in the initial list skip slow start.
                     instance = Instance(endpoint, self, float("-inf") if first else now)
                     self._warming_until = max(self._warming_until, instance.since + self.options.slow_start_s)
                     self._table = None
@@ -199,8 +199,8 @@ class Balancer:
             first = usable[at]
             if options.policy != LEAST_REQUEST:
                 return first
-            further = int(self._random() * (count - 1))
-            second = usable[further + 1 if further >= at else further]
+            candidate = int(self._random() * (count - 1))
+            second = usable[candidate + 1 if candidate >= at else candidate]
             return first if first.active <= second.active else second
         first = self._weighted(usable, warming)
         if options.policy != LEAST_REQUEST:
@@ -212,7 +212,7 @@ class Balancer:
         return self.instances.get(key)
 
     def unavailable_reason(self) -> str:
-        """Return why no instance is picked, where none was tried."""
+        """Return why no instance can be picked for a call's first attempt."""
         return "no instance is healthy" if self.instances else "there is no instance"
 
     def _available_instances(self, usable: list[Instance], now: float) -> list[Instance]:
@@ -252,7 +252,7 @@ class Balancer:
         if not options.server_errors_to_eject or instance.server_errors < options.server_errors_to_eject:
             return False
         instance.server_errors = 0
-        return instance.ejected_until <= now and self._eject(instance, now, FOR_ERRORS)
+        return instance.ejected_until <= now and self._eject(instance, now, SERVER_ERROR_EJECTION)
 
     def silent(self, instance: Instance, now: float) -> bool:
         """Record a request that got no response. Return whether it ejects the instance.
@@ -282,8 +282,8 @@ class Balancer:
         """Eject the instance for a while, if the limits allow one more."""
         if not self._may_eject(now, options):
             return False
-        if instance.ejected_for_errors is not (options is FOR_ERRORS):
-            instance.ejected_for_errors = options is FOR_ERRORS
+        if instance.ejected_for_errors is not (options is SERVER_ERROR_EJECTION):
+            instance.ejected_for_errors = options is SERVER_ERROR_EJECTION
             instance.ejections = 0
         if options.passive_health_check:
             if now - instance.ejected_until > options.max_ejection_s:
@@ -302,8 +302,8 @@ class Balancer:
     def _may_eject(self, now: float, options: BalancerOptions) -> bool:
         """Whether the limits allow one more ejection."""
         if options.ejected_share_max < 1.0:
-            out = sum(1 for instance in self.instances.values() if instance.ejected_until > now)
-            if out and out >= options.ejected_share_max * len(self.instances):
+            ejected_count = sum(1 for instance in self.instances.values() if instance.ejected_until > now)
+            if ejected_count and ejected_count >= options.ejected_share_max * len(self.instances):
                 return False
         return options.enforced_share >= 1.0 or self._random() < options.enforced_share
 
@@ -380,9 +380,9 @@ class Balancer:
         chosen = [first]
         left = [i for i in usable if i is not first]
         while left and len(chosen) < self.options.choice_count:
-            further = self._weighted(left, warming)
-            left.remove(further)
-            chosen.append(further)
+            candidate = self._weighted(left, warming)
+            left.remove(candidate)
+            chosen.append(candidate)
         if warming is None:
             return min(chosen, key=lambda i: i.active / max(1, i.endpoint.weight))
         return min(chosen, key=lambda i: i.active / self._weight(i, warming))
@@ -405,23 +405,23 @@ def _any(instance: Instance) -> bool:
 
 
 class RetryBudget:
-    """Limits retries to a share of the calls, with a minimum rate, so that retries cannot become the load."""
+    """Limits retries to a share of the calls, with a minimum rate, to prevent retry storms."""
 
     def __init__(self, share: float = 0.2, floor_per_s: float = 10.0, most: float = 100.0) -> None:
         self._share = share
         self._floor_per_s = floor_per_s
-        self._most = most
+        self._tokens_max = most
         self._tokens = most
         self._at = 0.0
 
     def connection(self) -> None:
         """Count a first attempt."""
-        self._tokens = min(self._most, self._tokens + self._share)
+        self._tokens = min(self._tokens_max, self._tokens + self._share)
 
     def take(self, now: float) -> bool:
         """Use budget for one retry; return False when none is left."""
         if self._at:
-            self._tokens = min(self._most, self._tokens + (now - self._at) * self._floor_per_s)
+            self._tokens = min(self._tokens_max, self._tokens + (now - self._at) * self._floor_per_s)
         self._at = now
         if self._tokens < 1:
             return False

@@ -13,7 +13,7 @@ class QueuedRequest(Protocol):
     """A request that waits for a connection slot."""
 
     def admitted(self) -> None:
-        """Continue: a slot was taken for the request."""
+        """Called when a slot has been reserved for the request."""
 
 
 class DisplaceableRequest(Protocol):
@@ -27,7 +27,7 @@ class CircuitBreaker:
     """Tracks the usage of one cluster's limits, across all HTTP versions."""
 
     def __init__(self, cluster: Cluster, service: str = "") -> None:
-        """``service``: count only for this one of the services behind a gateway's listener."""
+        """``service``: if set, count only the requests for this service at a gateway's listener."""
         self._cluster = cluster
         self._service = service
         self.retries: RetryBudget = RetryBudget() if service else cluster.retries
@@ -37,7 +37,7 @@ class CircuitBreaker:
         self.slots_taken = 0
         """Connections that each serve one request, as those of HTTP/1.1 do."""
         self.displaceable: dict[DisplaceableRequest, None] = {}
-        """A client that has gone looks like one that has half-closed, so these wait until their place is needed."""
+        """Pending requests of half-closed clients, which may have disconnected. Evicted when the queue is full."""
         self._queue: dict[QueuedRequest, None] = {}
         self._admitting = False
 

@@ -1,4 +1,4 @@
-"""What the router and the connection pools need of any cluster: connections to its instances, and their health."""
+"""The cluster interface used by the router and the connection pools: connections to instances, and their health."""
 
 from __future__ import annotations
 
@@ -23,12 +23,12 @@ from raftstate.model.traffic import EjectedInstance
 log = logging.getLogger("lictor.proxy.outbound")
 
 INSTANCE_FAULTS: Final = frozenset({frames.APP_DOWN, frames.TIMED_OUT})
-"""Refusals of a stream that count against the instance."""
+"""Stream rejection codes that count as failures of the instance."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Cluster:
-    """The instances behind one router. A subclass fills the balancers and makes the connections."""
+    """The instances behind one router. Subclasses populate the balancers and open the connections."""
 
     def __init__(self, name: str, tasks: Tasks, memory: MemoryBudget, poller: Poller | None = None) -> None:
         self.name = name

@@ -32,7 +32,7 @@ _NOT_SENT: Final = frozenset((b"host", b"connection", b"transfer-encoding", b"ke
 
 
 class StreamedRequest(ExchangeOwner):
-    """One request: the channel of an upstream connection of HTTP/1.1, and the owner of an exchange of HTTP/2."""
+    """One request. It acts as the channel of an HTTP/1.1 upstream connection, and owns an HTTP/2 exchange."""
 
     def __init__(self, server: UpstreamConnection, link: Http2UpstreamConnection, pool: Http2Pool) -> None:
         self.now = monotonic()
@@ -201,7 +201,7 @@ class StreamedRequest(ExchangeOwner):
 
 
 class Http1OverHttp2(Http1Source):
-    """Provides HTTP/1.1 connections that each are one stream of an HTTP/2 link."""
+    """Provides HTTP/1.1 connections, each backed by one stream of an HTTP/2 link."""
 
     def __init__(self, cluster: Cluster, pool: Http2Pool) -> None:
         self._cluster = cluster

@@ -22,8 +22,8 @@ from proxy.net.mypyc_hints import mypyc_attr
 
 IDLE_S = 60.0
 """How long a link is kept without a request."""
-STREAMS_OF_LICTOR = 100
-"""Streams that an instance's sidecar takes before its SETTINGS are known here."""
+INITIAL_SIDECAR_STREAMS = 100
+"""Concurrent streams allowed on a link to a Lictor sidecar before its SETTINGS frame arrives."""
 ACCEPT_TIMEOUT_S = 10.0
 """How long an instance's sidecar may take to accept a link."""
 
@@ -37,15 +37,15 @@ class Http2Source:
         """False if each request needs a connection of its own."""
 
     def ready(self, instance: Instance) -> Upstream | None:
-        """Return a connection that takes a stream now; None: use :meth:`connect`."""
+        """Return a connection that can open a stream now; None: use :meth:`connect`."""
         raise NotImplementedError
 
     async def connect(self, instance: Instance) -> Upstream:
-        """Return a connection that takes a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
+        """Return a connection that can open a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
         raise NotImplementedError
 
     def unused(self, server: Upstream) -> None:
-        """Take back the result of :meth:`connect`, whose request has ended meanwhile."""
+        """Release a connection from :meth:`connect` whose request ended before using it."""
 
     def stream_ended(self) -> None:
         """Note that a request has ended, which may make room for another."""
@@ -59,19 +59,19 @@ class Http2Pool(Http2Source):
         super().__init__(multiplexes=True)
         self.cluster = cluster
         self._waiting: list[asyncio.Future[None]] = []
-        """Requests that wait for room on a link, because the cluster may have no more links."""
+        """Requests waiting for a free stream, because the cluster is at its connection limit."""
         self._links: dict[Key, list[Http2UpstreamConnection]] = {}
-        """Links that may take streams, by instance, the newest last."""
+        """Links that accept new streams, by instance, the newest last."""
         self._opening: dict[Http2UpstreamConnection, float] = {}
         """Deadlines of links that no sidecar has accepted yet, the earliest first."""
         self._connecting: dict[Key, asyncio.Task[Exception | None]] = {}
-        self._greetings: dict[Http2UpstreamConnection, asyncio.Future[None]] = {}
-        """Links whose peer has not announced yet how many streams it takes; done when it has, or has gone."""
+        self._awaiting_settings: dict[Http2UpstreamConnection, asyncio.Future[None]] = {}
+        """Links waiting for the peer's SETTINGS frame. Each future completes when it arrives or the link closes."""
 
     # Links
 
     def take(self, key: Key) -> Http2UpstreamConnection | None:
-        """Return a link that takes a stream."""
+        """Return a link that can open a stream."""
         for link in reversed(self._links.get(key, ())):
             if is_retiring(link.endpoint.channel):
                 self._retire(key, link)
@@ -81,7 +81,7 @@ class Http2Pool(Http2Source):
         return None
 
     def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
-        """Return a link to an instance that takes a stream now, or None: then :meth:`connect`."""
+        """Return a link to the instance that can open a stream now; None: use :meth:`connect`."""
         link = self.take(instance.key)
         if link is not None or self.allows_no_streams(instance.key) or self._at_limit(instance.key):
             return link
@@ -99,14 +99,14 @@ class Http2Pool(Http2Source):
         return sum(counts) >= cluster.overrides.get(key.service, cluster.options).connections_max
 
     def stream_ended(self) -> None:
-        """Let the requests that wait for room look again."""
+        """Wake the requests that are waiting for a free stream."""
         if self._waiting:
             waiting, self._waiting = self._waiting, []
             for waiter in waiting:
                 _resolve(waiter)
 
     def unused(self, server: Upstream) -> None:
-        """Offer the room on the link to other requests."""
+        """Offer the unused stream to other requests."""
         self.stream_ended()
 
     def allows_no_streams(self, key: Key) -> bool:
@@ -124,7 +124,7 @@ class Http2Pool(Http2Source):
 
     def open(self, session: MuxSession, instance: Instance) -> Http2UpstreamConnection:
         """Open a link as a stream of a session."""
-        link = self._new(instance.key, STREAMS_OF_LICTOR)
+        link = self._new(instance.key, INITIAL_SIDECAR_STREAMS)
         events = _StreamEvents(self, instance, link)
         link.endpoint.channel = session.core.open(instance.key.service, link.endpoint, events)
         self._opening[link] = asyncio.get_running_loop().time() + ACCEPT_TIMEOUT_S
@@ -132,7 +132,7 @@ class Http2Pool(Http2Source):
         return link
 
     async def connect(self, instance: Instance) -> Http2UpstreamConnection:
-        """Return a link to an instance that takes a stream. Raises :class:`~proxy.errors.ConnectFailed`, OSError."""
+        """Return a link that can open a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
         key = instance.key
         while True:
             if (link := self.take(key)) is not None:
@@ -154,13 +154,13 @@ class Http2Pool(Http2Source):
                 try:
                     raise error
                 finally:
-                    del error, task  # it refers to them, by its traceback
+                    del error, task  # break the reference cycle through the traceback
 
     def _dialed(self, key: Key, task: asyncio.Task[Exception | None]) -> None:
         self._connecting.pop(key, None)
 
     async def _dial(self, instance: Instance) -> Exception | None:
-        """Make a link; return the failure, which each waiting request raises."""
+        """Open a link. On failure, return the error, which each waiting request raises."""
         try:
             result = await self.cluster.connect(instance, http2=True)
             if isinstance(result, MuxSession):
@@ -170,33 +170,33 @@ class Http2Pool(Http2Source):
             link.endpoint.channel = result
             result.attach(link.endpoint)
             link.endpoint.flush()
-            await self._greeted(link)
+            await self._wait_for_settings(link)
         except (ConnectFailed, OSError) as error:
             return error
         instance.owner.succeeded(instance)
         return None
 
-    async def _greeted(self, link: Http2UpstreamConnection) -> None:
-        """Wait until the peer has announced how many streams it takes: it may end the connection for one more. Raises
+    async def _wait_for_settings(self, link: Http2UpstreamConnection) -> None:
+        """Wait for the peer's stream limit, because it may close the connection if that is exceeded. Raises
         :class:`~proxy.errors.ConnectFailed`."""
-        await self._greetings[link]
-        del self._greetings[link]
+        await self._awaiting_settings[link]
+        del self._awaiting_settings[link]
         if link.closed:
             raise ConnectFailed("lost", link.failure or "it closed the connection immediately")
 
     def _new(self, key: Key, streams_before_settings: int = 0) -> Http2UpstreamConnection:
-        """Return a new link; without ``streams_before_settings`` it is to be :meth:`_greeted`."""
-        greeting = None if streams_before_settings else asyncio.get_running_loop().create_future()
+        """Return a new link. If ``streams_before_settings`` is 0, await :meth:`_wait_for_settings`."""
+        settings_received = None if streams_before_settings else asyncio.get_running_loop().create_future()
         link = Http2UpstreamConnection(
             linger_s=self.cluster.options.http.linger_s,
             list_bytes_max=self.cluster.options.http.response_head_bytes_max,
             memory=self.cluster.memory,
             on_end=partial(self._ended, key),
-            on_settings=partial(_resolve, greeting) if greeting is not None else None,
+            on_settings=partial(_resolve, settings_received) if settings_received is not None else None,
             streams_before_settings=streams_before_settings,
         )
-        if greeting is not None:
-            self._greetings[link] = greeting
+        if settings_received is not None:
+            self._awaiting_settings[link] = settings_received
         self._links.setdefault(key, []).append(link)
         return link
 
@@ -204,8 +204,8 @@ class Http2Pool(Http2Source):
         """Forget a link. Report an instance that accepted it and never responded on it; refused requests report
         themselves."""
         self._opening.pop(link, None)
-        if (greeting := self._greetings.get(link)) is not None:
-            _resolve(greeting)
+        if (settings_received := self._awaiting_settings.get(link)) is not None:
+            _resolve(settings_received)
         links = self._links.get(key)
         if links is not None and link in links:
             links.remove(link)
@@ -224,7 +224,7 @@ class Http2Pool(Http2Source):
     # Timers
 
     def tick(self, now: float) -> None:
-        """Cut links that were not accepted in time. Called every second."""
+        """Abort links that were not accepted in time. Called every second."""
         while self._opening:
             link, deadline = next(iter(self._opening.items()))
             if deadline > now:
@@ -256,7 +256,7 @@ def _resolve(future: asyncio.Future[None]) -> None:
 
 
 class _StreamEvents:
-    """StreamOwner of a mux stream that is a link."""
+    """The StreamOwner of a mux stream that carries a link."""
 
     def __init__(self, pool: Http2Pool, instance: Instance, link: Http2UpstreamConnection) -> None:
         self._pool = pool

@@ -31,9 +31,9 @@ from proxy.net.channel import Data
 _UNLIMITED: Final = 1 << 30
 _HEAD: Final = Http1Request(b"HEAD", b"", http10=False, keep_alive=True)
 _NOT_HEAD: Final = Http1Request(b"GET", b"", http10=False, keep_alive=True)
-"""All that an upstream connection needs to know of a request is whether its response can have a body."""
+"""A placeholder request: an upstream connection only needs to know whether the response can have a body."""
 
-# What happens to a header. Those from _COOKIE on are not forwarded as they are.
+# Header kinds. _COOKIE and the kinds after it are not forwarded unchanged.
 _PLAIN: Final = 0
 _LENGTH: Final = 1
 _COOKIE: Final = 2
@@ -63,7 +63,7 @@ class TranslatedRequest(Upstream):
         self._last_piece = b""
         """The end of the body, which is passed on once the connection is back in the pool."""
         self._unacknowledged = 0
-        """Bytes of the response that wait for the client."""
+        """Response bytes that the client has not consumed yet."""
         self._paused = False
 
     def abandon(self) -> None:

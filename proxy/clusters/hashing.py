@@ -37,7 +37,7 @@ class Ring(Generic[T]):
     """A hash ring of (instance, name, weight)."""
 
     def __init__(self, members: Sequence[tuple[T, str, int]], points_min: int, points_max: int) -> None:
-        """``points_min`` applies from two instances on, within ``points_max`` and :data:`RING_POINTS_MAX`."""
+        """``points_min`` applies to two or more instances, capped by ``points_max`` and :data:`RING_POINTS_MAX`."""
         total = sum(max(weight, 1) for _, _, weight in members) or 1
         limit = max(len(members), min(points_max, RING_POINTS_MAX))
         item = 1
@@ -56,15 +56,15 @@ class Ring(Generic[T]):
         """Return the first usable member at or after the hash, around the circle; None when there is none."""
         points, members = self._points, self._members
         start = bisect_left(points, hashed & ~_MEMBER_MASK)
-        refused: set[int] = set()
+        unusable: set[int] = set()
         for at in range(start, start + len(points)):
             number = points[at % len(points)] & _MEMBER_MASK
-            if number in refused:
+            if number in unusable:
                 continue
             if usable(members[number]):
                 return members[number]
-            refused.add(number)
-            if len(refused) == len(members):
+            unusable.add(number)
+            if len(unusable) == len(members):
                 break
         return None
 

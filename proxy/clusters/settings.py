@@ -41,7 +41,7 @@ class UpstreamSettings:
     :func:`ignored_settings`."""
 
     def __init__(self, config: Mapping[str, object], me: SidecarSelf | None, *, http: bool = False) -> None:
-        """``http``: calls are requests, whose responses count for ejection."""
+        """``http``: whether calls are HTTP requests, whose responses feed outlier detection."""
         policy = str(config.get("load_balancer") or LEAST_REQUEST)
         self.connect_timeout_s = number(config.get("connect_timeout_ms"), CONNECT_TIMEOUT_S * 1000) / 1000
         locality = str(config.get("locality") or "")
@@ -61,7 +61,7 @@ class UpstreamSettings:
         self._me = me
 
     def balancer_of(self, node: ResolverNode | None) -> BalancerOptions:
-        """Return the balancing of a resolver's target; settings of the upstream itself have precedence."""
+        """Return the load balancing options for a resolver's target; the upstream's own settings take precedence."""
         if node is None:
             return self.balancer
         balancing, options = node.balancing, self.balancer
@@ -73,8 +73,8 @@ class UpstreamSettings:
                 ring_size_max=balancing.ring_size_max,
             )
         if balancing.locality and "locality" not in self._config and self._me is not None:
-            node_too = self._me.node if balancing.locality == "node" else ""
-            options = options._replace(prefer_node=node_too, prefer_zone=self._me.zone)
+            preferred_node = self._me.node if balancing.locality == "node" else ""
+            options = options._replace(prefer_node=preferred_node, prefer_zone=self._me.zone)
         if "connect_timeout_ms" not in self._config:
             options = options._replace(connect_timeout_s=node.connect_timeout_s)
         return options
@@ -83,7 +83,7 @@ class UpstreamSettings:
 def ignored_settings(config: Mapping[str, object]) -> list[str]:
     """Return the settings in an upstream's ``config`` that have no effect, with the reasons: registrations are not
     validated."""
-    found = _unknown(config, _KNOWN, "") + _no_numbers(config, _NUMBERS, "")
+    found = _unknown(config, _KNOWN, "") + _non_numeric(config, _NUMBERS, "")
     if "panic_threshold" in config and not found and number(config["panic_threshold"], 0.0) > 1:
         found.append(f"panic_threshold: {config['panic_threshold']!r} must be between 0 and 1")
     for key, known in _PARTS.items():
@@ -91,7 +91,7 @@ def ignored_settings(config: Mapping[str, object]) -> list[str]:
         if not isinstance(part, Mapping):
             found.append(f"{key}: it must be an object")
             continue
-        found += _unknown(part, known, f"{key}.") + _no_numbers(part, known - _PASSIVE_TIMES, f"{key}.")
+        found += _unknown(part, known, f"{key}.") + _non_numeric(part, known - _PASSIVE_TIMES, f"{key}.")
         for name in sorted(_PASSIVE_TIMES & known & part.keys()):
             value = part[name]
             try:
@@ -109,7 +109,7 @@ def _unknown(part: Mapping[str, object], known: AbstractSet[str], at: str) -> li
     return [f"{at}{key} (known: {', '.join(sorted(known))})" for key in part if key not in known]
 
 
-def _no_numbers(part: Mapping[str, object], names: AbstractSet[str], at: str) -> list[str]:
+def _non_numeric(part: Mapping[str, object], names: AbstractSet[str], at: str) -> list[str]:
     configured = [(name, part[name]) for name in sorted(names & part.keys())]
     return [
         f"{at}{name}: {value!r} must be a number of 0 or more"

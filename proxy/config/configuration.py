@@ -129,7 +129,7 @@ class Configuration:
         return changed
 
     def _apply_policy(self, source: SidecarUpdate | ExternalService, default_allow: bool | None) -> set[str]:
-        """Apply the sections that an external service has just like the local one; return those that changed."""
+        """Apply the sections common to local and external services; return those that changed."""
         changed: set[str] = set()
         new_default = default_allow not in (None, self.default_allow)
         if new_default:
@@ -159,7 +159,7 @@ class Configuration:
         return {REGISTERED}
 
     def _store_sections(self, update: SidecarUpdate | ExternalService, *sections: str) -> bool:
-        """Store those of these sections that the update contains; return whether any changed."""
+        """Store each of these sections that is in the update; return whether any changed."""
         changed = False
         for name in sections:
             value = getattr(update, name)

@@ -1,1 +1,1 @@
-"""HTTP filters: each decides on or edits requests, for every HTTP version and role (:mod:`proxy.http.pipeline`)."""
+"""HTTP filters: each admits, rejects or edits requests, in any HTTP version and role (:mod:`proxy.http.pipeline`)."""

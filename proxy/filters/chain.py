@@ -69,6 +69,6 @@ FILTERS: list[FilterFactory] = [
 
 
 def build_pipeline(context: FilterContext) -> Pipeline:
-    """Return the pipeline of the filters that have something to do at a listener."""
+    """Return a pipeline of the filters that apply to a listener."""
     built = (build(context) for build in FILTERS)
     return Pipeline(item for item in built if item is not None)

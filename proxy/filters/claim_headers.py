@@ -1,6 +1,6 @@
 """Removes the headers that carry JWT claims from requests, so that no caller can forge them.
 
-A gateway may send those that it sets itself: it has removed them from its own client's request.
+A gateway may send the claim headers that it sets itself, because it strips them from its clients' requests.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from proxy.message.headers import HeaderNames, folded
 
 
 class ClaimHeadersFilter(Filter):
-    """Removes the claim headers that the caller has no right to send."""
+    """Removes the claim headers that the caller is not trusted to send."""
 
     def __init__(self, names: frozenset[bytes], gateways: dict[str, frozenset[bytes]]) -> None:
         """``gateways``: the claim headers that each gateway sets, by its name in lower case."""

@@ -20,12 +20,12 @@ from raftstate.model.gateway_filters import Compression
 
 LEVEL: Final = 4
 COMPRESSORS_MAX: Final = 512
-"""Responses of one listener that are compressed at a time, with 256 KiB each. Further ones are sent as they are."""
+"""Maximum responses compressed concurrently per listener, at 256 KiB each. Further ones are sent uncompressed."""
 _DEFAULT_TYPES: Final = re.compile(
     r"text/.+|.+\+(?:json|xml)|font/(?:ttf|otf)|application/(?:json|x-ndjson|(?:x-)?javascript|xml|wasm|(?:x-)?yaml)"
 )
 _WEIGHT: Final = re.compile(rb"q=(0(?:\.\d{0,3})?|1(?:\.0{0,3})?)")
-_OF_THE_ORIGINAL: Final = HeaderNames(
+_UNCOMPRESSED_BODY_HEADERS: Final = HeaderNames(
     (b"content-length", b"accept-ranges", b"content-md5", b"digest", b"content-digest", b"repr-digest")
 )
 _ETAG: Final = HeaderNames((b"etag",))
@@ -49,7 +49,7 @@ class GzipBody(BodyTransform):
 
 
 class CompressionFilter(Filter):
-    """Decides by the route, the request and the response's head."""
+    """Decides whether to compress, based on the route, the request and the response headers."""
 
     def __init__(self) -> None:
         self._compressing: set[Exchange] = set()
@@ -76,7 +76,7 @@ class CompressionFilter(Filter):
             and len(self._compressing) < COMPRESSORS_MAX
         ):
             self._compressing.add(exchange)
-            response.headers = _with_weak_etag(headers.without(_OF_THE_ORIGINAL)).plus(_GZIP)
+            response.headers = _with_weak_etag(headers.without(_UNCOMPRESSED_BODY_HEADERS)).plus(_GZIP)
             exchange.response_transform = GzipBody()
 
     def on_close(self, exchange: Exchange) -> None:

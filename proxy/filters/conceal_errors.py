@@ -35,7 +35,7 @@ def _concealed(reply: LocalReply) -> LocalReply:
 
 
 class ConcealAtGateway(Filter):
-    """At an ingress gateway. The cause of a 503 is logged instead."""
+    """Conceals error details at an ingress gateway. The cause of a 503 is logged instead."""
 
     def __init__(self) -> None:
         self._log = BurstLog(log)
@@ -47,7 +47,7 @@ class ConcealAtGateway(Filter):
 
 
 class ConcealBehindGateway(Filter):
-    """At the destination, for requests that a gateway has forwarded."""
+    """Conceals error details at the destination, for requests that a gateway has forwarded."""
 
     def __init__(self, gateways: TrustedGateways) -> None:
         self._gateways = gateways

@@ -1,4 +1,4 @@
-"""What a listener's filters are built from."""
+"""The configuration from which a listener's filters are built."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from raftstate.model.sidecar import CallerTrust, SidecarSelf
 
 
 class RequestAuthorizer(Protocol):
-    """Decides on requests by the intentions that currently apply."""
+    """Authorizes requests against the current intentions."""
 
     def authorize_request(self, identity: Identity, request: Request) -> Decision:
-        """Decide on one request of ``identity``."""
+        """Authorize one request from ``identity``."""
 
 
 @dataclass(frozen=True)
 class IngressSettings:
-    """What only the listener of an ingress gateway has."""
+    """Settings specific to an ingress gateway's listener."""
 
     client_requests: FairShares
     """The requests in flight, by client."""
@@ -46,7 +46,7 @@ class IngressSettings:
 
 @dataclass(frozen=True)
 class FilterContext:
-    """The configuration of one listener's pipeline. A filter is built only if what it needs is set."""
+    """The configuration of one listener's pipeline. A filter is built only if the fields that it needs are set."""
 
     service: str
     """The destination, as local replies and the access log name it."""
@@ -90,4 +90,4 @@ class FilterContext:
 
 
 FilterFactory = Callable[[FilterContext], Filter | None]
-"""Returns the filter for a listener, or None if it has nothing to do there."""
+"""Returns the filter for a listener, or None if it does not apply there."""

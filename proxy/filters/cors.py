@@ -29,9 +29,9 @@ class CorsFilter(Filter):
         method = exchange.headers.first(b"access-control-request-method")
         if not origin or not method:
             return None
-        announced = routing.request(RequestView(method, exchange.target, exchange.headers))
-        if announced.cors is not None:
-            exchange.route = announced  # its rule may match on the method, and so not match OPTIONS
+        actual_route = routing.request(RequestView(method, exchange.target, exchange.headers))
+        if actual_route.cors is not None:
+            exchange.route = actual_route  # its rule may require a method other than OPTIONS
         policy = exchange.route.cors if exchange.route is not None else None
         if policy is None:
             return None

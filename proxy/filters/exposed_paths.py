@@ -11,7 +11,7 @@ from proxy.message.local_reply import PATH_NOT_EXPOSED, LocalReply
 
 
 class ExposedPathsFilter(Filter):
-    """Compares the path as it was sent: any other spelling may be another path to the app."""
+    """Matches the raw path, because the app may interpret any other spelling as a different path."""
 
     def __init__(self, service: str, exposed: Callable[[str], bool]) -> None:
         self._exposed = exposed

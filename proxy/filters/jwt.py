@@ -1,6 +1,6 @@
 """Verifies the JWT that a gateway's route requires, and passes its claims to the app.
 
-The JWTs that intentions require are part of their decision (:mod:`proxy.filters.intentions`).
+JWTs that intentions require are verified during authorization (:mod:`proxy.filters.intentions`).
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ class JwtFilter(Filter):
         return None
 
     def _verify_other_methods(self, exchange: Exchange) -> None:
-        """Require the JWT of each method that the app may execute. The request's own route decides the edits."""
+        """Require the JWT for each method that the app might run. Only the request's own route may edit it."""
         routing = self._router.routing if self._router is not None else None
         if routing is not None and routing.by_method and (required := routing.jwt_of_other_methods(exchange)):
             self._tokens.verify(exchange.request(), required)

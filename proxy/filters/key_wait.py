@@ -11,7 +11,7 @@ from proxy.http.pipeline import Pause
 from proxy.message.local_reply import LocalReply
 
 WAIT_S = 7.0
-"""The longest wait. It covers the 5 s by which the agent's rate limit may delay a fetch."""
+"""Maximum wait. It allows for the agent's rate limit, which may delay a fetch by 5 s."""
 
 Retry = Callable[[], LocalReply | Pause | None]
 

@@ -29,7 +29,7 @@ _NOT_MIRRORED: Final = HeaderNames((b"content-length", b"expect"))
 
 
 class MirrorFilter(Filter):
-    """Copies the selected requests as the app gets them."""
+    """Mirrors the selected requests, in the form in which the app receives them."""
 
     def __init__(
         self,

@@ -103,11 +103,11 @@ class PendingConnection(TransportProtocol):
         self._received.set()
 
     def is_closing(self) -> bool:
-        """True: there is nothing yet whose reading could be paused."""
+        """Always true, because there is no socket to pause yet."""
         return True
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Nothing is known yet."""
+        """No socket information is available while connecting."""
         return default
 
     def abort(self) -> None:

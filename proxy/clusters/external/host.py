@@ -1,4 +1,4 @@
-"""What a connector needs from the host of an external endpoint, however it is reached."""
+"""The interface through which a connector reaches an external host, directly or through a forward proxy."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ class Host(Protocol):
 
     @property
     def is_fresh(self) -> bool:
-        """Whether what is cached about the host can still be used."""
+        """Whether the cached data about the host is still valid."""
 
     def tick(self, now: float) -> None:
-        """Refresh what has expired. Called every second."""
+        """Refresh expired cached data. Called every second."""
 
     async def connect(self) -> Connected:
         """Return a connection to the host. Raises OSError; has no timeout."""
@@ -40,7 +40,7 @@ class Host(Protocol):
         """Check that the host accepts connections. Raises OSError; has no timeout."""
 
     async def refresh(self) -> None:
-        """Look the host up again. Raises OSError."""
+        """Resolve the host again. Raises OSError."""
 
     def moved_check(self, connected: Connected) -> Callable[[], bool]:
         """Return a function that tells whether the host may have moved since this new connection was made."""

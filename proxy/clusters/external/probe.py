@@ -19,7 +19,7 @@ ALERT_S = 0.5
 INSPECT_S = 1.0
 """How long fetching a rejected certificate may take."""
 UNKNOWN_HOST_STATUSES = frozenset((400, 404, 421))
-"""What servers respond with to a ``Host`` that they do not serve."""
+"""Statuses that servers return for a ``Host`` that they do not serve."""
 
 
 async def probe_host(host: Host, tls: TlsOrigination | None, poller: Poller) -> tuple[tuple[str, ...], float] | None:

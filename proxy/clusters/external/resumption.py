@@ -7,7 +7,7 @@ import time
 from typing import Any
 
 RESUMED_S = 600.0
-"""How long after a full handshake its session is resumed. Then the certificate is verified again."""
+"""How long a session may be resumed after its full handshake. After that, the certificate is verified again."""
 TICKET_S = 1.0
 """How long to wait for a connection's session ticket, which arrives with the first response."""
 SERVERS_MAX = 64
@@ -27,13 +27,13 @@ class _Handshake:
 
 class TlsSessions:
     """The sessions of one TLS context, one for each server. A resumed handshake presents no certificate,
-    so a session ends no later than the certificate of its full handshake."""
+    so a session expires no later than the certificate from its full handshake."""
 
     def __init__(self) -> None:
         self._known: dict[str, _Handshake] = {}
 
     def session(self, server: str) -> ssl.SSLSession | None:
-        """Return what a new connection to the server may resume."""
+        """Return the session that a new connection to the server may resume, if any."""
         known = self._known.get(server)
         if known is None or not known.at_s <= time.time() < known.until_s:
             return None
@@ -44,10 +44,10 @@ class TlsSessions:
         return known.session
 
     def connected(self, server: str, tls: Any) -> None:
-        """Take the ``SSLObject`` of a new connection."""
+        """Record the ``SSLObject`` of a new connection."""
         known, now_s = self._known.get(server), time.time()
-        waits = known is not None and known.session is None and 0 <= now_s - known.at_s < TICKET_S
-        if not tls.session_reused and not waits:
+        awaiting_ticket = known is not None and known.session is None and 0 <= now_s - known.at_s < TICKET_S
+        if not tls.session_reused and not awaiting_ticket:
             self.forget(server)
             self._known[server] = _Handshake(tls, now_s)
             if len(self._known) > SERVERS_MAX:

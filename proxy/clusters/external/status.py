@@ -43,7 +43,7 @@ class ExternalStatus:
         return bool(self._connect_error)
 
     def reset(self, *, tls: bool) -> None:
-        """Forget what was learned under the previous TLS settings."""
+        """Discard the status recorded under the previous TLS settings."""
         self.config_error = self._connect_error = ""
         self.state = ExternalState(self.state.service, self.state.endpoints, tls)
         self._probe_at = 0.0
