@@ -6,7 +6,7 @@ import os
 from functools import cache
 
 from cli.sidecar.reload import ReloadReport
-from cli.sidecar.successor import VARIABLE
+from cli.sidecar.successor import VARIABLE, predecessor
 from node.host.service_manager import own_kept_sockets
 
 
@@ -15,6 +15,7 @@ def prepare_handover() -> None:
     own_kept_sockets()
     if VARIABLE in os.environ:
         own_reload()
+        predecessor()  # it needs our process id to stop us, also while we wait for the agent
 
 
 @cache

@@ -17,6 +17,7 @@ import subprocess
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from functools import cache
 
 from cli.errors import CliError
 
@@ -61,13 +62,17 @@ class Predecessor:
         return bool(answer) or not _runs(int(self.pid))  # if the old process has died, this one must serve
 
 
+@cache
 def predecessor() -> Predecessor | None:
-    """Return the process that started this one as its replacement, if any."""
+    """Return the process that started this one as its replacement, if any. Raises :class:`CliError`."""
     pid, _, descriptor = os.environ.pop(VARIABLE, "").partition(" ")
     if not descriptor:
         return None
     os.set_inheritable(int(descriptor), False)
-    return Predecessor(pid, socket.socket(fileno=int(descriptor)))
+    try:
+        return Predecessor(pid, socket.socket(fileno=int(descriptor)))
+    except ConnectionError:
+        raise CliError(f"the reload is abandoned: process {pid} has stopped waiting for it") from None
 
 
 class Successor:

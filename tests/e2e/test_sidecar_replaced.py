@@ -6,10 +6,11 @@ import asyncio
 import json
 import os
 import signal
+import socket
 import subprocess
 import sys
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -151,3 +152,39 @@ async def test_an_app_keeps_running_while_its_sidecar_is_replaced(agent: str, tm
         if process.poll() is None:
             process.kill()
         print(log.read_text())
+
+
+@pytest.mark.parametrize("proxy", ["gateway edge", "connect -service-id job"])
+async def test_stopping_a_proxy_ends_a_reload_that_waits_for_the_agent(proxy: str, tmp_path: Path) -> None:
+    """The new process would otherwise keep the ports, so that the next start fails."""
+    log, (admin,) = tmp_path / "proxy.log", free_ports(1)
+    environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}
+    with ExitStack() as cleanup:
+        with dev_agent(tmp_path) as address, log.open("wb") as output:
+            await asyncio.to_thread(Api(address).put, "/v1/agent/service/register", {"Name": "job"})
+            command = [*LICTOR, *proxy.split(), "-http-addr", address, "-admin-port", str(admin)]
+            process = subprocess.Popen(  # noqa: ASYNC220 - it takes milliseconds
+                command, stdout=output, stderr=output, env=environment, start_new_session=True
+            )
+            cleanup.callback(kill_group, process.pid)
+            await until(lambda: "is ready" in log.read_text(), 2 * PATIENCE_S)
+        process.send_signal(signal.SIGUSR2)
+        await until(lambda: "Waiting for it" in log.read_text(), 2 * PATIENCE_S)
+        process.terminate()
+        await asyncio.to_thread(process.wait, 2 * PATIENCE_S)
+        await until(lambda: not is_listening(admin), PATIENCE_S)
+
+
+def kill_group(pid: int) -> None:
+    with suppress(ProcessLookupError):
+        os.killpg(pid, signal.SIGKILL)
+
+
+def is_listening(port: int) -> bool:
+    with socket.socket() as probe:
+        probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return True
+    return False
