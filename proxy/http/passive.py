@@ -52,8 +52,8 @@ class PassiveHttpCounter:
         self._frames: PassiveHttp2Counter | None = None
         self._method = ""
         """The method of the last request; empty before the first one."""
-        self._begin = b"\0"
-        """The prefix of a request with this method. The initial value matches nothing."""
+        self._begin = b""
+        """The prefix of a request with this method."""
         self._waiting = False
         """Whether its response has not started yet."""
         self._began = 0.0
@@ -65,7 +65,7 @@ class PassiveHttpCounter:
         if self._waiting:
             return True  # the rest of the request
         head = data if isinstance(data, bytes) else bytes(data[:METHOD_BYTES])
-        if head.startswith(self._begin):  # most requests have the same method as the previous one
+        if self._method and head.startswith(self._begin):  # most requests have the same method as the previous one
             self._waiting, self._began = True, monotonic()
             return True
         method = _METHODS.get(head[:METHOD_BYTES].partition(b" ")[0])

@@ -128,3 +128,13 @@ def test_requests_of_http2_and_grpc_in_pieces_of_any_size(sizes: list[int]) -> N
 def test_no_bytes_raise_an_error(passes: list[tuple[str, bytes]], http2: bool) -> None:
     begin = [(ASK, TALK[0][1])] if http2 else [(ASK, b"GET / HTTP/1.1\r\n\r\n")]
     counted(*begin, *passes, ends=True)
+
+
+@pytest.mark.parametrize("first", [0, 1, 0x16, 0xFF])
+def test_a_binary_message_without_a_response_is_not_a_failed_request(first: int) -> None:
+    """PostgreSQL's cancel request starts with a zero byte, and the server closes without responding."""
+    counters: dict[str, HttpCounters] = {}
+    counter = PassiveHttpCounter(counters, "web")
+    assert not counter.request(bytes([first]) + bytes.fromhex("000010 04d2162e 00000001 00000002"))
+    counter.ended()
+    assert counters == {}
