@@ -25,7 +25,8 @@ FORWARDING_HEADERS: Final = HeaderNames(
     (
         b"forwarded", b"x-real-ip", b"x-client-ip", b"x-cluster-client-ip", b"true-client-ip", b"cf-connecting-ip",
         b"fastly-client-ip", b"x-original-url", b"x-original-uri", b"x-original-host", b"x-original-method",
-        b"x-rewrite-url", b"remote-user", b"client-cert", b"client-cert-chain", b"proxy",
+        b"x-original-forwarded-for", b"x-rewrite-url", b"x-replaced-path", b"remote-user", b"client-cert",
+        b"client-cert-chain", b"proxy",
     ),
     prefixes=(
         b"x-forwarded-", b"x-envoy-", b"x-lictor-", b"x-remote-", b"x-auth-request-", b"x-webauth-",

@@ -49,7 +49,8 @@ async def test_a_denied_request_names_no_service(edge: Gateway, version: str) ->
 
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_apps_are_told_of_the_client_by_the_gateway_alone(edge: Gateway, version: str) -> None:
-    claims = ("X-Forwarded-For: 10.9.9.9", "X_Forwarded_For: 10.9.9.9", "X-Forwarded-Client-Cert: URI=spiffe://x")
+    claims = ["X-Forwarded-For: 10.9.9.9", "X_Forwarded_For: 10.9.9.9", "X-Forwarded-Client-Cert: URI=spiffe://x"]
+    claims += ["X-Replaced-Path: /10.9.9.9", "X-Original-Forwarded-For: 10.9.9.9"]
     options = [part for claim in (*claims, "X-Real-IP: 1.1.1.1", "X-Kept: yes") for part in ("-H", claim)]
     code, _, body = await edge.curl("/shop", version, "-d", "some body", *options)
     said = json.loads(body)
