@@ -16,6 +16,7 @@ from node.diagnosis.references import needs_of, read_command, services_of, sugge
 from node.mesh.older import Entries
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id
 from node.mesh.problems import DEGRADED, INFO, STOPPED, named
+from raftstate.chain.flat_plan import UPGRADE
 from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, status
 from raftstate.chain.ingress import INGRESS, translated
@@ -165,6 +166,8 @@ class Gateways:
             for item in proxy.dependencies.upstreams if proxy.dependencies is not None else ():
                 if item.name == name and item.error:
                     remedy = f"correct the entries that it names: {read_command(gateway.kind, gateway.name)}"
+                    if item.error.endswith(UPGRADE):
+                        remedy = f"{UPGRADE} on {proxy.node}: docs/tasks/rolling-upgrade.md"
                     yield failing("route", f"{what} has no usable routes: {item.error}", remedy, STOPPED, **about)
             probe = evidence.listener_probes.get((proxy.node, proxy.instance, name))
             if probe is not None and probe.cause:

@@ -33,6 +33,8 @@ BYTES_MAX = 32 << 20
 """The maximum size of a flat plan, which repeats hostnames and filters for each match."""
 PATTERN_CHARS_MAX = 4000
 """The maximum length of one hostname expression, which must compile within RE2's memory limit."""
+UPGRADE = "upgrade the gateway and its agent"
+"""Ends the error of a plan that release 0.3.0 cannot serve."""
 
 
 def flat_plan(plan: Plan) -> Plan:
@@ -42,24 +44,18 @@ def flat_plan(plan: Plan) -> Plan:
     ):
         text = (
             f"listener {plan.service} uses ClientAddresses or ForwardAuth, which release 0.3.0 cannot enforce: "
-            "upgrade the gateway and its agent"
+            f"{UPGRADE}"
         )
         return Plan(plan.service, default=False, error=text)
     if plan.port_feature:
-        text = (
-            f"listener {plan.service} uses {plan.port_feature}, which release 0.3.0 does not support: "
-            "upgrade the gateway and its agent"
-        )
+        text = f"listener {plan.service} uses {plan.port_feature}, which release 0.3.0 does not support: {UPGRADE}"
         return Plan(plan.service, default=False, error=text)
     if not plan.http_routes:
         return plan
     try:
         return _Flattener(plan).flat()
     except OverBudget:
-        text = (
-            f"the routes of listener {plan.service} are too large for release 0.3.0: "
-            "upgrade the gateway and its agent"
-        )
+        text = f"the routes of listener {plan.service} are too large for release 0.3.0: {UPGRADE}"
         return Plan(plan.service, default=False, error=text)
 
 

@@ -10,9 +10,11 @@ import pytest
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.report import Report, diagnose
 from node.mesh.problems import Mesh
+from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import stored_kinds
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations, UpstreamState
+from raftstate.model.plan import Plan
 from raftstate.model.sidecar import ProbeResult
 from tests.ui import meshes
 
@@ -24,12 +26,12 @@ def route(parent: str = "edge", service: str = "shop") -> dict[tuple[str, str], 
     return {("http-route", "r"): {"Parents": [{"Name": parent}], "Rules": [{"Services": [{"Name": service}]}]}}
 
 
-def report(entries: Any = None, failure: FailureStreak | None = None, **changes: Any) -> Report:
+def report(entries: Any = None, failure: FailureStreak | None = None, error: str = "", **changes: Any) -> Report:
     """Diagnose a gateway that routes to one service."""
     edge = {
         "Kind": "api-gateway",
         "Observations": msgspec.to_builtins(ProxyObservations((failure,) if failure else ())),
-        "Dependencies": msgspec.to_builtins(Dependencies((UpstreamState("web", "/edge/web"),))),
+        "Dependencies": msgspec.to_builtins(Dependencies((UpstreamState("web", "/edge/web", error=error),))),
     }
     traffic = {
         "Pairs": [],
@@ -81,6 +83,13 @@ def test_the_root_cause_comes_first(change: dict[str, Any], culprit: str, words:
     assert (found.is_healthy, found.problems[0].object) == (False, culprit)
     assert words in found.problems[0].remedy
     assert next(one for one in found.objects if one.id == "http-route/r").state == "failing"
+
+
+def test_a_gateway_that_is_too_old_for_a_listener_is_to_be_upgraded() -> None:
+    error = flat_plan(Plan("/edge/web", port_feature="TLS passthrough")).error
+    (one,) = report(error=error).problems
+    assert one.remedy.startswith("upgrade the gateway and its agent on n1")
+    assert report(error="no such subset").problems[0].remedy.startswith("correct the entries")
 
 
 def test_a_listener_that_its_own_agent_cannot_reach_fails() -> None:
