@@ -122,7 +122,7 @@ ONE = {
     ),
     "obs-fold": (
         OK + b"X: a \r\n Content-Length: 0\r\n\tb\r\nContent-Length: 2\r\n\r\nok" + EVIL,
-        OK + b"Content-Length: 2\r\nX: a Content-Length: 0 b\r\n\r\nok",
+        OK + b"X: a Content-Length: 0 b\r\nContent-Length: 2\r\n\r\nok",
     ),
     "obs-fold TE": (
         OK + b"Transfer-Encoding:\r\n chunked\r\n\r\n2\r\nok\r\n0\r\n\r\n" + EVIL,
