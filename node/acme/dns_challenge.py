@@ -100,6 +100,10 @@ async def update(settings: DynamicUpdate, secret: str, action: str, name: str, v
 
 async def _zone_of(name: str, addresses: list[str], port: int) -> str:
     response = await _query(dns.message.make_query(name, "SOA"), addresses, port)
+    parent = name.partition(".")[2]
+    if parent and any(records.rdtype == dns.rdatatype.CNAME for records in response.answer):
+        # The response describes the CNAME's target. A CNAME is never at a zone's apex, so its parent is in its zone.
+        return await _zone_of(parent, addresses, port)
     for records in (*response.answer, *response.authority):
         if records.rdtype == dns.rdatatype.SOA:
             return records.name.to_text()
