@@ -9,29 +9,30 @@ from cli.commands.apply_rows import DesiredState, Row, body_of
 from cli.errors import Rejected
 from cli.output import note
 from raftstate.chain.key_material import SECRET_FIELDS, field_of
-from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 
 
 def changed_secrets(api: Api, wanted: DesiredState, held: list[Row]) -> Mapping[tuple[str, str], tuple[str, ...]]:
     """Return the paths of the secrets that differ from the stored ones, by the kind and name of their entry.
 
-    An inline certificate's key is not compared, because it cannot change without the certificate.
+    Raises Rejected for a key that does not match its certificate.
     """
-    kind = ACME_CERTIFICATE.name
-    stored = {row.name for row in held if row.kind == kind}
-    rows = [
-        row
-        for row in wanted.rows
-        if row.kind == kind and row.name in stored and any(field_of(row.fields, at) for at in SECRET_FIELDS[kind])
-    ]
-    if not rows:
-        return {}
-    try:
-        found = api.put("/v1/batch/secrets", [body_of(row) for row in rows]).json()
-    except Rejected as error:
-        if error.status not in (403, 404, 405):
-            raise
-        reason = "the token may not write them" if error.status == 403 else "the agent runs an older release"
-        note(f"Warning: {kind} secrets were not compared with the stored ones, because {reason}")
-        return {}
-    return {(kind, row.name): tuple(paths) for row, paths in zip(rows, found, strict=True) if paths}
+    stored = {(row.kind, row.name) for row in held}
+    changed: dict[tuple[str, str], tuple[str, ...]] = {}
+    for row in wanted.rows:
+        if (row.kind, row.name) not in stored or not _has_secret(row):
+            continue
+        try:  # one entry per request, because all of them together may exceed the size limit of a batch
+            [paths] = api.put("/v1/batch/secrets", [body_of(row)]).json()
+        except Rejected as error:
+            if error.status not in (403, 404, 405):
+                raise
+            reason = "the token may not write them" if error.status == 403 else "the agent runs an older release"
+            note(f"Warning: certificate secrets were not compared with the stored ones, because {reason}")
+            break
+        if paths:
+            changed[row.kind, row.name] = tuple(paths)
+    return changed
+
+
+def _has_secret(row: Row) -> bool:
+    return any(field_of(row.fields, path) for path in SECRET_FIELDS.get(row.kind, ()))

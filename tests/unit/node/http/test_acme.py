@@ -180,3 +180,21 @@ async def test_why_shows_the_status_of_a_healthy_certificate(
         (await node.backend.apply(SetAcmeCertificate(ISSUED))).unwrap()
         assert await asyncio.to_thread(main, ["why", "shop", "-http-addr", node.url]) == 0
     assert "the certificate shop: it expires on 2099-03-01" in capsys.readouterr().out
+
+
+async def test_apply_rejects_another_key_for_an_unchanged_inline_certificate(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    file, pair = tmp_path / "mesh.json", Pair()
+    entry = {"Kind": "inline-certificate", "Name": "shop", "Certificate": pair.certificate}
+    async with guarded(tmp_path) as node:
+
+        async def apply(key: str) -> str:
+            file.write_text(json.dumps({**entry, "PrivateKey": key}))
+            await asyncio.to_thread(main, ["apply", "-f", str(file), "-http-addr", node.url, "-token", ROOT])
+            return "".join(capsys.readouterr())
+
+        await apply(pair.key)
+        assert "PrivateKey is not the key of Certificate" in await apply(Pair().key)
+        for unchanged in (pair.key, ""):
+            assert (await apply(unchanged)).startswith("Nothing to do")
