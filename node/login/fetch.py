@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import codecs
 import logging
 import ssl
 import time
@@ -30,6 +31,7 @@ RETRY_S = 10.0
 AGAIN_S, AGAIN_MAX = 5.0, 5
 """Rate limit for early refetches: a burst of `AGAIN_MAX`, then one per `AGAIN_S`. Anyone can trigger a refetch by
 sending a token that no known key has signed."""
+_REDIRECTS = (301, 302, 303, 307, 308)
 _HEADERS = {"Accept": "application/json", "Accept-Encoding": "identity"}
 
 
@@ -37,7 +39,8 @@ class BadStatus(Refused):
     """A response with a status other than 200."""
 
     def __init__(self, where: str, status: int) -> None:
-        super().__init__(f"{where} responded with status {status}", http_status=502)
+        advice = ": redirects are not followed, so use the final URL" if status in _REDIRECTS else ""
+        super().__init__(f"{where} responded with status {status}{advice}", http_status=502)
         self.status = status
 
 
@@ -109,7 +112,7 @@ async def fetch_json(
     if status != 200:
         raise BadStatus(where, status)
     try:
-        return msgspec.json.decode(bytes(data), type=dict[str, Any])
+        return msgspec.json.decode(bytes(data).removeprefix(codecs.BOM_UTF8), type=dict[str, Any])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
         raise Refused(f"{where} did not respond with a JSON object", http_status=502) from None
 

@@ -83,6 +83,8 @@ class AcmeEntry(StatusEntry, frozen=True):
                     f"Hosts[{number}]",
                     f'{host!r} is a wildcard: set DNS or Challenge = "dns-01", or list each host',
                 )
+            elif name.endswith("."):
+                yield f"Hosts[{number}]", f"{host!r} is not valid in a certificate: remove the trailing dot"
             elif is_ip(name) or "." not in name or "*" in name or not HOSTNAME.fullmatch(name):
                 yield f"Hosts[{number}]", f"{host!r} is not a fully qualified hostname such as shop.example.com"
         if self.email and not ("@" in self.email.strip("@") and self.email.isascii() and self.email.isprintable()):

@@ -39,7 +39,7 @@ async def answering(handler: Any) -> AsyncIterator[URL]:
         (200, b"[" * 900, "JSON object"),
         (200, b'"' + b"x" * 1000 + b'"', "more than 1000 bytes"),
         (404, b"{}", "status 404"),
-        (302, b"{}", "status 302"),
+        (302, b"{}", "status 302: redirects are not followed"),
     ],
 )
 async def test_other_answers_are_refused_with_the_reason(status: int, body: bytes, reason: str) -> None:
@@ -75,3 +75,11 @@ def test_addresses_and_certificates_are_checked() -> None:
             checked_url(text, "JWKSURL")
     with pytest.raises(Refused, match="JWKSCACert"):
         trusting("no certificate", "JWKSCACert")
+
+
+async def test_a_byte_order_mark_is_ignored() -> None:
+    async def handler(request: web.Request) -> web.Response:
+        return web.Response(body=b'\xef\xbb\xbf{"keys": []}')
+
+    async with answering(handler) as url:
+        assert await fetch_json(url, TLS) == {"keys": []}

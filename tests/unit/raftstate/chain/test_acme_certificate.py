@@ -36,6 +36,7 @@ def test_keys_are_taken_in_any_spelling() -> None:
         ({"Hosts": []}, "Hosts: must not be empty"),
         ({"Hosts": ["*.shop.example"]}, "list each host"),
         ({"Hosts": ["192.0.2.1"]}, "not a fully qualified hostname"),
+        ({"Hosts": ["shop.example."]}, "remove the trailing dot"),
         ({"Hosts": ["shop"]}, "not a fully qualified hostname"),
         ({"Hosts": ["https://shop.example/"]}, "not a fully qualified hostname"),
         ({"Hosts": [f"h{n}.example" for n in range(101)]}, "the maximum is 100"),
