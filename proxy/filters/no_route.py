@@ -1,4 +1,4 @@
-"""Replies with a 404 to ingress requests that no route takes to a service."""
+"""Replies with a 404 to ingress requests that match no route with a destination."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rewrites a request's host and path. The path never leaves its new prefix."""
+"""Rewrites a request's host and path. The rewritten path cannot escape its new prefix."""
 
 from __future__ import annotations
 

@@ -15,19 +15,19 @@ from raftstate.model.plan import Redirect
 def location(to: Redirect, scheme: bytes, host: bytes, target: bytes) -> str:
     """Return the URL that a request is redirected to.
 
-    ``host`` is the request's, with its port if it has one. A change of scheme selects that scheme's default port,
-    unless the redirect names one.
+    ``host`` is the request's host, with an optional port. A change of scheme selects that scheme's default port,
+    unless the redirect specifies a port.
     """
     name, port = _split_port(host.decode("latin-1"))
-    before = scheme.decode()
-    after = to.scheme or before
-    new_port = str(to.port) if to.port else port if after == before else ""
-    where = f"{after}://{to.hostname or name}{_port_suffix(after, new_port)}"
-    return where + (target.decode("latin-1") if target.startswith(b"/") else "/")
+    old_scheme = scheme.decode()
+    new_scheme = to.scheme or old_scheme
+    new_port = str(to.port) if to.port else port if new_scheme == old_scheme else ""
+    base_url = f"{new_scheme}://{to.hostname or name}{_port_suffix(new_scheme, new_port)}"
+    return base_url + (target.decode("latin-1") if target.startswith(b"/") else "/")
 
 
 def _split_port(host: str) -> tuple[str, str]:
-    """Return a host's name, in brackets if it is an IPv6 address, and its port."""
+    """Split a host into its name and port. An IPv6 address keeps its brackets."""
     name, colon, port = host.rpartition(":")
     return (name, port) if colon and not port.endswith("]") else (host, "")
 

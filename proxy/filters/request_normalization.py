@@ -39,7 +39,7 @@ class RequestNormalizationFilter(Filter):
     """Edits or rejects escaped slashes, repeated slashes, and header names with underscores."""
 
     def __init__(self, settings: RequestNormalization) -> None:
-        self._merges = settings.merge_slashes
+        self._merge_slashes = settings.merge_slashes
         self._escaped_slashes = "" if settings.escaped_slashes == KEEP_UNCHANGED else settings.escaped_slashes
         self._underscores = settings.underscores
 
@@ -51,7 +51,7 @@ class RequestNormalizationFilter(Filter):
         sent, mark, query = exchange.target.partition(b"?")
         path = _BACKSLASH.sub(rb"\\", _SLASH.sub(b"/", sent)) if self._escaped_slashes and b"%" in sent else sent
         unescaped = path != sent
-        if self._merges and b"//" in path:
+        if self._merge_slashes and b"//" in path:
             path = _SLASHES.sub(b"/", path)
         if unescaped and self._escaped_slashes != UNESCAPE_AND_FORWARD:
             if self._escaped_slashes != UNESCAPE_AND_REDIRECT or exchange.received.grpc:
@@ -64,7 +64,7 @@ class RequestNormalizationFilter(Filter):
 
 
 def build(context: FilterContext) -> Filter | None:
-    """Return the filter where requests enter a service or a gateway, if the mesh entry has an action."""
+    """Return the filter for inbound and ingress requests, if the mesh entry configures any normalization."""
     settings = context.normalization
     if context.ingress is None and context.authorizer is None:
         return None

@@ -1,7 +1,8 @@
 """Selects the request's route. The later filters and the router follow its settings.
 
-At a gateway, a path is forwarded as it was sent if all of its readings select the same rule and stay inside that
-rule's prefix. Any other path is normalized, or rejected if it has no single normalized form.
+At a gateway, a path is forwarded as it was sent if all of its readings (the ways an app might interpret it) select
+the same rule and stay inside that rule's prefix. Any other path is normalized, or rejected if it has no single
+normalized form.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ class RouteFilter(Filter):
 
 
 def _normalize_if_needed(routing: Routing, exchange: Exchange) -> str:
-    """Normalize the path unless its readings agree. Return why it can be neither kept nor normalized, if so."""
+    """Normalize the path if it is ambiguous. Return an error message if that is not possible."""
     path, mark, query = exchange.target.decode("latin-1").partition("?")
     if path == "*":
         return ""

@@ -1,1 +1,1 @@
-"""What all HTTP versions share: exchanges, the filter pipeline and timeouts. ``h1`` and ``h2`` are the codecs."""
+"""Code shared by all HTTP versions: exchanges, the filter pipeline and timeouts. ``h1`` and ``h2`` are codecs."""

@@ -1,4 +1,4 @@
-"""A CORS policy, compiled: which origins it allows, and the headers that tell a browser so. Pure.
+"""A compiled CORS policy: the allowed origins, and the response headers for them. Pure.
 
 Sources: the Fetch standard (CORS protocol), and the CORS filter of Kubernetes' Gateway API.
 """
@@ -52,7 +52,7 @@ class CorsPolicy:
         return False
 
     def preflight(self, request: Headers) -> Headers:
-        """Return the headers that only the response to a preflight request has. ``*`` echoes what was requested."""
+        """Return the headers specific to a preflight response. ``*`` echoes what was requested."""
         methods, headers = self._methods, self._headers
         if methods == b"*":
             methods = request.first(b"access-control-request-method") or b""
@@ -75,7 +75,7 @@ class CorsPolicy:
         exposed = self._exposed
         if self._credentials:
             fields.append((b"access-control-allow-credentials", b"true"))
-            if exposed == b"*":  # with credentials, browsers take it for a header's name
+            if exposed == b"*":  # with credentials, browsers treat it as a literal header name
                 exposed = b", ".join(sorted({field[0] for field in headers.fields()}))
         if exposed:
             fields.append((b"access-control-expose-headers", exposed))

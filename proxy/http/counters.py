@@ -25,8 +25,8 @@ GRPC_METHOD_BYTES_MAX = 256
 class HttpCounters:
     """Request counts as plain integers, which the admin endpoint exports.
 
-    Most requests have the same labels as the previous one. Such a run is kept as one number until the counts are
-    read.
+    Most requests have the same labels as the previous one. A run of such requests is tallied in a single integer
+    until the counts are read.
     """
 
     def __init__(self) -> None:
@@ -80,7 +80,7 @@ class HttpCounters:
             self._run = 0
 
     def grpc(self, target: bytes, status: bytes, origin: str) -> None:
-        """Count the same request as a call of the gRPC method ``target``; ``status`` is empty without one."""
+        """Also count the request as a call of the gRPC method ``target``; ``status`` is empty if there was none."""
         if target != self._grpc_target or status != self._grpc_status or origin != self._grpc_origin:
             self._add_grpc_run()
             self._grpc_target, self._grpc_status, self._grpc_origin = target, status, origin

@@ -1,4 +1,4 @@
-"""The ``Date`` of responses that have none."""
+"""Generates the ``Date`` header for responses that lack one."""
 
 from __future__ import annotations
 

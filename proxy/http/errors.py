@@ -20,7 +20,7 @@ _ALLOW: Final = headers_of([(b"allow", b"GET, HEAD, POST, PUT, PATCH, DELETE, OP
 
 
 class BadRequest(ProxyError):
-    """A request that is rejected with ``status`` and the text."""
+    """A request that is rejected with ``status`` and the error message."""
 
     def __init__(self, status: int, text: str, reason: Reason = BAD_REQUEST) -> None:
         super().__init__(text)
@@ -28,24 +28,24 @@ class BadRequest(ProxyError):
         self.reason = reason
 
     def reply(self) -> LocalReply:
-        """Return what the client gets."""
+        """Return the local reply for the client."""
         return LocalReply(self.status, self.reason, str(self), _ALLOW if self.status == 405 else NO_HEADERS)
 
 
 class BadResponse(ProxyError):
-    """An invalid response. The client gets a 502 with the text."""
+    """An invalid response. The client gets a 502 with the error message."""
 
 
 class OutOfMemoryBudget(BadResponse):
     """The memory budget has no room for an incomplete response head."""
 
     def reply(self) -> LocalReply:
-        """Return what the client gets."""
+        """Return the local reply for the client."""
         return LocalReply(503, OUT_OF_MEMORY, str(self))
 
 
 class DiscardedResponse(BadResponse):
-    """The response was discarded because its status is retried."""
+    """The response was discarded because its status triggers a retry."""
 
 
 def describe_failure(error: Exception | None, *, started: bool) -> str:
@@ -60,7 +60,7 @@ def describe_failure(error: Exception | None, *, started: bool) -> str:
 
 
 def timeout_reply(service: str, expired: int, limits: timeouts.Timeouts) -> LocalReply:
-    """Return the reply to a request to ``service`` whose limit ``expired``."""
+    """Return the reply to a request to ``service`` that timed out. ``expired`` identifies the timeout."""
     if expired == timeouts.IDLE:
         return LocalReply(504, IDLE_TIMEOUT, f"{service!r}: idle timeout after {limits.idle_s:g} s")
     return LocalReply(504, UPSTREAM_TIMEOUT, f"{service!r} did not respond in time")

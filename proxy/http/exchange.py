@@ -51,9 +51,9 @@ class Exchange(RequestView):
         """The head before any edit."""
         self.scheme = b"http"
         self.upgrade = b""
-        """The protocols that the server is asked to switch to."""
+        """The protocols requested in the ``Upgrade`` header."""
         self.client_address = ""
-        """The address of the ingress client that the request is made for; empty if there is none."""
+        """The address of the originating ingress client; empty if there is none."""
         self.keep_trailers = True
         """False if a rule decided on the headers: trailers arrive after the decision, so they are dropped."""
         self.request_complete = False
@@ -76,13 +76,13 @@ class Exchange(RequestView):
         self.verified: Request | None = None
         """The request as intentions or a route's JWT check saw it: with its token, and the token's claims."""
         self.authorized_target = b""
-        """The target that intentions let through."""
+        """The request target that intentions allowed."""
         self.counted_client: str | None = None
         """The client against whose concurrency limit the request counts."""
         self.paused: asyncio.Future[LocalReply | None] | None = None
-        """What a filter is waiting for."""
+        """The result that a paused filter is waiting for."""
         self.status = 0
-        """The response's status; 0 until it has started, and for a request that was cut."""
+        """The response's status; 0 until it has started, and for a request that was aborted."""
         self.grpc_status = b""
         self.origin = APP
         self.local_reply: LocalReply | None = None
@@ -93,7 +93,7 @@ class Exchange(RequestView):
         self._notes: dict[object, object] | None = None
 
     def receive(self, head: RequestHead) -> None:
-        """Start with the request's head."""
+        """Initialize the exchange from the request's head."""
         self.received = head
         self.method = head.method
         self.target = head.target

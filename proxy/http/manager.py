@@ -20,7 +20,7 @@ log = logging.getLogger("lictor.proxy.http")
 
 SWEEP_S_MIN: Final = 0.02
 """Shortest interval between checks of deadlines."""
-SWEEP_S_EACH: Final = 1e-5
+SWEEP_S_PER_CONNECTION: Final = 1e-5
 """Added to that interval for each connection: checking 10,000 takes 2 ms, which is then done every 120 ms."""
 
 
@@ -35,7 +35,7 @@ class DownstreamConnection(Protocol):
         """Handle the deadline."""
 
     def recheck(self) -> int:
-        """Let the filters decide again on the requests in flight; return how many were ended."""
+        """Re-evaluate the requests in flight against the filters; return how many were ended."""
 
     def waiting_for_client(self, since: float) -> bool:
         """Whether a request from before ``since`` waits for its client to send a fixed-length body or to read."""
@@ -93,7 +93,7 @@ class ConnectionManager:
         return LocalReply(502, UPSTREAM_FAILED, text)
 
     def recheck(self, sources: Container[tuple[str, str]]) -> int:
-        """Decide again on the requests in flight from ``sources``, (service, instance); return how many ended."""
+        """Re-evaluate the requests in flight from these (service, instance) pairs; return how many were ended."""
         ended = 0
         for connection in list(self.connections):
             identity = connection.client.identity
@@ -117,7 +117,7 @@ class ConnectionManager:
             connection.retire()
 
     async def close(self) -> None:
-        """Cut all connections."""
+        """Abort all connections."""
         for connection in list(self.connections):
             connection.cut()
         if self._sweeper is not None:
@@ -142,4 +142,4 @@ class ConnectionManager:
             self._sweep_by(min(max(due, now + self._pause_s()), now + self.options.sweep_s))
 
     def _pause_s(self) -> float:
-        return SWEEP_S_MIN + SWEEP_S_EACH * len(self.connections)
+        return SWEEP_S_MIN + SWEEP_S_PER_CONNECTION * len(self.connections)

@@ -10,7 +10,7 @@ REQUEST_FIELDS_MAX: Final = 128
 RESPONSE_FIELDS_MAX: Final = 1024
 """Some apps respond with hundreds of Set-Cookie headers."""
 FIELDS_ADDED: Final = 16
-"""Allowance for headers that the previous proxy added, such as ``Via`` and a route's.
+"""Allowance for headers that the previous proxy added, such as ``Via`` and those of a route.
 
 A message that it accepted must be accepted here too.
 """
@@ -36,7 +36,7 @@ class HttpOptions:
     idle_timeout_s: float = 3600.0
     """Time between requests of a connection; then it is closed."""
     response_timeout_s: float = 0.0
-    """Time from the end of a request to the end of its response; then 504, or a cut if the response has begun."""
+    """Time from the end of a request to the end of its response; then 504, or an abort if it has begun."""
     stream_idle_timeout_s: float = 0.0
     """Idle timeout of a request in flight, unless its route sets one. It has the same effect as the timeout above."""
     dial_timeout_s: float = 5.0
@@ -50,8 +50,8 @@ class HttpOptions:
     streams_max: int = 128
     """HTTP/2: concurrent streams of a connection."""
     resets_max: int = 200
-    """HTTP/2: streams that a client may reset while they are more than half of those it opened; beyond that it is
-    disconnected (CVE-2023-44487)."""
+    """HTTP/2: a client is disconnected once it has reset more than this many streams, and more than half of those it
+    opened (CVE-2023-44487)."""
     idle_frames_max: int = 0
     """HTTP/2: frames without headers or data that a client may always send within ten seconds; 0: unlimited.
 
@@ -67,8 +67,8 @@ class OutboundOptions:
 
     http: HttpOptions
     try_timeout_s: float = 0.0
-    """Time from the end of a request to the start of the response to one attempt; then it is retried where that is
-    safe."""
+    """Per-attempt timeout, from the end of the request to the start of the response. The request is then retried if
+    that is safe."""
     attempts_max: int = 3
     requests_max: int = 10_000
     """Requests in flight; further ones get a 503 immediately."""

@@ -45,11 +45,11 @@ class Filter:
     """
 
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
-        """Decide on or edit the request. Return None to continue."""
+        """Reject, pause or edit the request. Return None to continue."""
         return None
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
-        """Decide again on a request that is in flight. A reply ends it."""
+        """Re-evaluate a request that is in flight. A reply ends it."""
         return None
 
     def on_local_reply(self, exchange: Exchange, reply: LocalReply) -> LocalReply:
@@ -60,7 +60,7 @@ class Filter:
         """Edit the head of the final response, whether from the server or a local reply."""
 
     def on_end(self, exchange: Exchange) -> None:
-        """Observe the outcome: the response is complete, was cut, or has switched protocols."""
+        """Observe the outcome: the response is complete, was aborted, or has switched protocols."""
 
     def on_close(self, exchange: Exchange) -> None:
         """Release what the request holds. Follows :meth:`on_end` immediately, or when an upgraded connection ends."""

@@ -1,4 +1,4 @@
-"""Replaces the prefix of a request's path. The result never leaves the new prefix. Pure."""
+"""Replaces the prefix of a request's path. The result cannot escape the new prefix. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the matching route asks of filters and of the router."""
+"""The settings of the matched route, which the filters and the router apply."""
 
 from __future__ import annotations
 
@@ -41,13 +41,13 @@ class PrefixRewrite:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class RouteSettings:
-    """The settings of one route. A time of 0 means no limit of the route's own."""
+    """The settings of one route. A timeout of 0 means that the route sets none."""
 
     def __init__(self, service: str = "", protocol: str = "") -> None:
         self.service = service
         """The destination; empty if the route has none, as when no rule of a gateway's listener matches."""
         self.protocol = protocol
-        """What the destination speaks. Known at gateways only, whose routes reach services of several protocols."""
+        """The destination's protocol. Known at gateways only, whose routes reach services of several protocols."""
         self.jwt: tuple[JwtRequirement, ...] = ()
         self.redirect: Redirect | None = None
         self.client_addresses: ClientAddresses | None = None
@@ -66,7 +66,7 @@ class RouteSettings:
         """Limits each attempt, until its response is complete."""
         self.retry_backoff_s = 0.0
         self.attempts_max = 0
-        """0: as the upstream's options specify."""
+        """0 means the upstream's default."""
         self.retry_statuses: frozenset[int] = frozenset()
         self.retry_grpc: frozenset[bytes] = frozenset()
         """gRPC statuses that are retried if no response came before them."""

@@ -215,7 +215,7 @@ class IngressCertificates:
         """Why certificates were skipped."""
         self._file_errors: dict[str, str] = {}
         self._awaited: list[str] = []
-        """Why the current files are not being served."""
+        """Why the changed files on disk are not being served yet."""
         self._selector: _Selector = _Selector(self) if before is None else before._selector
         self._loaded = before._still_valid(self) if before is not None else {}
         for item in [certificate for certificate in tls.certificates if certificate not in self._loaded]:
@@ -267,7 +267,7 @@ class IngressCertificates:
     @property
     def lifetimes(self) -> list[tuple[str, float]]:
         """Like `expiries`, with the length of each validity period in seconds."""
-        return [(min(shown.names, default=""), shown.life_s) for shown in self._served if not shown.of_mesh]
+        return [(min(served.names, default=""), served.life_s) for served in self._served if not served.of_mesh]
 
     def files(self) -> list[CertificateFile]:
         """Return the state of the certificates that are read from files."""

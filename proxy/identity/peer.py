@@ -22,7 +22,7 @@ from raftstate.model.certificates import Revocation
 from raftstate.model.identity import Identity, InvalidSpiffeId, SpiffeId
 
 CHAINS_MAX: Final = 1024
-"""Cached chains of a trust bundle, at 1 to 2 KiB each."""
+"""Maximum number of cached chains per trust bundle, at 1 to 2 KiB each."""
 
 
 class Window(NamedTuple):
@@ -158,21 +158,21 @@ class TrustBundle:
         chain = [x509.load_der_x509_certificate(der) for der in chain_der]
         if not chain:
             return None
-        reached, others = chain[0], chain[1:]
-        way = [reached]
+        current, others = chain[0], chain[1:]
+        path = [current]
         for _ in range(len(others) + 1):
-            if (root := self.issuer_of(reached)) is not None:
-                way.append(root)
+            if (root := self.issuer_of(current)) is not None:
+                path.append(root)
                 return Window(
-                    max(item.not_valid_before_utc.timestamp() for item in way),
-                    min(item.not_valid_after_utc.timestamp() for item in way),
+                    max(item.not_valid_before_utc.timestamp() for item in path),
+                    min(item.not_valid_after_utc.timestamp() for item in path),
                 )
-            above = next((other for other in others if _is_ca(other) and _issued(reached, other)), None)
-            if above is None:
+            parent = next((other for other in others if _is_ca(other) and _issued(current, other)), None)
+            if parent is None:
                 return None
-            others.remove(above)
-            way.append(above)
-            reached = above
+            others.remove(parent)
+            path.append(parent)
+            current = parent
         return None
 
 

@@ -1,4 +1,4 @@
-"""TLS 1.3 session resumption with foreign peers, as client and as server.
+"""TLS 1.3 session resumption with foreign peers (those without mux, such as Envoy), as client and as server.
 
 A resumed handshake presents no certificate; it only proves that the peer is the same as in the earlier handshake. The
 result of that handshake (identity, revocation, trust, validity) is therefore checked again, exactly as for a full
@@ -29,7 +29,7 @@ all of them take 8 MiB at most."""
 MAX_AGE_S: Final = 1800.0
 """How long after a full handshake the sessions derived from it may be resumed."""
 TICKETLESS_CONNECTIONS_MAX: Final = 3
-"""After this many consecutive connections without a ticket or with a failed resumption, stop expecting it."""
+"""After this many consecutive connections without a ticket or with a failed resumption, stop trying to resume."""
 
 MAX_SERVER_SESSIONS: Final = 1000
 """Sessions that a server context holds for its peers, at about 10 KiB each."""

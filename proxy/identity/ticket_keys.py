@@ -65,7 +65,7 @@ def share_tickets(context: ssl.SSLContext, keys: bytes) -> bool:
 def _control() -> Callable[..., int] | None:
     """Return ``SSL_CTX_ctrl`` from the OpenSSL library that Python's ssl module uses."""
     if sys.implementation.name != "cpython" or sys.version_info >= (3, 15):
-        return None  # the layout of the object is known up to 3.14
+        return None  # the object layout is only known up to Python 3.14
     try:
         import _ssl
 

@@ -40,7 +40,7 @@ KEYS_MAX: Final = 10_000
 DEMANDS_MAX: Final = 200
 """Maximum number of buckets per limit in one report. Those with the highest demand are reported."""
 DEMAND_MIN: Final = 1 / 64
-"""Demand below this fraction of a limit is not reported: 64 proxies with as much would be needed to reach the limit.
+"""Demand below this fraction of a limit is not reported: it would take 64 such proxies to reach the limit.
 """
 VALUES_MAX: Final = 8
 """Maximum number of distinct values of a header that a limit counts by. A request with more is rejected."""
@@ -71,7 +71,7 @@ class _Bucket:
         self.at: float = now
         self.asked: int = 0
         self.admitted: int = 0
-        """Both are counted since the last report."""
+        """``asked`` and ``admitted`` count requests since the last report."""
         self.asked_before: float = 0.0
         """The demand before the last report, as a multiple of the limit."""
 
@@ -88,7 +88,7 @@ class _Limit:
         self.by_values = limit.match.by_values
         self.by_method = bool(limit.match.methods)
         self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
-        """The message of a rejection. Agents before 0.4.0 read the entry from its end."""
+        """The message of a rejection. Agents before 0.4.0 parse the entry's name from the end of it."""
         self.entry: tuple[str, ...] = entry.entry
         self.buckets: dict[str, _Bucket] = {}
         self.shares: dict[str, float] = {}
@@ -150,21 +150,21 @@ class _Limit:
 
 
 def _words(limit: RequestLimit, shared: bool) -> str:
-    whose = "in all" if shared else "for each instance"
+    scope = "in all" if shared else "for each instance"
     if limit.per == CLIENT:
-        whose = "for each client"
+        scope = "for each client"
     elif limit.per == CALLER:
-        whose = "for each calling service"
+        scope = "for each calling service"
     elif limit.per == HEADER:
-        whose = f"for each value of {limit.header}"
+        scope = f"for each value of {limit.header}"
     elif limit.per == CLAIM:
-        whose = f"for each value of the claim {'.'.join(limit.claim)}"
-    return f"{limit.requests_per_second:g} requests a second {whose}{limit.match.to_path}"
+        scope = f"for each value of the claim {'.'.join(limit.claim)}"
+    return f"{limit.requests_per_second:g} requests a second {scope}{limit.match.to_path}"
 
 
 def _matching(limits: list[_Limit], readings: list[Reading] | None, first_only: bool) -> list[_Limit]:
     """Return the limits that apply to a request. ``readings`` is None if no limit has conditions, and empty if the
-    request may be read as any other."""
+    request is so ambiguous that it could match any of them."""
     if readings is None:
         return limits[:1] if first_only else limits
     if not readings:

@@ -21,12 +21,12 @@ log = logging.getLogger("lictor.proxy.http")
 LINGER_S_MAX = 30.0
 """How long a client may keep sending on a closing connection.
 
-Some read the response only after finishing an upload.
+Some clients read the response only after finishing an upload.
 """
 
 
 class RequestReader(ChannelProtocol):
-    """The reading part of a client's connection, and its channel's peer. Used on the event loop only."""
+    """The read side of a client connection, attached as its channel's peer. Used on the event loop only."""
 
     def __init__(self, manager: ConnectionManager, client: Client) -> None:
         self.client = client
@@ -54,7 +54,7 @@ class RequestReader(ChannelProtocol):
         """The deadline for resetting a closing connection."""
         self._tunnelled = False
         self._awaits_head = False
-        """Whether the deadline is that of an incomplete head."""
+        """Whether the current deadline is the timeout for receiving a request head."""
         self._done = False
         self.deadline = self._after(self._options.idle_timeout_s)
         """When :meth:`expire` is due, by the loop's clock."""
@@ -84,7 +84,7 @@ class RequestReader(ChannelProtocol):
         raise NotImplementedError
 
     def _pass_end(self) -> None:
-        """Half-close towards the server, once: no request follows the active one, and its client may be gone."""
+        """Half-close the upstream connection, once: no further request follows, and the client may be gone."""
         raise NotImplementedError
 
     def abort(self, error: Exception | None = None) -> None:
@@ -117,7 +117,7 @@ class RequestReader(ChannelProtocol):
             else:
                 self._parser.feed(data)
                 self._advance()
-        except Exception as error:  # a bug here must end this connection, not the session that carries others
+        except Exception as error:  # a bug here must end this connection, not the whole mux session
             log.exception("a connection is cut")
             self.cut(error)
 
@@ -162,7 +162,7 @@ class RequestReader(ChannelProtocol):
         return bool(self._parser.messages) or self._parser.held is not None
 
     def _pump(self) -> None:
-        """Parse what can be parsed of the backlog."""
+        """Parse as much of the backlog as possible."""
         backlog = self._backlog
         while backlog and not self._closing and not self._blocked():
             data = backlog.popleft()

@@ -41,14 +41,14 @@ _REQUEST_VERSION: Final = b" HTTP/1.1"
 _RESPONSE_VERSION: Final = b"HTTP/1.1 "
 _DIGITS_MAX: Final = 15
 _UNUSUAL: Final = -1
-"""The kind of a header that only the full parser handles."""
+"""The header kind that requires the full parser."""
 _UNUSUAL_NAMES: Final = (b"upgrade", b"expect", b"proxy-connection")
 _NAMES: Final = [b"", *heads.KINDS]
 _KINDS: Final = [_UNUSUAL if name in _UNUSUAL_NAMES else heads.KINDS.get(name, heads.PLAIN) for name in _NAMES]
 
 
 def _slot(length: i64, first: i64) -> i64:
-    """Return a hash of a name's length and first letter in either case. It differs for each of :data:`_NAMES`."""
+    """Hash a header name by its length and first letter, ignoring case. No two of :data:`_NAMES` collide."""
     return length << 5 | first & 31
 
 
@@ -58,7 +58,7 @@ assert len(_SLOTS) == len(heads.KINDS)
 
 
 class HeadScanner:
-    """Scans heads within limits. It keeps nothing from one head to the next but :attr:`end`."""
+    """Scans heads within limits. The only state kept between heads is :attr:`end`."""
 
     def __init__(self, bytes_max: int, headers_max: int) -> None:
         self._bytes_max: i64 = bytes_max
@@ -92,7 +92,7 @@ class HeadScanner:
         return head
 
     def response(self, data: bytes) -> Http1Response | None:
-        """Return the head at the start of ``data``, if it is that of an ordinary final response."""
+        """Return the head at the start of ``data``, if it is an ordinary final response."""
         if INTERPRETED or not has_at(data, 0, _RESPONSE_VERSION) or len(data) < 13 or data[12] != SPACE:
             return None
         status = _number(data, 9, 12)
@@ -101,7 +101,7 @@ class HeadScanner:
         if headers is None:
             return None
         if (self._chunked or self._length >= 0) == (status == 204 or status == 304):
-            return None  # a body that ends with the connection, or framing for a body that cannot follow
+            return None  # a close-delimited body, or framing headers on a response that has no body
         head = Http1Response(status, data[13:reason_end])
         head.headers = headers
         head.chunked = self._chunked
@@ -118,7 +118,7 @@ class HeadScanner:
         self._chunked = self._closes = self._dated = self._logs_in = False
         size: i64 = len(data)
         count: i64 = 0
-        kept, run = b"", at  # the lines before the last one that was dropped, and the offset after it
+        kept, run_start = b"", at  # the lines kept so far, and the offset after the last dropped line
         while True:
             if at + 4 > size or data[at] != CR or data[at + 1] != LF:
                 return None
@@ -137,12 +137,12 @@ class HeadScanner:
                 if not self._note(kind, data, value, end):
                     return None
                 if kind == heads.DROP or kind == heads.CONNECTION or kind == heads.CODING:
-                    kept, run = kept + data[run:at], end
+                    kept, run_start = kept + data[run_start:at], end
             at = end
         self.end = at + 4
         if self.end - start > self._bytes_max or (self._chunked and self._length >= 0):
             return None
-        return Headers(None, kept + data[run:at] if kept else data[run:at])
+        return Headers(None, kept + data[run_start:at] if kept else data[run_start:at])
 
     def _note(self, kind: i64, data: bytes, start: i64, end: i64) -> bool:
         """Record a header that affects the proxy, with its value at these offsets; return whether it is ordinary."""
@@ -196,7 +196,7 @@ def _is_word(data: bytes, start: i64, end: i64, word: bytes) -> bool:
 
 
 def _number(data: bytes, at: i64, end: i64) -> i64:
-    """Return the decimal number at these offsets; -1 if there is something else, or it is very long."""
+    """Return the decimal number at these offsets; -1 if it is not a number or has too many digits."""
     if end - at > _DIGITS_MAX:
         return -1
     number: i64 = 0

@@ -21,7 +21,7 @@ class ResponseReceiver(ResponseHandler, Protocol):
 
 
 class TransformedResponse:
-    """Stands between the two connections from the response's head to its end, and frames the new body.
+    """Sits between the upstream and client connections for one response, and frames the transformed body.
 
     The server is paused while input waits for a later turn of the event loop.
     """
@@ -46,7 +46,7 @@ class TransformedResponse:
     # ResponseHandler: called by the upstream connection
 
     def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
-        """Never called: the head has passed."""
+        """Never called: the head has already been handled."""
         return True
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:

@@ -8,8 +8,11 @@ from proxy.net.channel import Channel, Data
 
 
 class Tunnel:
-    """Two joined channels. ``on_done`` is called once, when both directions have ended; ``on_activity`` for each
-    piece of data, its end, and whenever a side takes more again."""
+    """Two joined channels.
+
+    ``on_done`` is called once, when both directions have ended. ``on_activity`` is called on data, on EOF, and when
+    backpressure from either side ends.
+    """
 
     def __init__(
         self, a: Channel, b: Channel, on_done: Callable[[], None], on_activity: Callable[[], None] | None = None

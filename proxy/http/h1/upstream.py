@@ -62,7 +62,7 @@ class ResponseHandler(Protocol):
         """Receive bytes for the client. ``server.head`` is set once they include the final response's head."""
 
     def response_complete(self, server: UpstreamConnection) -> None:
-        """Handle the end of the response; ``server.reusable`` is whether another request may be sent."""
+        """Handle the end of the response; ``server.reusable`` indicates whether another request may be sent."""
 
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
         """Take over the connection after it has switched protocols; ``rest`` are the new protocol's first bytes."""
@@ -88,7 +88,7 @@ class UpstreamConnection(ChannelProtocol):
         self.busy = False
         """Whether a request is in flight."""
         self.response_began = False
-        """Whether anything of its response was received."""
+        """Whether any part of its response was received."""
         self.lost = False
         self.request_count = 0
         """Requests sent, the one in flight included."""
@@ -128,13 +128,13 @@ class UpstreamConnection(ChannelProtocol):
         """Created when it is first needed. It refers to this object, so the end of the connection releases it."""
 
     def attach(self, owner: ResponseHandler) -> None:
-        """Send what follows to another handler."""
+        """Deliver further events to another handler."""
         self._owner = owner
 
     def begin(self, request: Http1Request, *, keep_client: bool, translated: bool = False) -> None:
-        """Expect the response to ``request``; ``keep_client``: the client's connection may stay open after it.
+        """Expect the response to ``request``. With ``keep_client``, the client connection may stay open after it.
 
-        The output of a ``translated`` response is its body without framing; an empty piece stands for anything else.
+        The output of a ``translated`` response is its body without framing; an empty piece signals any other event.
         """
         self._translated = translated
         self.trailers = b""
@@ -183,7 +183,7 @@ class UpstreamConnection(ChannelProtocol):
         self._account_buffered(0)
 
     def _account_buffered(self, size: int) -> bool:
-        """Set how many bytes the memory budget counts; return False when that is too much."""
+        """Update the bytes charged to the memory budget; return False if that exceeds the budget."""
         before, self._held_bytes = self._held_bytes, size
         return before == size or self._memory.recount(before, size)
 
@@ -240,7 +240,7 @@ class UpstreamConnection(ChannelProtocol):
                 return
 
     def _start_counted(self, head: Http1Response, data: bytes) -> None:
-        """Forward a scanned head whose body has a known length, and what ``data`` has of that body."""
+        """Forward a scanned head whose body has a known length, and the part of that body that is in ``data``."""
         try:
             self._read_final_head(head)
         except Exception as error:  # noqa: BLE001 - a filter's bug must fail this response, not the whole session
@@ -250,7 +250,7 @@ class UpstreamConnection(ChannelProtocol):
         self._count_body(data, self._scanner.end)
 
     def _count_body(self, data: bytes, at: int) -> None:
-        """Forward what ``data`` has of a body of known length, from ``at`` on."""
+        """Forward the part of a fixed-length body that is in ``data``, starting at ``at``."""
         size = len(data)
         end = min(at + self._left, size)
         if end > at:
@@ -265,7 +265,7 @@ class UpstreamConnection(ChannelProtocol):
             self._owner.response_complete(self)
 
     def _feed(self, data: Data, later: Data = b"") -> bool:
-        """Parse ``data``, which ``later`` follows at once; return whether that is still to be parsed."""
+        """Parse ``data``. ``later`` is the input that follows it; return whether ``later`` should be parsed too."""
         if self.lost or self._switched:
             return False
         parser = self._parser
@@ -309,7 +309,7 @@ class UpstreamConnection(ChannelProtocol):
             if problem is not None or later:
                 self.reusable = False  # the response was complete; what follows it is invalid
             if self.request.method == b"HEAD" and not self.lost:
-                self._parser = None  # it may wait for a body
+                self._parser = None  # llhttp may still expect a body
                 self._fields = []
             if not self.lost:
                 self._owner.response_complete(self)
@@ -322,7 +322,7 @@ class UpstreamConnection(ChannelProtocol):
     def _rewrite(self, refused: RefusedHead, data: bytes, later: Data) -> bool:
         """Append ``data`` to a head that llhttp rejected, and parse it again once complete.
 
-        Returns as :meth:`_feed`.
+        The return value is the same as for :meth:`_feed`.
         """
         self._fields = []
         self._reason = b""
@@ -343,7 +343,7 @@ class UpstreamConnection(ChannelProtocol):
         return self._feed(built[0] + built[1], later)
 
     def _switch(self, rest: bytes) -> None:
-        """Hand the connection over: what follows is another protocol's, beginning with ``rest``."""
+        """Hand over the connection after a protocol switch. ``rest`` is the first data of the new protocol."""
         self._switched = True
         self._parser = None
         self._account_buffered(0)
@@ -391,7 +391,7 @@ class UpstreamConnection(ChannelProtocol):
             self.channel.abort(error)
         self._owner.server_lost(self, error)
 
-    # Callbacks of httptools: they only collect
+    # httptools callbacks, which only collect data
 
     def on_message_begin(self) -> None:
         if not self.busy:

@@ -1,7 +1,7 @@
 """Flushes HTTP/2 connections once for each batch of events.
 
-HTTP/1.1 responses arrive one by one, each on its own connection. Those for one client then leave in one TLS record
-and one system call.
+HTTP/1.1 responses arrive one by one, each on its own connection. Batching sends those for one client in one TLS
+record and one system call.
 """
 
 from __future__ import annotations

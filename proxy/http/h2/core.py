@@ -1,8 +1,8 @@
 """One end of an HTTP/2 connection (RFC 9113) without I/O: received bytes become events, and calls become bytes to
 send.
 
-It has what a proxy needs of the protocol: no push, no priorities, no upgrade from HTTP/1.1. A protocol error of the
-peer ends the stream or the connection, as the RFC says.
+It implements only what a proxy needs: no push, no priorities, no upgrade from HTTP/1.1. A protocol error by the peer
+ends the stream or the connection, as the RFC specifies.
 
 ``tests/security/test_http2_conformance.py`` goes through the RFC's rules; ``tests/property/test_http2_core.py``
 compares this module with the ``h2`` package.
@@ -68,9 +68,9 @@ from proxy.http.h2.request import read_request
 from proxy.http.h2.streams import WINDOW_MAX, Stream
 
 BLOCK_FRAMES_MAX: Final = 64
-"""Most frames that one header block may span."""
+"""Maximum number of frames that one header block may span."""
 BLOCK_BYTES_MAX: Final = 128 * 1024
-"""Most bytes of an encoded header block: twice the limit of the decoded field list."""
+"""Maximum size of an encoded header block: twice the limit of the decoded field list."""
 REFUSALS_MAX: Final = 1000
 """Streams refused for exceeding our limit before the connection ends with ENHANCE_YOUR_CALM."""
 INFORMATIONAL_MAX: Final = 100
@@ -83,9 +83,11 @@ class Http2Core(FrameSender):
     """One end of an HTTP/2 connection. :meth:`to_send` returns what it has to send."""
 
     def __init__(self, *, client: bool, streams_max: int, stream_window: int, list_bytes_max: int) -> None:
-        """``streams_max``: concurrent streams that the peer may open; ``stream_window``: bytes that it may send on
-        each ahead of acknowledgement, the connection's window being that of all together; ``list_bytes_max``: size
-        limit of a field list."""
+        """Set the limits that apply to the peer.
+
+        ``streams_max`` is the maximum number of concurrent streams. ``stream_window`` is each stream's receive
+        window; the connection's window is their sum. ``list_bytes_max`` is the maximum size of a field list.
+        """
         super().__init__(
             client=client, streams_max=streams_max, stream_window=stream_window, list_bytes_max=list_bytes_max
         )
@@ -102,7 +104,7 @@ class Http2Core(FrameSender):
         self._partial_frame = b""
         """Received bytes of a frame that is not complete."""
         self._preface = b"" if client else PREFACE
-        """What is still expected of the client's preface."""
+        """The part of the client preface that has not arrived yet."""
         self._fragments: list[bytes] = []
         """The fragments of an incomplete header block."""
         self._block_bytes = 0
@@ -199,7 +201,7 @@ class Http2Core(FrameSender):
         # Unknown frame types are ignored (section 5.5).
 
     def _fail_stream(self, kind: int, stream_id: int, size: int, error: StreamError, events: list[Event]) -> None:
-        """Reset the stream that a stream error concerns, and no other (section 5.4.2)."""
+        """Reset only the stream affected by a stream error (section 5.4.2)."""
         if kind == DATA:
             self._return_to_connection(size)
         events.append(StreamReset(stream_id, error.code, str(error)))
@@ -288,7 +290,7 @@ class Http2Core(FrameSender):
             self._on_header_block(self._block_flags & END_STREAM != 0, stream_id, block, events)
 
     def _on_header_block(self, end: bool, stream_id: int, block: bytes, events: list[Event]) -> None:
-        message = self._decoder.read(block)  # also when unwanted: each block may change the decoder's table
+        message = self._decoder.read(block)  # even if it is discarded: any block may change the HPACK table
         if not self._client and stream_id & 1 and stream_id > self.last_stream_id:
             self._on_request(end, stream_id, message, events)
             return

@@ -1,6 +1,6 @@
-"""Downstream connections of HTTP/2: the client's events, the start of its requests, and the connection's life cycle.
+"""Downstream HTTP/2 connections: handles client events, starts requests, and manages the connection's life cycle.
 
-:mod:`proxy.http.h2.relay` carries each request from there to its end.
+:mod:`proxy.http.h2.relay` relays each request once it has started.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from proxy.net.channel import Channel
 log = logging.getLogger("lictor.proxy.http")
 
 GOAWAY_RETRIES_MAX: Final = 8
-"""How often a request may be sent to a server that responds with GOAWAY.
+"""How many times a request may be sent to a server that responds with GOAWAY.
 
 A server that closes its connections after a few requests rejects everything in flight at that moment, so under load
 some requests hit several such closes.
@@ -66,10 +66,10 @@ class Http2Connection(StreamRelay):
         super().__init__(manager, client, endpoint)
         self._guard = FloodGuard(options, self.now)
         self._windows_grew = False
-        """The connection's window or the initial window changed, so every stream is tried after the batch."""
+        """The connection's window or the initial window changed, so all streams try to send after the batch."""
         self._draining = False
         """The client was asked to open no more streams; the connection ends with the last one."""
-        self._client_knows = False
+        self._drain_acknowledged = False
         """The client has acknowledged the drain, so any further streams are refused."""
         self._done = False
         self.deadline = self._idle_deadline()
@@ -96,9 +96,9 @@ class Http2Connection(StreamRelay):
         return self._endpoint
 
     def recheck(self) -> int:
-        """Let the filters decide again on each request in flight; return how many were ended.
+        """Re-evaluate each request in flight against the filters; return how many were ended.
 
-        A client that has received nothing of the response gets the local reply, and a gRPC client always a status.
+        A client that has received nothing of the response gets the local reply, and a gRPC client gets a status.
         """
         ended = 0
         self.now = monotonic()
@@ -133,8 +133,7 @@ class Http2Connection(StreamRelay):
             self._finish()
 
     def drain(self) -> None:
-        """Ask the client to open no more streams, serve those that it opens before it knows, and end with the
-        last."""
+        """Ask the client to open no more streams, serve those already in transit, and close after the last one."""
         if not self._draining and not self._done:
             self._draining = True
             self.now = monotonic()
@@ -162,7 +161,7 @@ class Http2Connection(StreamRelay):
                 self._timed_out(exchange)
         idle = not late and not self._exchanges
         if idle and self._draining:
-            self._client_knows = True  # or it has stopped responding
+            self._drain_acknowledged = True  # or it has stopped responding
         self.flush()
         if self._done:
             return
@@ -188,7 +187,7 @@ class Http2Connection(StreamRelay):
                 for exchange in list(self._exchanges.values()):
                     self._pump_to_client(exchange)
             self.flush()
-        except Exception as error:  # a bug here must end this connection, not the session that carries others
+        except Exception as error:  # a bug here must end this connection, not the whole mux session
             log.exception("aborted an HTTP/2 connection of %s", self.client.name)
             self.cut(error)
 
@@ -226,14 +225,14 @@ class Http2Connection(StreamRelay):
             if isinstance(event, SettingsReceived) and event.windows:
                 self._windows_grew = True
         elif isinstance(event, PingAcknowledged):
-            self._client_knows = self._draining
+            self._drain_acknowledged = self._draining
         elif isinstance(event, GoAwayReceived):
-            self._draining = self._client_knows = True
+            self._draining = self._drain_acknowledged = True
 
     def _client_reset(self, event: StreamReset) -> None:
         exchange = self._exchanges.get(event.stream_id)
         if exchange is None and (not event.text or event.stream_id in self._responded_early):
-            return  # it has its response, after which curl ends an upload short of its Content-Length
+            return  # already responded; curl then ends its upload short of the Content-Length
         if event.text:
             self._manager.burst_log.warning(f"a request of {self.client.name} is refused: {event.text}")
         if exchange is not None:
@@ -262,7 +261,7 @@ class Http2Connection(StreamRelay):
             return
         exchange.receive(head)
         pipeline = exchange.pipeline = self._select_pipeline(exchange)
-        if self._client_knows or self._manager.memory.scarce:
+        if self._drain_acknowledged or self._manager.memory.scarce:
             self._refuse(exchange)
             return
         exchange.head_bytes = head.size
@@ -319,7 +318,7 @@ class Http2Connection(StreamRelay):
         """End a drained connection, or wait for the next request."""
         if not self._draining:
             self.deadline = self._idle_deadline()
-        elif self._client_knows:
+        elif self._drain_acknowledged:
             self._endpoint.close_gracefully()
             self._finish()
         else:

@@ -27,7 +27,7 @@ never blocks the others."""
 SETTINGS_TIMEOUT_S: Final = 10.0
 """Time the peer has to send its SETTINGS and to acknowledge ours (RFC 9113, section 6.5.3)."""
 _CONTROL_WHILE_FULL_MAX: Final = 1000
-"""PING and SETTINGS frames accepted from a peer that reads nothing; beyond that it is cut off."""
+"""PING and SETTINGS frames accepted from a peer that reads nothing; beyond that it is disconnected."""
 UNREAD_BYTES_MAX: Final = 1024 * 1024
 """Limit on the non-body bytes (heads, resets, acknowledgements) queued for a peer that does not read.
 
@@ -76,18 +76,18 @@ class Http2Endpoint(StreamPeer):
         self._closer: asyncio.TimerHandle | None = None
         """Aborts the channel when the peer does not end the connection after we have."""
         self._settings_timeout_s = settings_timeout_s
-        """0 once the timer below runs."""
+        """Set to 0 once the timer below has started."""
         self._settings_timer: asyncio.TimerHandle | None = None
         """Runs from our first bytes until SETTINGS were exchanged and acknowledged."""
         self._settings_sent_at = 0.0
         self._memory = memory
         self._growth: WindowGrowth | None = None
-        """Set if the exchange of SETTINGS has shown that the peer is far away."""
+        """Set if the SETTINGS exchange showed a long round-trip time."""
         self._on_events = on_events
         self._on_end = on_end
         self._on_writable = on_writable
         self._unread_bytes = 0
-        """Bytes sent since the channel was full."""
+        """Bytes written since the channel became full."""
         self.core = Http2Core(
             client=client,
             streams_max=streams_max,
@@ -111,12 +111,14 @@ class Http2Endpoint(StreamPeer):
         self._settings_timer = None
         if not self.closed:
             on_end = self._on_end
-            slow = Http2Error(ErrorCodes.SETTINGS_TIMEOUT, "sent no SETTINGS in time, or did not acknowledge ours")
+            timeout_error = Http2Error(
+                ErrorCodes.SETTINGS_TIMEOUT, "sent no SETTINGS in time, or did not acknowledge ours"
+            )
             self.go_away(ErrorCodes.SETTINGS_TIMEOUT, self.core.last_stream_id)
             self.close()
-            on_end(self, slow)
+            on_end(self, timeout_error)
 
-    # Streams. One may have ended at any time: a reset may have been received whose event is not handled yet.
+    # Streams. A stream may already be closed here, by a reset whose event has not been handled yet.
 
     def send_fields(self, stream_id: int, message: FieldList, *, end: bool) -> bool:
         """Send the head of a request or response; return False if the stream has ended."""
@@ -143,7 +145,7 @@ class Http2Endpoint(StreamPeer):
             self._growth.grow(stream_id)
 
     def stream_ended(self, stream_id: int) -> None:
-        """Return the growth of a stream's window to the memory budget."""
+        """Release the memory budget that a stream's enlarged window reserved."""
         if self._growth is not None:
             self._growth.release(stream_id)
 
@@ -153,7 +155,7 @@ class Http2Endpoint(StreamPeer):
             self.core.reset(stream_id, code)
 
     def go_away(self, error: ErrorCodes = ErrorCodes.NO_ERROR, last_stream_id: int = LAST_STREAM_ID) -> None:
-        """Ask the peer to open no more streams; those in flight go on."""
+        """Ask the peer to open no more streams; those in flight continue."""
         if not self.closed:
             self.channel.write(goaway(last_stream_id, error))
 
@@ -182,7 +184,7 @@ class Http2Endpoint(StreamPeer):
             self.close()
 
     def close(self) -> None:
-        """Send what is left and end our direction. A peer that does not end its own is cut off after a while."""
+        """Flush and half-close. The connection is aborted if the peer does not close its side in time."""
         if not self.closed:
             self.flush()
             self._release()
@@ -215,9 +217,9 @@ class Http2Endpoint(StreamPeer):
             return
         if self.full and self._unread_bytes > UNREAD_BYTES_MAX:
             on_end = self._on_end
-            beyond = ProxyError("is not reading the replies to its frames")
-            self.cut(beyond)
-            on_end(self, beyond)
+            overflow_error = ProxyError("is not reading the replies to its frames")
+            self.cut(overflow_error)
+            on_end(self, overflow_error)
             return
         try:
             events = self.core.receive(data if isinstance(data, bytes) else bytes(data))

@@ -30,7 +30,7 @@ class RequestReceived(Event):
 
 
 class ResponseReceived(Event):
-    """The fields and status of a response. One below 200 is informational, and another follows."""
+    """The fields and status of a response. A status below 200 is informational, and another response follows."""
 
     def __init__(self, stream_id: int, message: FieldList, status: int, *, end: bool) -> None:
         super().__init__(stream_id)
@@ -45,7 +45,7 @@ class ResponseReceived(Event):
 
 
 class DataReceived(Event):
-    """A part of a body. ``flow`` is its cost in our window, padding included."""
+    """A part of a body. ``flow`` is its flow-controlled length, including padding."""
 
     def __init__(self, stream_id: int, data: bytes, flow: int, *, end: bool) -> None:
         super().__init__(stream_id)

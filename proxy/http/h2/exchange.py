@@ -15,7 +15,7 @@ from proxy.http.pipeline import NO_FILTERS
 from proxy.http.timeouts import NEVER
 
 JOINED_BYTES: Final = 16 * 1024
-"""Small pieces are joined up to this size: thousands of single bytes would otherwise be as many objects."""
+"""Small pieces are joined up to this size: thousands of single bytes would otherwise each be an object."""
 
 
 class StreamPeer:
@@ -61,10 +61,10 @@ class Upstream(StreamPeer):
 
 
 class ExchangeOwner:
-    """The downstream connection of an exchange, as its upstream connection calls it."""
+    """The interface through which an upstream connection calls an exchange's downstream connection."""
 
     now: float = 0.0
-    """The time of the current batch of events, by ``time.monotonic`` as all event loops have it."""
+    """The time of the current batch of events, by ``time.monotonic``, the clock of all event loops."""
 
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         """Handle the head of a final or informational response."""
@@ -110,7 +110,7 @@ class Part:
     def __init__(self, data: bytes | bytearray, flow: int, *, end: bool, trailers: FieldList | None = None) -> None:
         self.data = data
         self.flow = flow
-        """Its cost in the sender's window, in bytes."""
+        """Its flow-controlled length, in bytes."""
         self.end = end
         self.trailers = trailers
 
@@ -134,7 +134,7 @@ class StreamExchange(Exchange):
         self.waiting_bytes = 0
         """Bytes in ``to_server`` and ``to_client``."""
         self.counted_bytes = 0
-        """Bytes of the exchange that the memory budget counts."""
+        """Bytes of the exchange that are charged to the memory budget."""
         self.deadline = NEVER
         self.server: Upstream | None = None
         self.server_stream_id = 0
@@ -145,13 +145,13 @@ class StreamExchange(Exchange):
         self.stale_connection = False
         """Whether the last attempt was sent on an idle connection that the server had closed already."""
         self.not_processed_count = 0
-        """How often a server did not process the request."""
+        """How many times a server returned the request unprocessed."""
         self.to_server: list[Part] = []
         self.to_client: list[Part] = []
         self.transformed: Part | None = None
         """Output of the response's transform that waits for the client."""
         self.transform_budget = TURN_BYTES
-        """Bytes that may be transformed before the event loop gets a turn; -1 while it has that turn."""
+        """Bytes that may be transformed before yielding to the event loop; -1 while yielding."""
 
     @property
     def response_received(self) -> bool:
@@ -182,7 +182,7 @@ class StreamExchange(Exchange):
 
 
 def add_data(parts: list[Part], data: bytes | bytearray, flow: int, *, end: bool) -> None:
-    """Append data to the parts that wait."""
+    """Append data to the queued parts."""
     last = parts[-1] if parts else None
     if last is None or last.end or (data and len(last.data) + len(data) > JOINED_BYTES):
         parts.append(Part(data, flow, end=end))
@@ -218,7 +218,7 @@ class ReplayBuffer:
         elif trailers is not None:
             self.parts.append(Part(data, 0, end=end, trailers=trailers))
         else:
-            add_data(self.parts, data, 0, end=end)  # 0: its window was given back when it was sent
+            add_data(self.parts, data, 0, end=end)  # 0: its flow-control credit was already returned
 
     def drop(self) -> None:
         """Store nothing more: the request will not be sent again."""
@@ -228,7 +228,7 @@ class ReplayBuffer:
             self.parts = []
 
     def rewind(self, waiting: list[Part]) -> None:
-        """Put the stored parts before those that wait."""
+        """Put the stored parts at the front of the queue."""
         waiting[:0] = self.parts
         self.parts = []
         self.size = 0

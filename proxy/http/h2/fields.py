@@ -15,7 +15,7 @@ from proxy.message.headers import Field
 from proxy.message.octets import COLON, CR, LF, SPACE, octet_set, printable_end, span_end
 
 Pair = tuple[bytes, ...]
-"""A field as an object. Compiled code copies a ``Field`` instead, which is slow and loses the never-indexed mark."""
+"""A field as an object. Compiled code would copy a ``Field``, which is slow and loses the never-indexed flag."""
 
 FIELD_BYTES: Final = 32
 """Overhead of a field in addition to its bytes (RFC 9113, section 6.5.2; RFC 7541, section 4.1)."""
@@ -64,7 +64,7 @@ class _NeverIndexed(NamedTuple):
 
 
 def never_indexed(name: bytes, value: bytes) -> Pair:
-    """Return a field that must never enter a table (RFC 7541, section 6.2.3). It is forwarded with this mark."""
+    """Return a field that must never enter a table (RFC 7541, section 6.2.3). It is forwarded with this flag."""
     return _NeverIndexed(name, value)
 
 
@@ -110,7 +110,7 @@ def is_grpc(content_type: bytes) -> bool:
 
 
 def declared_length(value: bytes, before: int) -> int:
-    """Return the value of a ``content-length``; ``before`` is that of an earlier one. Raises :class:`StreamError`."""
+    """Parse a ``content-length``; ``before`` is the value of an earlier one. Raises :class:`StreamError`."""
     # int() also accepts signs, spaces and underscores; RFC 9110 (section 8.6) does not.
     if not value.isdigit() or len(value) > _LENGTH_DIGITS_MAX:
         raise malformed(f"Content-Length is {value[:80]!r}")
@@ -136,7 +136,7 @@ def joined_cookie(crumbs: list[Pair]) -> Pair:
 
 
 class FieldList:
-    """The fields of a head or of trailers, with what was derived from them.
+    """The fields of a head or of trailers, with cached values derived from them.
 
     Equal header blocks of a gRPC connection share one object, so the fields must not be modified.
     """
@@ -144,7 +144,7 @@ class FieldList:
     def __init__(self, fields: list[Any], size: int = UNKNOWN) -> None:
         self.fields: list[Field] = fields
         self.error: StreamError | None = None
-        """Why the fields may not be used."""
+        """The validation error, if the fields are invalid."""
         self.length = UNKNOWN
         """The ``content-length`` of a response."""
         self.status = 0
@@ -152,7 +152,7 @@ class FieldList:
         self.is_shared = False
         """Whether the object is used again for an equal header block, so that derived results are worth keeping."""
         self.request: RequestHead | None = None
-        """The request that a shared list was read as."""
+        """The cached request head parsed from a shared list."""
         self.table_version = -1
         """For the decoder: the version of its table that the fields depend on; -1 if they depend on none."""
         self.inserted: list[Pair] | None = None

@@ -1,4 +1,4 @@
-"""Detects HTTP/2 clients that cause work without making use of it. Performs no I/O."""
+"""Detects HTTP/2 floods: rapid resets, and frames that carry no headers or data. Performs no I/O."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from proxy.http.options import HttpOptions
 
 IDLE_FRAMES_S: Final = 10.0
 """The period to which ``HttpOptions.idle_frames_max`` applies."""
-IDLE_FRAMES_SHARE: Final = 10
-"""Idle frames allowed for each frame with headers or data. Clients that measure their link send a PING for each."""
+IDLE_FRAMES_RATIO: Final = 10
+"""Idle frames allowed for each frame with headers or data. Clients that estimate bandwidth send a PING for each."""
 
 
 class FloodGuard:
@@ -35,7 +35,7 @@ class FloodGuard:
         """Whether the client sends mostly frames without headers or data, and many of them."""
         if not 0 < self._idle_frames_max < core.idle_frames:
             return False
-        if now - self._counting_since < IDLE_FRAMES_S and core.idle_frames > IDLE_FRAMES_SHARE * core.used_frames:
+        if now - self._counting_since < IDLE_FRAMES_S and core.idle_frames > IDLE_FRAMES_RATIO * core.used_frames:
             return True
         core.idle_frames = core.used_frames = 0
         self._counting_since = now

@@ -61,9 +61,9 @@ class FrameSender:
         """PINGs of ours that the peer has not acknowledged."""
         self._out: list[bytes] = []
         self.used_frames = 0
-        """Frames with fields or data, of both sides."""
+        """Frames with fields or data, in both directions."""
         self.carried_bytes = 0
-        """Bytes of data, of both sides."""
+        """Bytes of data, in both directions."""
         self._send_preface(list_bytes_max)
 
     def _send_preface(self, list_bytes_max: int) -> None:
@@ -82,7 +82,7 @@ class FrameSender:
         return len(self._out) > 0
 
     def to_send(self) -> bytes:
-        """Return the bytes to send, once."""
+        """Return the pending output, and clear it."""
         if not self._out:
             return b""
         data = self._out[0] if len(self._out) == 1 else b"".join(self._out)
@@ -156,7 +156,7 @@ class FrameSender:
         return room if room > 0 else 0
 
     def is_open(self, stream_id: int) -> bool:
-        """Whether a stream has not ended in both directions."""
+        """Whether a stream is still open in at least one direction."""
         return stream_id in self._streams
 
     def ping(self) -> None:

@@ -65,7 +65,7 @@ def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
 
 
 def goaway(last_stream_id: int, code: int) -> bytes:
-    """Return a GOAWAY frame: the last stream that was processed, and why no more are."""
+    """Return a GOAWAY frame with the last processed stream and an error code."""
     built: bytes = _longs(last_stream_id, code)
     return frame(GOAWAY, 0, 0, built)
 
@@ -77,7 +77,7 @@ def setting(code: int, value: int) -> bytes:
 
 
 def number(value: int) -> bytes:
-    """Return 32 bits: an error code or a window increment."""
+    """Encode a 32-bit error code or window increment."""
     built: bytes = _long(value)
     return built
 

@@ -3,7 +3,7 @@
 The ``hpack`` package is not used: it takes 0.1 ms for the header blocks of one call.
 
 Fields are checked when they are decoded as literals (:mod:`proxy.http.h2.fields`), so table entries are known to be
-valid. After an invalid field each one is checked, wherever it comes from.
+valid. Once an invalid field has been seen, fields from the table are checked too.
 
 ``tests/property/test_http2_hpack.py`` compares this module with the package.
 """
@@ -36,7 +36,7 @@ TABLE_BYTES: Final = 4096
 more than this of what the peer offers."""
 _STATIC_COUNT: Final = 61
 SHARED_BLOCKS_MAX: Final = 32
-"""Header blocks whose field lists, or field lists whose header blocks, a gRPC connection remembers."""
+"""Maximum entries in a gRPC connection's caches of decoded and encoded header blocks."""
 SHARED_BLOCK_BYTES_MAX: Final = 1024
 SHARED_LIST_BYTES_MAX: Final = 4096
 _INTEGER_OCTETS_MAX: Final = 5
@@ -84,14 +84,14 @@ class Decoder:
         """Return the field list of a complete header block. Raises :class:`Http2Error`.
 
         The gRPC messages of a connection have few distinct heads. Equal blocks share a list, unless they refer to
-        entries of the dynamic table and that has changed.
+        the dynamic table and the table has changed.
         """
-        known = self._lists.get(block) if self._lists else None
-        if known is not None and (known.table_version < 0 or known.table_version == self._version):
-            if known.inserted is not None:
-                for field in known.inserted:
+        cached = self._lists.get(block) if self._lists else None
+        if cached is not None and (cached.table_version < 0 or cached.table_version == self._version):
+            if cached.inserted is not None:
+                for field in cached.inserted:
                     self._add(field)
-            return known
+            return cached
         version = self._version
         fields = self.decode(block)
         found = FieldList(fields, self._list_bytes)
@@ -148,7 +148,7 @@ class Decoder:
             if size <= self._list_bytes_max:
                 fields.append(field)
             elif fields:
-                # The list is dropped, but decoding continues to keep the table right (RFC 9113, section 10.5.1).
+                # The list is dropped, but decoding continues to keep the table in sync (RFC 9113, section 10.5.1).
                 fields.clear()
         self._block = b""
         self._list_bytes = size
@@ -215,7 +215,7 @@ class Decoder:
         return (name, value)
 
     def _note(self, problem: str) -> None:
-        """Remember the first problem. Decoding goes on, so that both ends' tables stay equal."""
+        """Remember the first problem. Decoding continues, so that both ends' tables stay in sync."""
         if problem and not self.problem:
             self.problem = problem
             self._suspect = True
@@ -292,7 +292,7 @@ class Encoder:
 
     A field enters the table when it is sent for the second time; otherwise deadlines and trace contexts, which differ
     from call to call, would evict the fields that do not. Strings are not Huffman-coded: that would save a third of
-    few bytes for more CPU than everything else here takes.
+    an already small size, and cost more CPU than everything else here.
     """
 
     def __init__(self) -> None:
@@ -305,7 +305,7 @@ class Encoder:
         self._first = 0
         """Index of the oldest entry; those before it were evicted."""
         self._dropped = 0
-        """Entries that were removed from the list itself."""
+        """The number of evicted entries that were also deleted from ``_order``."""
         self._size = 0
         self._size_max = TABLE_BYTES
         self._least = TABLE_BYTES
@@ -314,9 +314,9 @@ class Encoder:
         self._seen: dict[Pair, bool] = {}
         """Fields sent recently that are in no table."""
         self._blocks: dict[FieldList, bytes] = {}
-        """Header blocks of recent field lists, which hold while the table stays as it is."""
+        """Cached header blocks of recent field lists, valid until the table changes."""
         self._is_repeatable = False
-        """Whether the last block would be the same again."""
+        """Whether encoding the last field list again would give the same block."""
 
     def allow(self, size: int) -> None:
         """Apply the peer's limit of the table's size, in bytes."""
@@ -332,9 +332,9 @@ class Encoder:
         """Return the header block of a field list."""
         if not message.is_shared or self._resized:
             return self.encode(message.fields)
-        known = self._blocks.get(message)
-        if known is not None:
-            return known
+        cached = self._blocks.get(message)
+        if cached is not None:
+            return cached
         self._is_repeatable = True
         block = self.encode(message.fields)
         if self._is_repeatable and len(block) <= SHARED_BLOCK_BYTES_MAX:

@@ -42,4 +42,4 @@ CODE_LENGTHS: Final = [
     26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26,
     30,
 ]  # fmt: skip
-"""Appendix B: the bits in the Huffman code of each octet, and of EOS. The code is canonical, so they determine it."""
+"""Appendix B: the Huffman code length of each octet and of EOS. The code is canonical, so the lengths define it."""

@@ -54,7 +54,7 @@ class ProtocolDetector:
             self.peer.peer.write(first)
 
     def abort(self, error: Exception | None = None) -> None:
-        """Report that the connection was cut."""
+        """Report that the connection was aborted."""
         if self._decided:
             self.peer.peer.abort(error)
         else:

@@ -210,7 +210,7 @@ class StreamRelay(ExchangeOwner):
             self._account(exchange)
 
     def _account(self, exchange: StreamExchange) -> None:
-        """Count the bytes that the exchange holds; drop it when the process holds too much."""
+        """Charge the exchange's buffers to the memory budget; drop the exchange if the budget is exceeded."""
         buffered = exchange.head_bytes + exchange.waiting_bytes
         if exchange.replay is not None:
             buffered += exchange.replay.size
@@ -328,8 +328,10 @@ class StreamRelay(ExchangeOwner):
     def _end_early(
         self, exchange: StreamExchange, reply: LocalReply, code: ErrorCodes = ErrorCodes.INTERNAL_ERROR
     ) -> None:
-        """End a response that has started and whose upstream connection is released: a gRPC call with the status for
-        ``reply``, any other with a reset."""
+        """End a partly sent response after its upstream connection was released.
+
+        A gRPC call ends with the status for ``reply``; any other stream is reset.
+        """
         exchange.deadline, exchange.timeouts = NEVER, None
         if exchange.response_received:
             exchange.request_ended = True  # complete, but the client has not read all of it yet
@@ -398,7 +400,7 @@ class StreamRelay(ExchangeOwner):
         if not self._endpoint.core.is_open(stream_id):
             return
         self._responded_early.append(stream_id)
-        if len(self._responded_early) > RESPONDED_EARLY_MAX:  # else they would use up the streams that the client has
+        if len(self._responded_early) > RESPONDED_EARLY_MAX:  # or they would exhaust the client's stream limit
             self._endpoint.reset(self._responded_early.pop(0), ErrorCodes.NO_ERROR)
         self._manager.loop.call_later(self._options.linger_s, self._stop_upload, stream_id)
 
@@ -428,7 +430,7 @@ class StreamRelay(ExchangeOwner):
         del self._exchanges[exchange.client_stream_id]
         self._endpoint.stream_ended(exchange.client_stream_id)
         if exchange.to_server:
-            # Bytes that are never forwarded would otherwise be missing from the connection's window for ever.
+            # Return the credit for bytes never forwarded, or the connection's window would shrink permanently.
             for part in exchange.to_server:
                 self._endpoint.acknowledge(exchange.client_stream_id, part.flow)
             exchange.to_server = []

@@ -67,10 +67,10 @@ class Http2Request(RequestHead):
 
     def field_list(self, edited: RequestView, scheme: bytes) -> FieldList:
         """Return the field list to forward, after the filters have ``edited`` the request."""
-        target, headers, known = edited.target, edited.headers, self._sent
+        target, headers, cached = edited.target, edited.headers, self._sent
         unchanged = headers is self._sent_headers and target == self._sent_target and scheme == self._sent_scheme
-        if known is not None and unchanged:
-            return known
+        if cached is not None and unchanged:
+            return cached
         built = request_fields(edited, scheme)
         if self.is_shared:
             built.is_shared = True
@@ -94,9 +94,9 @@ def request_fields(request: RequestView, scheme: bytes) -> FieldList:
 
 def read_request(message: FieldList) -> Http2Request:
     """Return the head of a request. Raises :class:`~proxy.http.h2.errors.StreamError` if it is malformed."""
-    known = message.request
-    if isinstance(known, Http2Request):
-        return known
+    cached = message.request
+    if isinstance(cached, Http2Request):
+        return cached
     if message.error is not None:
         raise message.error
     head = Http2Request()
@@ -164,7 +164,7 @@ def _check_pseudo_headers(head: Http2Request, present: int) -> None:
 
 def _read_headers(head: Http2Request, fields: list[Pair], start: int, *, has_authority: bool) -> None:
     """Validate the regular fields, which begin at ``start``, and store those that are forwarded, after ``Host``."""
-    kept: list[Any] = [None]  # the place of Host
+    kept: list[Any] = [None]  # placeholder for Host
     has_host = False
     cookies = 0
     for at in range(start, len(fields)):

@@ -1,4 +1,4 @@
-"""Responses of HTTP/2: conversion between field lists and the heads that filters see, and local replies for gRPC.
+"""HTTP/2 responses: conversion between field lists and the heads that filters see, and local replies for gRPC.
 
 Sources: RFC 9113, section 8; gRPC over HTTP/2 for the status mapping.
 """
@@ -41,7 +41,7 @@ def grpc_status_of(status: int) -> bytes:
 
 
 def grpc_ending(status: int, error: str) -> list[Field]:
-    """Return the trailers that end a gRPC call in place of the app, as with this HTTP status."""
+    """Return the trailers with which the proxy ends a gRPC call, with the gRPC equivalent of an HTTP status."""
     message = "".join(c if " " <= c <= "~" and c != "%" else _escaped(c) for c in error)
     return [(b"grpc-status", grpc_status_of(status) or b"2"), (b"grpc-message", message.encode())]
 

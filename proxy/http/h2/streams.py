@@ -32,24 +32,24 @@ class Window:
     def give_back(self, size: int) -> int:
         """Count consumed bytes; return the window increment to send now, or 0.
 
-        An update is sent once half of the window is due, or when the window is exhausted.
+        An update is sent once half of the window has been consumed, or when the window is exhausted.
         """
         self._done += size
-        shut = self.size == 0 and self._done > min(1024, self.size_max // 4)
-        if not shut and self._done < self.size_max // 2:
+        exhausted = self.size == 0 and self._done > min(1024, self.size_max // 4)
+        if not exhausted and self._done < self.size_max // 2:
             return 0
-        more = min(self._done, self.size_max - self.size)
+        increment = min(self._done, self.size_max - self.size)
         self._done = 0
-        self.size += more
-        return more
+        self.size += increment
+        return increment
 
     def grow(self, extra: int) -> int:
         """Enlarge the window; return the increment to send now, or 0."""
         self.size_max += extra
-        more = max(0, min(self._done + extra, self.size_max - self.size))
+        increment = max(0, min(self._done + extra, self.size_max - self.size))
         self._done = min(0, self._done + extra)
-        self.size += more
-        return more
+        self.size += increment
+        return increment
 
     def shrink(self, extra: int) -> None:
         """Undo :meth:`grow`. Credit cannot be revoked, so the next ``extra`` bytes are not returned to the sender."""
@@ -58,7 +58,7 @@ class Window:
 
 
 class Stream(Window):
-    """A stream that has not ended in both directions, with its receive window."""
+    """An open or half-closed stream, with its receive window."""
 
     def __init__(self, stream_id: int, window: int, room: int) -> None:
         super().__init__(window)

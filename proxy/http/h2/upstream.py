@@ -1,4 +1,4 @@
-"""Upstream connections of HTTP/2, on which requests are sent to the app or to an instance. Clients may share one."""
+"""Upstream HTTP/2 connections, on which requests are sent to the app or to an instance. Clients may share one."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def _ignore_end(connection: Http2UpstreamConnection, error: Exception | None) ->
 
 
 class Http2UpstreamConnection(Upstream):
-    """A connection to a server, with the exchanges on it. ``on_end`` is called once, when it takes no more
+    """A connection to a server, with the exchanges on it. ``on_end`` is called once, when it stops accepting
     requests."""
 
     def __init__(
@@ -59,7 +59,7 @@ class Http2UpstreamConnection(Upstream):
         self.received_any = False
         """Whether the server has sent anything."""
         self.settings_known = False
-        """Whether the server's SETTINGS specify how many streams it takes."""
+        """Whether the server's SETTINGS, and so its stream limit, are known."""
         self.idle_since = 0.0
         """When the last exchange ended, by the loop's clock; 0.0 before that."""
         self.failure = ""
@@ -68,7 +68,7 @@ class Http2UpstreamConnection(Upstream):
         self._refuses = False
         """The server refused a stream: no other is opened until one has ended."""
         self._windows_grew = False
-        """The connection's window or the initial window changed: after the batch every exchange is tried once."""
+        """The connection's window or the initial window changed: after the batch, every exchange tries to send."""
         self._streams_before_settings = streams_before_settings
         self._on_end = on_end
         self._on_settings = on_settings
@@ -102,7 +102,7 @@ class Http2UpstreamConnection(Upstream):
 
     @property
     def full(self) -> bool:
-        """Whether the server takes no further stream for now."""
+        """Whether the server currently accepts no further streams."""
         count = len(self.exchanges)
         if count >= self.endpoint.core.peer_streams_max or self._refuses:
             return True
@@ -110,7 +110,7 @@ class Http2UpstreamConnection(Upstream):
 
     @property
     def allows_no_streams(self) -> bool:
-        """Whether the server takes no streams at all, so that a further connection would be of no use."""
+        """Whether the server allows no streams at all, so that a further connection would be of no use."""
         return self.settings_known and not (self.closed or self.going_away or self.endpoint.core.peer_streams_max)
 
     @property
@@ -166,7 +166,7 @@ class Http2UpstreamConnection(Upstream):
             self.idle_since = exchange.owner.now
 
     def flush(self) -> None:
-        """Send what was produced; end the connection after its last stream if it is to end."""
+        """Send pending output; close a draining connection after its last stream."""
         self.endpoint.flush()
         if self.going_away and not self.exchanges and self.attached:
             self.endpoint.close()
@@ -196,7 +196,7 @@ class Http2UpstreamConnection(Upstream):
             if not stream_id:
                 self._connection_event(event, owners)
                 continue
-            # Events in a row mostly concern one exchange.
+            # Consecutive events usually belong to the same exchange.
             if exchange is None or exchange.server_stream_id != stream_id or exchange.server is not self:
                 exchange = self.exchanges.get(stream_id)
             if exchange is not None:

@@ -1,7 +1,7 @@
 """Growth of the receive windows of an HTTP/2 connection.
 
 A stream carries at most one window for each round trip. Its window doubles while the receiver keeps up, to a size
-that depends on the peer's distance. Growth is taken from the process's memory budget, and returned with the stream.
+that depends on the round-trip time. Growth is charged to the process's memory budget until the stream ends.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from proxy.mux.flow import MemoryBudget
 GROWTH_RTT_S_MIN: Final = 0.005
 """Windows do not grow for a peer with a shorter round-trip time."""
 BYTES_PER_S: Final = 128 * 1024 * 1024
-"""The rate that a stream's window is to allow."""
+"""The target throughput of one stream."""
 STREAM_WINDOW_BYTES_MAX: Final = 4 * 1024 * 1024
 CONNECTION_GROWTH_BYTES_MAX: Final = 8 * 1024 * 1024
 """How much the windows of one connection may grow in total."""
@@ -44,7 +44,7 @@ class WindowGrowth:
             self._core.grow_window(stream_id, extra)
 
     def release(self, stream_id: int) -> None:
-        """Return the growth of a stream that has ended."""
+        """Release the budget reserved by a stream that has ended."""
         if stream_id in self._grown:
             extra = self._grown.pop(stream_id)
             self._left += extra
@@ -52,6 +52,6 @@ class WindowGrowth:
             self._core.shrink_window(extra)
 
     def release_all(self) -> None:
-        """Return all growth: the connection has ended."""
+        """Release the budget reserved by all streams, when the connection has ended."""
         for stream_id in list(self._grown):
             self.release(stream_id)
