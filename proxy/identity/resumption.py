@@ -29,7 +29,7 @@ all of them take 8 MiB at most."""
 MAX_AGE_S: Final = 1800.0
 """How long after a full handshake the sessions derived from it may be resumed."""
 TICKETLESS_CONNECTIONS_MAX: Final = 3
-"""After this many consecutive connections without a ticket or with a failed resumption, stop trying to resume."""
+"""Stop expecting tickets from a peer after this many consecutive connections had none, or failed to resume."""
 
 MAX_SERVER_SESSIONS: Final = 1000
 """Sessions that a server context holds for its peers, at about 10 KiB each."""

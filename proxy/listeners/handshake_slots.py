@@ -1,4 +1,4 @@
-"""Limits the connections of one gateway port that have not finished their handshake."""
+"""Limits the number of concurrent handshakes on one gateway port."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from proxy.limits.fair_shares import FairShares
 from proxy.net.acceptor import Acceptor
 
 HANDSHAKES_MAX = 512
-"""TLS and PROXY protocol handshakes at a time; further connections wait in the kernel's backlog."""
+"""Maximum concurrent TLS and PROXY protocol handshakes; further connections wait in the kernel's backlog."""
 HANDSHAKE_TIMEOUT_S = 10.0
 
 
@@ -18,7 +18,7 @@ class HandshakeSlots:
         self._shares = FairShares(HANDSHAKES_MAX)
 
     def take(self, client: str, *, many: bool) -> bool:
-        """Acquire a slot; return False if the client is at its share. ``many``: it is a load balancer."""
+        """Acquire a slot; return False if the client has used its share. ``many``: it is a load balancer."""
         if not self._shares.take(client, many=many):
             return False
         if self._shares.taken >= HANDSHAKES_MAX:

@@ -15,11 +15,11 @@ from proxy.router.tcp import ClientConnection
 from proxy.telemetry.upstream import UpstreamTelemetry
 
 CONNECTIONS_MAX = 20_000
-"""Connections of the app to one upstream. The configuration limits connections to instances, and requests."""
+"""Maximum connections from the app to one upstream. Requests and connections to instances have separate limits."""
 
 
 def _ignore_abort(error: Exception | None) -> None:
-    """Nothing is left to release of a connection that sent no request."""
+    """Do nothing: a connection that sent no request holds no resources."""
 
 
 class HttpAppConnection(SocketChannel):
@@ -32,7 +32,7 @@ class HttpAppConnection(SocketChannel):
         serve_http: Callable[[Channel, bool], DownstreamConnection],
         takes_http2: bool,
     ) -> None:
-        """``serve_http`` serves a connection's requests, by HTTP/2 or HTTP/1.1; the channel gets its peer."""
+        """``serve_http`` attaches an HTTP/2 or HTTP/1.1 codec to the channel, to serve its requests."""
         super().__init__()
         self.on_close: Callable[[HttpAppConnection], None] | None = None
         self._telemetry = telemetry
@@ -77,7 +77,7 @@ class HttpAppConnection(SocketChannel):
 
     @property
     def served(self) -> DownstreamConnection | None:
-        """What serves the requests; None before the version of HTTP is known."""
+        """The codec that serves the requests; None until the HTTP version is known."""
         return self._served
 
     def cut(self, reason: str) -> None:

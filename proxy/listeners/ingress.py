@@ -35,9 +35,9 @@ from raftstate.model.sidecar import ListenerTls
 log = logging.getLogger("lictor.proxy.public")
 
 CONNECTIONS_MAX = 20_000
-"""Connections to one listener."""
+"""Maximum connections to one listener."""
 COUNTED_FROM = CONNECTIONS_MAX // 8
-"""Below this number, connections are not counted per client."""
+"""Per-client connection limits apply only once the listener has this many connections."""
 RECOUNT_S = 1.0
 
 

@@ -34,11 +34,11 @@ from raftstate.model.gateway_filters import ClientAddresses
 from raftstate.model.sidecar import GatewayListener, SidecarUpstream
 
 REQUESTS_MAX = 10_000
-"""Requests in flight at one listener."""
+"""Maximum requests in flight at one listener."""
 IDLE_TIMEOUT_S = 120.0
 """How long a client may keep a connection without a request."""
 HEAD_TIMEOUT_S = 15.0
-"""How long it may take to send the head of a request."""
+"""How long a client may take to send the head of a request."""
 STREAM_IDLE_TIMEOUT_S = 300.0
 """Idle timeout of a request in flight, unless its route sets one."""
 
@@ -88,7 +88,7 @@ class IngressUpstream(Upstream):
                 connection.cut(reason)
 
     def _drain_connections(self) -> None:
-        """Make HTTP clients connect again, after their requests in flight."""
+        """Make HTTP clients reconnect once their requests in flight have finished."""
         for connection in list(self.connections):
             if isinstance(connection, HttpAppConnection):
                 if connection.served is None:
@@ -97,7 +97,7 @@ class IngressUpstream(Upstream):
                     connection.served.drain()
 
     def share_port(self, hostname: str, hostnames: Hostnames | None, hosts: dict[str, VirtualHost]) -> None:
-        """Record the hostnames on the listener's port; None if it is alone there.
+        """Record the hostnames on the listener's port; None if no other listener shares the port.
 
         ``hosts``: the listeners of a plaintext port, among which each request selects one.
         """

@@ -34,14 +34,14 @@ from raftstate.model.sidecar import HANDSHAKE_TIMEOUT_S
 log = logging.getLogger("lictor.proxy.public")
 
 MAX_HANDSHAKES = 512
-"""Handshakes at a time; further connections wait in the kernel's backlog."""
+"""Maximum concurrent handshakes; further connections wait in the kernel's backlog."""
 MAX_CONNECTIONS = 20_000
 SOURCES_MAX = 256
-"""Services whose failed handshakes are counted by name; the others are counted as ``other``."""
+"""Maximum number of services whose failed handshakes are counted by name; the rest count as ``other``."""
 
 
 class ForeignCaller(PeerChannel):
-    """A TLS connection to the mesh listener: it becomes a mux session, or one call of a peer without mux."""
+    """A TLS connection to the mesh listener: it becomes a mux session, or a single call if the peer lacks mux."""
 
     def __init__(self, listener: MeshListener) -> None:
         super().__init__()
@@ -198,7 +198,7 @@ class MeshListener:
             check_trusted(proof.chain_der, material.bundle, time.time())
 
     def _problem(self, proof: PeerProof) -> BadCertificate | None:
-        """Return why a connected peer may not stay connected."""
+        """Return the reason to disconnect an established peer, if there is one."""
         config = self._config
         me, material = config.self, config.material
         if me is None or material is None or config.revocations is None:

@@ -1,4 +1,4 @@
-"""The ports of local and ingress listeners, kept in step with the configuration."""
+"""The ports of local and ingress listeners, kept in sync with the configuration."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class ListenerPorts:
         """``shared``: other worker processes listen on the same ports."""
         self.by_name: dict[str, Port] = {}
         self.errors: list[str] = []
-        """Why listeners have no port."""
+        """Errors from binding the listeners' ports."""
         self.unbound: dict[str, str] = {}
         """The same, by listener."""
         self._sockets, self._poller, self._shared = sockets, poller, shared
@@ -98,7 +98,7 @@ class ListenerPorts:
             log.warning("%s", self.errors[-1])
 
     def _open_ipv6(self, spec: Ipv6SocketSpec) -> None:
-        """Open a port's IPv6 socket if possible. A failure is no error: IPv4 clients are still served."""
+        """Open a port's IPv6 socket if possible. A failure is not an error: IPv4 clients are still served."""
         try:
             inherited = self._sockets.take("upstream", spec.name, spec.host, spec.port)
             self.adopt(spec.name, inherited or bind_ipv6_only(spec.port, shared=self._shared))

@@ -40,7 +40,7 @@ from raftstate.model.sidecar import SidecarUpstream
 log = logging.getLogger("lictor.proxy.outbound")
 
 STREAMS_MAX = 512
-"""Concurrent streams of one connection of the app: a gRPC channel uses a single connection for all its calls."""
+"""Maximum concurrent streams per app connection. A gRPC channel uses a single connection for all its calls."""
 
 
 class Upstream:
@@ -56,7 +56,7 @@ class Upstream:
         telemetry: CallTelemetry,
     ) -> None:
         self.name = name
-        """The upstream's name in the registration; the service's own is in ``spec``."""
+        """The upstream's name in the registration; the destination service's name is in ``spec``."""
         self.spec: SidecarUpstream | None = None
         self.cluster = MeshCluster(name, sessions, metrics, tasks)
         self.router = Router(self.cluster, UpstreamTelemetry(name, metrics, telemetry.outbound))
@@ -134,7 +134,7 @@ class Upstream:
         return replace(options, streams_max=STREAMS_MAX, resets_max=2 * STREAMS_MAX)
 
     def _filters(self) -> FilterContext:
-        """Return what the pipeline is built from."""
+        """Return the context from which the pipeline's filters are built."""
         routing = self.router.routing
         return FilterContext(
             self.cluster.options.http.service,
@@ -189,7 +189,7 @@ class Upstream:
                 call.cut(self._gone(instance))
 
     def drain(self) -> None:
-        """Accept no more requests; HTTP connections end with those in flight."""
+        """Accept no more requests; HTTP connections close once those in flight finish."""
         if self._http is not None:
             self._http.drain()
         for connection in list(self.connections):
@@ -197,7 +197,7 @@ class Upstream:
                 connection.cut("the sidecar is draining")
 
     def retire(self) -> None:
-        """End each HTTP connection with its next response."""
+        """Close each HTTP connection after its next response."""
         if self._http is not None:
             self._http.retire()
 

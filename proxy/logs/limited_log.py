@@ -19,24 +19,24 @@ class LimitedLog:
     def warning(self, key: str, text: str) -> None:
         """Log ``text`` unless a line with this key was logged within the interval."""
         now = time.monotonic()
-        last, left_out = self._seen.get(key, (float("-inf"), 0))
+        last, omitted = self._seen.get(key, (float("-inf"), 0))
         if now - last < self._interval_s:
-            self._seen[key] = (last, left_out + 1)
+            self._seen[key] = (last, omitted + 1)
             return
         if len(self._seen) > 1000:
             self._seen.clear()
         self._seen[key] = (now, 0)
-        self._logger.warning("%s%s", text, f" ({left_out} similar messages suppressed)" if left_out else "")
+        self._logger.warning("%s%s", text, f" ({omitted} similar messages suppressed)" if omitted else "")
 
 
 class BurstLog:
-    """Logger that writes up to `BURST` lines in a row, then `PER_S`; the next line has the number omitted."""
+    """Logger that writes up to `BURST` lines in a row, then `PER_S` a second, and reports how many it omitted."""
 
     def __init__(self, logger: logging.Logger) -> None:
         self._logger = logger
         self._tokens = BURST
         self._at = time.monotonic()
-        self._left_out = 0
+        self._omitted = 0
 
     def warning(self, text: str) -> None:
         """Log ``text`` unless the budget is used up."""
@@ -44,8 +44,8 @@ class BurstLog:
         self._tokens = min(BURST, self._tokens + (now - self._at) * PER_S)
         self._at = now
         if self._tokens < 1:
-            self._left_out += 1
+            self._omitted += 1
             return
         self._tokens -= 1
-        self._logger.warning("%s%s", text, f" ({self._left_out} messages suppressed)" if self._left_out else "")
-        self._left_out = 0
+        self._logger.warning("%s%s", text, f" ({self._omitted} messages suppressed)" if self._omitted else "")
+        self._omitted = 0

@@ -72,7 +72,7 @@ class LineFile:
         except OSError:
             if self._descriptor < 0 or not os.fstat(self._descriptor).st_nlink:
                 raise
-            # The file was moved and its successor cannot be opened, so keep writing to the moved file.
+            # The file was moved and its replacement cannot be opened, so keep writing to the moved file.
 
     def close(self) -> None:
         """Close the file. Idempotent."""

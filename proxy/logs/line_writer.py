@@ -98,7 +98,7 @@ class LineWriter:
         self._held = 0
         """Bytes that are queued or being written."""
         self._thread: threading.Thread | None = None
-        self._idle = self._hurried = self._closed = False
+        self._idle = self._flush_requested = self._closed = False
         self._missing = 0
         """Lines dropped since the last notice."""
         self._why = ""
@@ -128,13 +128,13 @@ class LineWriter:
     def flush(self, timeout_s: float = FLUSH_S) -> None:
         """Wait until all lines are written or dropped, or until the timeout."""
         with self._changed:
-            self._hurried = True
+            self._flush_requested = True
             self._changed.notify_all()
             self._changed.wait_for(lambda: not self._held, timeout_s)
-            self._hurried = False
+            self._flush_requested = False
 
     def close(self) -> None:
-        """Write the queued lines and close the sink. If that blocks, the thread finishes it. Idempotent."""
+        """Write the queued lines and close the sink. If that blocks, it continues in the background. Idempotent."""
         with self._changed:
             was_closed, self._closed = self._closed, True
             self._changed.notify_all()
@@ -178,7 +178,7 @@ class LineWriter:
             self._changed.wait_for(lambda: self._lines or self._closed, retry_s)
             self._idle = False
             if self._gather_s:
-                self._changed.wait_for(lambda: self._hurried or self._closed, self._gather_s)
+                self._changed.wait_for(lambda: self._flush_requested or self._closed, self._gather_s)
             lines, self._lines = self._lines, []
             if not lines and self._closed:
                 return None

@@ -18,22 +18,22 @@ class LineStream(io.TextIOBase):
 
     def __init__(self, writer: LineWriter, instead_of: TextIO) -> None:
         self.writer = writer
-        self._instead_of = instead_of
+        self._replaced_stream = instead_of
         self._begun = ""
         """An incomplete line."""
 
     @property
     def encoding(self) -> str:  # type: ignore[override]
         """The encoding of the stream that this one replaces."""
-        return self._instead_of.encoding or "utf-8"
+        return self._replaced_stream.encoding or "utf-8"
 
     def fileno(self) -> int:
         """Return the descriptor, which child processes inherit."""
-        return self._instead_of.fileno()
+        return self._replaced_stream.fileno()
 
     def isatty(self) -> bool:
         """Whether the stream is a terminal."""
-        return self._instead_of.isatty()
+        return self._replaced_stream.isatty()
 
     def writable(self) -> bool:
         """Return True."""
@@ -69,7 +69,7 @@ class LineHandler(logging.Handler):
         """Queue a line."""
         try:
             line = self.line_of(record)
-        except Exception:  # noqa: BLE001 - a mistake in a log call must not end its caller
+        except Exception:  # noqa: BLE001 - a mistake in a log call must not crash its caller
             self.handleError(record)
             return
         self.writer.put(line)

@@ -44,7 +44,7 @@ class DecodedRequest:
         return other
 
     def values(self, name: bytes) -> list[bytes]:
-        """Return the values of a header that are matched."""
+        """Return the values of a header that conditions are matched against."""
         if self._choice == EVERY_VALUE:
             return self.headers.values(name)
         values = self.headers.values_folded(folded(name))
@@ -58,7 +58,7 @@ class DecodedRequest:
 
 
 def parameters(query: bytes) -> dict[str, str]:
-    """Return the first value of each query parameter; nothing when there are too many."""
+    """Return the first value of each query parameter; empty if there are too many parameters."""
     found: dict[str, str] = {}
     try:
         pairs = parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=256)

@@ -1,4 +1,4 @@
-"""Headers with which a client asks the app to treat a request as one of another method. Pure."""
+"""HTTP method override headers, which ask the app to treat a request as having another method. Pure."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from proxy.message.headers import Headers
 
 OVERRIDE_HEADERS: Final = (b"x-http-method-override", b"x-http-method", b"x-method-override")
 OVERRIDES_MAX: Final = 4
-"""Where methods matter, a request that names more methods than this is denied."""
+"""If a rule depends on the method, a request with more override methods than this is denied."""
 
 
 def overriding_methods(method: str, headers: Headers) -> list[str]:

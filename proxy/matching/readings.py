@@ -1,4 +1,4 @@
-"""Alternative interpretations of a request, for rules that a client must not evade by spelling. Pure.
+"""The *readings* of a request: the ways an app might interpret it, so that ambiguity cannot bypass a rule. Pure.
 
 Apps differ in how they read a path (:mod:`proxy.matching.path_readings`); in whether ``_`` in a header name means
 ``-``; and in whether they use the first or the last of several values.
@@ -41,7 +41,7 @@ def other_readings(request: DecodedRequest, *, by_values: bool) -> list[Reading]
 
 
 def readings_as(method: str, sent: DecodedRequest, *, by_values: bool) -> list[Reading]:
-    """Return all interpretations of a request as one of another method."""
+    """Return all interpretations of a request, with its method replaced by ``method``."""
     request = sent.read_as(sent.path, EVERY_VALUE, None)
     request.method = method
     return [[request], *other_readings(request, by_values=by_values)]

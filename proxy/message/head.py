@@ -18,7 +18,7 @@ _IDEMPOTENT: Final = frozenset((b"GET", b"HEAD", b"OPTIONS", b"TRACE", b"PUT", b
 
 
 class RequestView:
-    """What rules match on."""
+    """The parts of a request that rules match on."""
 
     def __init__(self, method: bytes, target: bytes, headers: Headers) -> None:
         self.method = method
@@ -60,4 +60,4 @@ class ResponseHead:
 
 
 NO_REQUEST: Final = RequestHead(b"", b"", NO_HEADERS)
-"""Stands for the head of a request that was rejected before it could be parsed."""
+"""Placeholder for the head of a request that was rejected before it could be parsed."""

@@ -1,4 +1,4 @@
-"""Scans over the bytes of an HTTP/1.1 head that allocate nothing.
+"""Allocation-free helpers for scanning the bytes of an HTTP/1.1 head.
 
 With ``i64`` offsets mypyc compiles these loops to plain machine code. They then take less time for a whole header
 line than one call of ``bytes.find`` or of a regular expression.

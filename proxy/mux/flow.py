@@ -3,9 +3,9 @@
 The receiver grants credit and the sender spends it. Both begin with :data:`INITIAL_WINDOW_BYTES`, so data can follow
 OPEN at once. The receiver renews the credit that its app has consumed, and doubles the window while the app keeps up,
 to a maximum that depends on the session's round-trip time. So a slow app holds no more than its window, and delays no
-other stream. Granted data may also queue before the short calls of others, so windows stay small for near peers: on
-loopback, 512 KiB in place of 2 MiB took short calls beside a bulk transfer from 7.9 to 1.9 ms, for 8 % more CPU per
-byte of it.
+other stream. A bulk transfer can still queue ahead of other streams' short calls, so windows stay small for nearby
+peers. On loopback, 512 KiB instead of 2 MiB cut the latency of short calls during a bulk transfer from 7.9 to 1.9 ms,
+and cost the transfer 8 % more CPU per byte.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from proxy.errors import MuxError
 INITIAL_WINDOW_BYTES: Final = 256 * 1024
 MAX_WINDOW_BYTES: Final = 2 * 1024 * 1024
 NEAR_WINDOW_BYTES: Final = 512 * 1024
-"""Largest window while the peer is near, or its distance unknown."""
+"""Largest window while the round-trip time is short or unknown."""
 WINDOW_BYTES_PER_S: Final = 512 * 1024 * 1024
-"""Rate that the window of one stream is to allow, up to :data:`MAX_WINDOW_BYTES`."""
+"""Target throughput of one stream. Windows are sized for it, up to :data:`MAX_WINDOW_BYTES`."""
 BUFFER_BYTES: Final = 512 * 1024 * 1024
-"""Bytes that one process holds at most for streams whose receiver is slow."""
+"""Maximum bytes that one process buffers for streams whose receiver is slow."""
 MAX_CREDIT_BYTES: Final = 1 << 31
 """Granting more than this in total is a protocol error."""
 
@@ -51,7 +51,7 @@ class MemoryBudget:
         return self.held > self.limit
 
     def recount(self, before: int, now: int) -> bool:
-        """Replace ``before`` by ``now`` in the total; return False if the holder must be dropped.
+        """Change one holder's usage from ``before`` to ``now`` bytes; return False if it must be dropped.
 
         That is the case if it grows beyond the limit, or is new while memory is scarce. It stays counted until it is
         dropped; the overrun is counted here.
@@ -106,7 +106,7 @@ class ReceiveWindow:
         self.taking = True
         """False while the app is applying backpressure; no credit is granted then."""
         self.held = 0
-        """Bytes received and not granted again yet."""
+        """Bytes received whose credit has not been returned yet."""
         self._parked = 0
         """Bytes buffered while the app is applying backpressure."""
         self._budget = budget

@@ -4,9 +4,9 @@ Header, 8 bytes, big-endian::
 
     kind: 8 bits | payload length: 24 bits | stream id: 32 bits
 
-Stream ids are odd, chosen by the side that dialed the session, growing; id 0 is the session itself. A DATA payload
-may be as long as the length field allows and is handed on piecewise as it arrives, so a long frame needs no buffer;
-every other payload is short, so what the parser holds is bounded.
+Stream ids are odd and increasing, and are chosen by the side that dialed the session; id 0 is the session itself.
+A DATA payload may be as long as the length field allows and is delivered in pieces as it arrives, so a long frame
+needs no buffer. Every other payload is short, so the parser's buffer is bounded.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ FIN: Final = 2
 WINDOW: Final = 3
 """Payload u32: further bytes that the receiver grants."""
 OPEN: Final = 4
-"""Opens a stream; payload: the service asked for, UTF-8."""
+"""Opens a stream; payload: the requested service, UTF-8."""
 ACCEPT: Final = 5
 """The stream is accepted and the app connected; no payload."""
 REFUSE: Final = 6
@@ -94,7 +94,7 @@ def window(stream_id: int, credit: int) -> bytes:
 
 
 def coded(kind: int, stream_id: int, code: int, text: str) -> bytes:
-    """Return a REFUSE, RESET or GOAWAY frame; the text is cut to fit."""
+    """Return a REFUSE, RESET or GOAWAY frame; the text is truncated to fit."""
     payload = bytes((code,)) + text.encode()[: MAX_CONTROL_BYTES - 1]
     return frame(kind, stream_id, payload)
 
@@ -115,7 +115,7 @@ def decode_coded(payload: bytes | memoryview) -> tuple[int, str]:
 
 
 class FrameParser:
-    """Splits a byte stream into frames, in whatever sizes it arrives. It holds less than one short frame."""
+    """Splits a byte stream into frames, however it is chunked. It buffers less than one control frame."""
 
     __slots__ = ("_data_left", "_data_stream", "_tail")
 
@@ -135,8 +135,10 @@ class FrameParser:
         return not self._data_left and not self._tail
 
     def feed(self, data: bytes, position: int = 0) -> list[Frame]:
-        """Return the frames (and pieces of DATA) that ``data`` completes from a position on. Raises
-        :class:`MuxError`. The position is 0 unless it is `between_frames`."""
+        """Return the frames (and pieces of DATA) that ``data`` completes, starting at ``position``.
+
+        ``position`` must be 0 unless :attr:`between_frames` is true. Raises :class:`MuxError`.
+        """
         if self._tail:
             data = self._tail + data
             self._tail = b""

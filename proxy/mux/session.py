@@ -1,6 +1,6 @@
 """A mux session: :class:`~proxy.mux.core.MuxCore` on a transport.
 
-Frames made during one turn of the event loop leave in one write, so many small streams share TLS records and system
+Frames produced in one event loop iteration are sent in one write, so many small streams share TLS records and system
 calls. This is what makes multiplexing cheaper than a TLS connection for each app connection.
 """
 
@@ -30,18 +30,18 @@ JOIN_BYTES: Final = 64 * 1024
 FEW_STREAMS: Final = 2
 """With at most this many open streams, frames are sent immediately: there is nothing to batch."""
 FIRST_PINGS: Final = 4
-"""Pings in a row at the session's start, to measure the round-trip time; later there is one with each keepalive."""
+"""Initial pings of a session, to measure the round-trip time; later there is one with each keepalive."""
 CLOSE_WAIT_S: Final = 1.0
 """How long the accepting side of a finished session waits for the dialing side to close it."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 
 
-def _nothing_lost(session: MuxSession, error: Exception | None) -> None:
+def _ignore_loss(session: MuxSession, error: Exception | None) -> None:
     """Callback of a session whose loss was reported."""
 
 
 class SessionCore(MuxCore):
-    """The core of a session, which it notifies when there is something to send."""
+    """A mux core that notifies its session when there is something to send."""
 
     def __init__(
         self,
@@ -150,7 +150,7 @@ class MuxSession(TransportProtocol):
         if not self.closed:
             self.closed = True
             self.core.lose(StreamClosed(f"session with {self.name} was lost" + (f": {exc}" if exc else "")))
-        on_lost, self._on_lost = self._on_lost, _nothing_lost
+        on_lost, self._on_lost = self._on_lost, _ignore_loss
         on_lost(self, self._error or exc)
         # Breaks reference cycles, so that the session's buffers are freed now and not by the garbage collector, which
         # runs rarely.
@@ -165,7 +165,7 @@ class MuxSession(TransportProtocol):
         return self._loop.time() - self._idle_since if self._idle_since is not None else 0.0
 
     def close(self, code: int, text: str, take_crossing: bool = False) -> None:
-        """Stop accepting streams, and close after the open ones. ``take_crossing`` is as for the core."""
+        """Stop accepting streams, and close after the open ones. ``take_crossing`` is passed to the core."""
         self.core.go_away(code, text, take_crossing)
 
     def kill(self, error: Exception, code: int = frames.CANCELLED) -> None:
@@ -248,7 +248,7 @@ class MuxSession(TransportProtocol):
             self._transport.close()
 
     def _ping(self) -> None:
-        self._asked = time.monotonic()  # the loop's clock may stand still for a turn
+        self._asked = time.monotonic()  # the loop's clock may be cached for a whole iteration
         self.core.ping()
 
     def _pong(self) -> None:
@@ -270,7 +270,7 @@ class MuxSession(TransportProtocol):
         self._heard = False
         newest = self.core.newest_stream
         if self.core.streams or newest != self._opened:
-            self._idle_since, self._opened = None, newest  # streams that came and went in between count as well
+            self._idle_since, self._opened = None, newest  # streams opened and closed since the last check count too
         elif self._idle_since is None:
             self._idle_since = self._loop.time()
         self._timer = self._loop.call_later(self._keepalive_s, self._keepalive)

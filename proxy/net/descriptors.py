@@ -1,4 +1,4 @@
-"""The limit of open descriptors. Each connection needs one, and most systems allow a process 1,024 by default."""
+"""The open file descriptor limit. Each connection needs a descriptor, and the default limit is usually 1,024."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ RESOURCE_ERRORS = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.EN
 
 
 def raise_limit() -> int:
-    """Raise the limit of this process to the most it may have; return the previous one.
+    """Raise this process's soft limit to its hard limit; return the previous soft limit.
 
     Give a child process the previous limit back (:func:`lower_limit`): programs that use ``select`` fail beyond
     1,024.

@@ -1,11 +1,11 @@
-"""The event loop of a sidecar's processes: asyncio's, with its wait in the data plane's poller.
+"""The event loop of a sidecar's processes: an asyncio loop that waits for I/O in the data plane's poller.
 
 asyncio keeps its timers, callbacks, signals and transports. The sockets of the leading
 :class:`~proxy.net.poller.Poller` are handled within the loop's wait, so relaying a piece of data costs one
-``epoll_wait`` and no callback; a poller nested in another loop needs two and one.
+``epoll_wait`` and no callback; a poller nested in another loop needs two waits and one callback.
 
-Only public names of asyncio are overridden. What asyncio schedules by other ways is scheduled outside the wait, or
-wakes it through asyncio's self-pipe (signals, other threads).
+Only public names of asyncio are overridden. Anything that asyncio schedules in other ways is either scheduled outside
+the wait, or interrupts it through asyncio's self-pipe (signals, other threads).
 """
 
 from __future__ import annotations
@@ -25,13 +25,13 @@ _Args = TypeVarTuple("_Args")
 
 
 class SidecarLoop(asyncio.SelectorEventLoop):
-    """asyncio's event loop on a selector in which a poller can lead. Its clock is ``time.monotonic``."""
+    """An asyncio event loop that lets a poller do its waiting. Its clock is ``time.monotonic``."""
 
     time = staticmethod(time.monotonic)  # without the base class's Python function around it
 
     def __init__(self) -> None:
         self.host = WaitState()
-        """Lets a poller find that it may lead."""
+        """The state shared with the leading poller. Its presence shows a poller that it may lead."""
         self.selector = Selector(self.host)
         super().__init__(self.selector)
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from proxy.errors import ProxyError
 
 HELLO_BYTES_MAX = 4096
-"""Bytes of a connection's first data that are read."""
+"""How many of a connection's first bytes are inspected."""
 ALERT_BUSY = bytes((21, 3, 3, 0, 2, 2, 80))
 """An unencrypted fatal alert `internal_error` (RFC 8446, section 6). Lictor's clients treat it as "busy, retry"."""
 ALERT_UNRECOGNIZED_NAME = bytes((21, 3, 3, 0, 2, 2, 112))
@@ -28,7 +28,7 @@ class BadClientHello(ProxyError):
     """A connection does not start with a valid ClientHello."""
 
 
-class _Cut(Exception):
+class _Truncated(Exception):
     """The data ends too early."""
 
 
@@ -44,7 +44,7 @@ class _Bytes:
     def take(self, size: int) -> bytes:
         taken = self._data[self._at : self._at + size]
         if len(taken) < size:
-            raise _Cut
+            raise _Truncated
         self._at += size
         return taken
 
@@ -80,7 +80,7 @@ def alpn_offered(data: bytes) -> tuple[str, ...]:
             return ()
         body = _extension(handshake.field(3), _ALPN)
         return _names(body) if body else ()
-    except _Cut:
+    except _Truncated:
         return ()
 
 
@@ -99,7 +99,7 @@ def server_name(data: bytes) -> str | None:
         names = _Bytes(_Bytes(body).field(2))
         names.take(1)  # the type; only host_name is defined
         name = names.field(2)
-    except _Cut:
+    except _Truncated:
         raise BadClientHello("its ClientHello is malformed") from None
     if len(name) > 255 or not name.isascii():
         raise BadClientHello("its SNI is not a hostname")
@@ -123,7 +123,7 @@ def _reassembled(data: bytes) -> bytes | None:
                     break
                 if len(message) >= size:
                     return message[4:size]
-    except _Cut:
+    except _Truncated:
         return None
     raise BadClientHello("its ClientHello is malformed or too large")
 

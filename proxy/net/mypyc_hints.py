@@ -1,4 +1,4 @@
-"""Decorators for mypyc that do not require it at run time."""
+"""Stand-ins for mypyc's decorators, so that mypyc is not required at run time."""
 
 from __future__ import annotations
 

@@ -29,7 +29,7 @@ READ_WRITE: Final = READ | select.EPOLLOUT
 ACCEPT: Final = select.EPOLLIN
 """Events watched on listening sockets. Level-triggered: connections that are not accepted now are reported again."""
 BATCH: Final = 42
-"""Events taken at a time. CPython allocates room for as many in each wait, 12 bytes each, and its own allocator is
+"""Maximum events per wait. CPython allocates room for that many in each wait, 12 bytes each, and its own allocator is
 fast up to 512 bytes."""
 BATCHES: Final = 256
 """After this many batches in a row the loop gets a turn even if it has nothing to do, since it discards cancelled
@@ -110,15 +110,15 @@ class Poller:
         self._again: dict[Handler, None] = {}
         """Handlers with more to read than one turn allows."""
         self.flushes: list[TransportProtocol] = []
-        """Protocols to flush at the end of the batch; while ``inside``, appending here does all that
-        :meth:`flush_later` does."""
+        """Protocols to flush at the end of the batch. While :attr:`inside` is true, appending here is equivalent to
+        :meth:`flush_later`."""
         self._ends: list[Callable[[], None]] = []
         self.inside = False
         """Whether a batch is being handled, at whose end flushes and closes are done."""
         self._due = False
-        """Whether the loop will call us for what was registered outside a batch."""
+        """Whether a loop callback is scheduled for work that was registered outside a batch."""
         self._checked = 0
-        """Which part of the connections was checked last."""
+        """The group of connections that :meth:`check_peers` checked last."""
 
     def add(self, fd: int, handler: Handler, events: int) -> None:
         """Watch a descriptor. Raises OSError."""
@@ -132,12 +132,12 @@ class Poller:
         handlers[fd] = handler
 
     def change(self, fd: int, events: int) -> None:
-        """Watch a descriptor for other events; those that hold now are reported again. Raises OSError."""
+        """Change a descriptor's event mask; events that are already pending are reported again. Raises OSError."""
         if self._epoll is not None:
             self._epoll.modify(fd, events)
 
     def forget(self, fd: int) -> None:
-        """Forget a descriptor that is about to be closed, by which the kernel forgets it too."""
+        """Forget a descriptor that is about to be closed. Closing it also removes it from epoll."""
         if 0 <= fd < len(self._handlers):
             self._handlers[fd] = None
 
@@ -173,7 +173,7 @@ class Poller:
         self._call_later()
 
     def close(self) -> None:
-        """Finish what is registered and watch nothing more. Idempotent."""
+        """Finish deferred work, and stop watching all descriptors. Idempotent."""
         for item in list(self._handlers):
             if item is not None:
                 item.finish()
@@ -234,14 +234,14 @@ class Poller:
         others: list[Ready] = []
         if self.flushes or self._ends:
             self._settle()
-        gathers = False
+        batching = False
         now = _monotonic()
         for _ in range(BATCHES):
             wait_s = host.due - now
             if wait_s < 0.0 or self._again or host.called:
                 wait_s = 0.0
             ready = poll(wait_s, BATCH)
-            if gathers and wait_s > 0.0 and ready:
+            if batching and wait_s > 0.0 and ready:
                 # Usually more events have arrived meanwhile, and handling them now batches their output.
                 ready += poll(0.0, BATCH)
             self.inside = True
@@ -255,10 +255,10 @@ class Poller:
                         continue
                     try:
                         handler.on_ready(events)
-                    except Exception as error:  # noqa: BLE001 - a bug in one must not end the others
+                    except Exception as error:  # noqa: BLE001 - a bug in one handler must not affect the others
                         self._failed(handler, error)
                 # Without flushes there is nothing to batch, so polling again would be wasted.
-                gathers = len(ready) > 1 and len(self.flushes) > 0
+                batching = len(ready) > 1 and len(self.flushes) > 0
                 if self.flushes or self._ends:
                     self._settle()
             finally:
@@ -273,7 +273,7 @@ class Poller:
     def _turn(self) -> None:
         self._due = False
         if self._host is not None:
-            return  # scheduled before it led
+            return  # this call was scheduled before the poller became the leader
         self.inside = True
         handlers = self._handlers
         try:
@@ -314,7 +314,7 @@ class Poller:
         inside, self.inside = self.inside, True
         try:
             while self.flushes or self._ends:
-                # Flushes first: closing may produce frames that are to leave with the others.
+                # Flushes first: closing may produce frames that should be sent with the others.
                 flushes = self.flushes
                 if flushes:
                     self.flushes = []

@@ -47,7 +47,7 @@ async def connect_socket(sock: socket.socket, address: Any) -> None:
     """Connect a non-blocking socket. Raises OSError with the system's own text; has no timeout."""
     code = sock.connect_ex(address)
     if code == errno.EINPROGRESS:
-        # On this host the result is there at once; a busy event loop could take longer than a delayed ACK.
+        # A local connection completes at once, so poll now: a busy event loop could take longer than the delayed ACK.
         waiting = select.poll()
         waiting.register(sock, select.POLLOUT)
         if not waiting.poll(0):

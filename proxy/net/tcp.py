@@ -1,8 +1,8 @@
 """TCP transports on a :class:`~proxy.net.poller.Poller`, with the interface of asyncio's.
 
-They cost less than the event loop's: one system call watches a connection for its whole life, a read or write is one
-system call, and no option is set that a listening socket passes on (``TCP_NODELAY``) or that a connection of a single
-request does not need.
+They are cheaper than the event loop's. One system call watches a connection for its whole life, and a read or write
+is one system call. Socket options are skipped if they are inherited from the listening socket (``TCP_NODELAY``), or
+if a single-request connection does not need them.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from proxy.net.protocol import NO_PROTOCOL, TransportProtocol
 
 READ_FIRST_BYTES: Final = 16 * 1024
 READ_MAX_BYTES: Final = 256 * 1024
-"""Largest read. The size grows fourfold whenever a read was filled, up to this."""
+"""Largest read. The size grows fourfold whenever a read fills its buffer, up to this."""
 READ_SMALL_BYTES: Final = 479
 """The read size for connections that carry little data at a time.
 
@@ -34,14 +34,13 @@ CPython's small-object allocator serves it directly, while a larger buffer would
 on every read.
 """
 SMALL_READS: Final = 16
-"""After this many small reads in a row, the read size becomes the small one."""
+"""After this many small reads in a row, the read size drops to :data:`READ_SMALL_BYTES`."""
 HIGH_BYTES: Final = 64 * 1024
 _WRITEV_PIECES: Final = 16
 LINGER_RESET: Final = struct.pack("ii", 1, 0)
 """Value of SO_LINGER that makes closing a connection reset it."""
 _MORE: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR | select.EPOLLPRI
-"""Events after which there is more to read though a read was not filled: the end of the data, or what follows an
-urgent byte."""
+"""Events after which even a short read may leave more to read: EOF, or the data after an urgent byte."""
 
 KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
 """The kernel probes a silent peer after 60 s, then every 15 s, and gives up after 4 probes: two minutes in all."""
@@ -64,7 +63,7 @@ RESET_WITHIN_S: Final = 0.5
 """How long a reset waits for the peer to receive the data written before it."""
 _RESET_CHECK_S: Final = 0.01
 _SIOCOUTQNSD: Final = 0x894B
-"""Linux's request for the number of bytes that a socket has not sent yet."""
+"""Linux's ioctl for the number of bytes that a socket has not sent yet."""
 
 SILENT_CHECKS_MAX: Final = 4
 """After this many consecutive checks (two minutes) with unacknowledged data, the peer is considered gone.
@@ -85,7 +84,10 @@ Address = tuple[int, tuple[Any, ...]]
 
 
 class TcpTransport(Handler):
-    """A TCP connection. Its protocol is called as by asyncio; ``connection_lost`` never from within another call."""
+    """A TCP connection. It calls its protocol as asyncio does.
+
+    ``connection_lost`` is never called from within another callback.
+    """
 
     __slots__ = (
         "_addresses", "_eof_in", "_eof_out", "_error", "_fd", "_high", "_low", "_paused", "_poller", "_protocol",
@@ -115,7 +117,7 @@ class TcpTransport(Handler):
         self._unread = False
         """Whether data arrived while paused: no further event will report it."""
         self._thorough = False
-        """Read until nothing is left, filled or not: an edge-triggered event comes only once."""
+        """Whether to keep reading even after a short read, because an edge-triggered event comes only once."""
         self._eof_in = False
         self._eof_out = False
         self._queue: deque[bytes | bytearray | memoryview] | None = None
@@ -128,7 +130,7 @@ class TcpTransport(Handler):
         self._sends = 0
         """Writes so far; on a dialed connection the second one sets TCP_NODELAY."""
         self._reset_by = 0.0
-        """When the connection is reset at the latest, by ``time.monotonic``; 0.0: it is not being reset."""
+        """The deadline for a pending reset, by ``time.monotonic``; 0.0 if there is none."""
 
     # Connecting
 
@@ -137,7 +139,7 @@ class TcpTransport(Handler):
         self._fd = fd
         self.peername = peername
         self._state = _OPEN
-        self._sends = 2  # the listener passed TCP_NODELAY on
+        self._sends = 2  # TCP_NODELAY is inherited from the listening socket
         try:
             os.set_blocking(fd, False)
             self._poller.add(fd, self, READ)
@@ -163,7 +165,7 @@ class TcpTransport(Handler):
             family, address = self._addresses.pop(0)
             sock = None
             try:
-                # The C type: creating Python's socket class costs as much again as the system call.
+                # Use the C type: Python's socket class would double the cost of the system call.
                 sock = socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
                 code = sock.connect_ex(address)
                 if code in (0, errno.EINPROGRESS):
@@ -298,7 +300,7 @@ class TcpTransport(Handler):
                 self._protocol.data_received(data)
 
     def _read_more(self) -> None:
-        """Raise the read size after a read that was filled."""
+        """Raise the read size after a read that filled its buffer."""
         self._small_reads = 0
         if self._read_bytes == READ_SMALL_BYTES:
             self._read_bytes = READ_FIRST_BYTES
@@ -352,7 +354,7 @@ class TcpTransport(Handler):
             self._protocol.data_received(data)
             return
         if isinstance(error, BrokenPipeError) and not self._eof_in:
-            # Linux distinguishes a reset after the peer's EOF from one instead of it.
+            # Linux distinguishes a reset that follows the peer's EOF from a reset without an EOF.
             self._eof_in = True
             self._protocol.eof_received()
         if self._state == _BROKEN:
@@ -488,7 +490,7 @@ class TcpTransport(Handler):
         if self._fd < 0:
             return
         try:
-            with_socket(self._fd, _switch_keepalive_on)
+            with_socket(self._fd, _enable_keepalive)
         except OSError as error:
             self.end(error)
 
@@ -561,7 +563,7 @@ class TcpTransport(Handler):
 
     def _release(self) -> None:
         self._close_socket()
-        # Breaks the reference cycles between transport, protocol and a raised error, by its traceback, so that they
+        # Break the reference cycles between the transport, the protocol and an error's traceback, so that they
         # are freed without the garbage collector.
         protocol, self._protocol = self._protocol, NO_PROTOCOL
         error, self._error = self._error, None
@@ -599,7 +601,7 @@ class TcpTransport(Handler):
         return self._protocol
 
 
-def _switch_keepalive_on(sock: socket.socket) -> None:
+def _enable_keepalive(sock: socket.socket) -> None:
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, value in KEEPALIVE:
         sock.setsockopt(socket.IPPROTO_TCP, option, value)

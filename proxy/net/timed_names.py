@@ -13,7 +13,7 @@ TRIES = 2
 
 
 class NameNotFound(OSError):
-    """The name does not exist (NXDOMAIN) or has no address. Unlike a timeout, this is an answer."""
+    """The name does not exist (NXDOMAIN) or has no address. Unlike a timeout, this is a definitive result."""
 
 
 async def resolve_for(host: str, port: int) -> tuple[list[Address], float]:

@@ -18,15 +18,15 @@ from proxy.net.protocol import NO_PROTOCOL, TransportProtocol
 from proxy.net.tcp import READ_MAX_BYTES, RESET_WITHIN_S, Address, TcpTransport
 
 RECORD_BYTES: Final = 16 * 1024
-"""Most data in one record (RFC 8446, section 5.1), and so from one decryption."""
+"""Maximum plaintext in one record (RFC 8446, section 5.1), and so from one decryption."""
 _HEADER_BYTES: Final = 5
 _RECORD_MAX_BYTES: Final = _HEADER_BYTES + RECORD_BYTES + 256
 """Largest encrypted record (RFC 8446, section 5.2)."""
 _UNKNOWN: Final = -1
 READ_BYTES: Final = READ_MAX_BYTES + READ_MAX_BYTES // 64
-"""Largest read: an app's largest read, with the headers of frames and records that TLS and mux add, fits into one."""
+"""Largest read. It fits the largest read from an app, plus the headers that mux and TLS add."""
 CLOSE_WAIT_S: Final = 2.0
-"""How long the peer has to end its direction after we have ended ours."""
+"""How long the peer has to close its side after we have closed ours."""
 
 
 class TlsTransport(TransportProtocol):
@@ -100,7 +100,7 @@ class TlsTransport(TransportProtocol):
         failure."""
         self._closing = False
         self._missing = _UNKNOWN
-        """Bytes still missing of the record that OpenSSL has a part of; 0: it has none."""
+        """Bytes needed to complete the partial record that OpenSSL holds; 0 if it holds none."""
         self._peer_ended = self._wrote_eof = False
         self._parting: asyncio.TimerHandle | None = None
 
@@ -161,7 +161,7 @@ class TlsTransport(TransportProtocol):
     def _handshake_failed(self, error: Exception) -> None:
         self._in_handshake = False
         self._closing = True
-        self._protocol = NO_PROTOCOL  # the protocol never got a connection, so it gets no loss either
+        self._protocol = NO_PROTOCOL  # connection_made was never called, so skip connection_lost too
         on_shaken, self._on_handshake_done = self._on_handshake_done, None
         if on_shaken is not None:
             on_shaken(self, error)
@@ -176,7 +176,7 @@ class TlsTransport(TransportProtocol):
 
     def data_received(self, data: bytes) -> None:
         if self._closing or self._peer_ended:
-            # Data after the peer's end is ignored (RFC 8446, section 6.1), and not kept when we are closing.
+            # Data is ignored after the peer has closed its side (RFC 8446, section 6.1), and while we are closing.
             return
         if self._in_handshake:
             if self._on_hello is not None:
@@ -188,7 +188,7 @@ class TlsTransport(TransportProtocol):
         size = len(data)
         try:
             if size > 5 and data[3] << 8 | data[4] == size - 5 and not self._missing:
-                # One record by its length (RFC 8446, section 5.1): its content is no longer than it.
+                # Exactly one record, by its length field (RFC 8446, section 5.1), which bounds the plaintext.
                 self._put(data)
                 clear = self._decrypt(size)
                 ended = not clear
@@ -197,7 +197,7 @@ class TlsTransport(TransportProtocol):
             else:
                 clear, ended = self._decrypt_any(data)
         except ssl.SSLWantReadError:
-            self._send()  # to answer a key update; or it was a ticket
+            self._send()  # no app data: a ticket, or a key update that needs a reply
             return
         except ssl.SSLZeroReturnError:  # an empty read, after both directions have ended
             clear, ended = b"", True
@@ -274,17 +274,19 @@ class TlsTransport(TransportProtocol):
         return True  # keep it open: close() ends it
 
     def _ended_by_peer(self, *, notified: bool) -> None:
-        """Handle the peer's end: by TLS (``notified``), after which we may go on writing, or by TCP alone, which may
-        be a loss."""
+        """Handle EOF from the peer.
+
+        After a close_notify (``notified``) we may keep writing. A TCP EOF without one may mean a lost connection.
+        """
         if self._in_handshake:
             self._handshake_failed(ConnectionAbortedError("peer closed the connection during the handshake"))
             self._plain.close()
         elif not self._peer_ended:
             self._peer_ended = True
-            goes_on = not self._closing and self._protocol.eof_received()
+            keep_open = not self._closing and self._protocol.eof_received()
             if self._closing:
                 self._plain.close()
-            elif not (goes_on and notified) or self._wrote_eof:
+            elif not (keep_open and notified) or self._wrote_eof:
                 self.close()
 
     def connect_failed(self, error: OSError) -> None:
@@ -326,8 +328,10 @@ class TlsTransport(TransportProtocol):
         self._plain.write(self._encrypted())
 
     def write_pieces(self, pieces: Sequence[bytes | bytearray | memoryview]) -> None:
-        """Write pieces as :meth:`write` would write them joined, with one system call. Only short ones are copied;
-        records are full, so that a header needs no record of its own."""
+        """Write the pieces as if they were joined, with one system call.
+
+        Only short pieces are copied. Records are filled, so that a header needs no record of its own.
+        """
         if self._closing or self._in_handshake:
             return
         head: list[bytes | bytearray | memoryview] = []
@@ -372,7 +376,7 @@ class TlsTransport(TransportProtocol):
         try:
             self._object.unwrap()
         except ssl.SSLError:
-            pass  # both directions wait for the other's close_notify
+            pass  # the peer's close_notify has not arrived yet
         self._send()
 
     def close(self) -> None:
@@ -437,7 +441,7 @@ class TlsTransport(TransportProtocol):
         return self._plain.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return ``ssl_object``, or what the TCP connection has."""
+        """Return ``ssl_object``; other names are looked up on the TCP transport."""
         return self._object if name == "ssl_object" else self._plain.get_extra_info(name, default)
 
     def set_protocol(self, protocol: TransportProtocol) -> None:

@@ -27,7 +27,7 @@ def untrusting_context() -> ssl.SSLContext:
 
 
 def trust_pem(context: ssl.SSLContext, bundle: str | bytes) -> None:
-    """Have a context trust the CA certificates of a PEM text, whatever else it contains. Raises ValueError."""
+    """Add the CA certificates of a PEM bundle to a context, ignoring any other content. Raises ValueError."""
     certificates = pem.certificates(bundle)
     if not certificates:
         raise ValueError("has no certificate in PEM format")

@@ -37,7 +37,7 @@ class ProxyContext:
         self.upstreams = Upstreams(self.config, self.pool, self.metrics, self.tasks, self.telemetry)
 
     def new_admission(self, config: Configuration, cluster: ServiceCluster) -> InboundCalls:
-        """Return the admission of calls from the mesh to the service that ``config`` describes."""
+        """Return the admission control for mesh calls to the service that ``config`` describes."""
         service = AppService(config, cluster, self.metrics, self.tasks, self.poller)
         service.tracer, service.memory = self.telemetry.tracer, self.memory
         service.mirrors = Mirrors(self.upstreams.mirror_target)

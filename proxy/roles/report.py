@@ -33,7 +33,7 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
-    """Return one report for several: counts are added, and what several of them state is stated once."""
+    """Merge several reports into one: counts are summed, and duplicates are removed."""
     return ProxyReport(
         traffic=callers.merged([report.traffic for report in reports]),
         ejected=tuple(

@@ -40,7 +40,7 @@ _GATEWAY_SECTIONS = {
 
 
 class _ExternalService:
-    """The admission and the connector of one external service."""
+    """The admission control and the connector of one external service."""
 
     def __init__(self, context: ProxyContext, spec: ExternalService, connector: ExternalConnector) -> None:
         self.spec = spec
@@ -53,7 +53,7 @@ class TerminatingGatewayRole(Role):
     """Forwards calls from the mesh to external services."""
 
     def __init__(self, context: ProxyContext, inbound: InboundCalls) -> None:
-        """``inbound``: the mesh listener's admission, which passes on the calls that name an external service."""
+        """``inbound``: the mesh listener's admission control, which hands over calls to external services."""
         self._context, self._inbound = context, inbound
         self._services: dict[str, _ExternalService] = {}
         self._specs: dict[str, ExternalService] = {}
@@ -128,15 +128,15 @@ class TerminatingGatewayRole(Role):
 
     def tick(self, now: float, *, sweep: bool) -> None:
         self._network.tick(now)
-        # Only calls and TLS give a service DNS answers to refresh, files to reload or a probe to run.
-        for service in {*self._having("calls.was_called"), *self._having("spec.tls")}:
+        # Only services that were called or use TLS have DNS records to refresh, files to reload or a probe to run.
+        for service in {*self._services_with("calls.was_called"), *self._services_with("spec.tls")}:
             service.connector.tick(now)
         for service in self._removed:
             if not service.calls.live.all:
                 service.calls.close_pools()
         self._removed = [service for service in self._removed if service.calls.live.all]
 
-    def _having(self, attribute: str) -> Iterator[_ExternalService]:
+    def _services_with(self, attribute: str) -> Iterator[_ExternalService]:
         """Yield the services for which an attribute is true. The others are skipped without running any bytecode."""
         return filter(attrgetter(attribute), self._services.values())
 
@@ -163,7 +163,7 @@ class TerminatingGatewayRole(Role):
     def report(self) -> ProxyReport:
         traffic = tuple(
             msgspec.structs.replace(counts, destination=service.spec.name)
-            for service in self._having("calls.was_called")
+            for service in self._services_with("calls.was_called")
             for counts in service.calls.service.report()
         )
         return msgspec.structs.replace(self.status(), traffic=traffic)

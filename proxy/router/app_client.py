@@ -18,7 +18,7 @@ OSError."""
 
 
 class AppClient(Client):
-    """A caller from the mesh. It has connections to the app of its own, which no other caller shares."""
+    """A caller from the mesh. Its connections to the app are not shared with any other caller."""
 
     def __init__(
         self,

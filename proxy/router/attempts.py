@@ -2,8 +2,8 @@
 
 A request is retried only where that is safe: nothing of a response has reached the client, all that was sent is
 still buffered (:data:`REPLAY_BYTES`), and either no app can have processed it or its method is idempotent (RFC 9110,
-section 9.2.2). A route may allow more: retries after certain statuses, and for any method. Retries have a budget,
-which those of unprocessed requests do not use: hundreds may be in flight to an instance that starts to drain.
+section 9.2.2). A route may allow more: retries after certain statuses, and for any method. Retries have a budget.
+Unprocessed requests are exempt from it, because hundreds may be in flight to an instance that starts to drain.
 
 The methods that handle a failure return the client's reply, or None if the request is to be retried.
 """
@@ -70,7 +70,7 @@ class Attempts:
         """Starts the next attempt; cancelled if the request ends first."""
         self._connecting = False
         self._reject: Callable[[LocalReply], None] | None = None
-        """Set while another request may take this one's place."""
+        """Set while a new request may displace this one."""
         self._closed = False
         self._limits: CircuitBreaker = router.limits_of(route)
         self._limits.in_flight += 1
@@ -95,10 +95,10 @@ class Attempts:
     def slot_granted(self) -> None:
         """Record that the queued request has been given a slot."""
         self.queued, self._has_slot = None, True
-        self._keep_place()
+        self._withdraw_offer()
 
     def offer_place(self, reject: Callable[[LocalReply], None]) -> None:
-        """Let a new request take this one's place if it is pending, because its client has probably gone.
+        """Allow a new request to displace this one while it is pending, because its client has probably gone.
 
         ``reject`` then gets the reply, and must :meth:`close` the attempts.
         """
@@ -109,11 +109,11 @@ class Attempts:
     def displace(self) -> None:
         """Reject the request, to make room for another."""
         reject = self._reject
-        self._keep_place()
+        self._withdraw_offer()
         if reject is not None:
             reject(self._router.overflow("has too many requests waiting for a connection", self._route))
 
-    def _keep_place(self) -> None:
+    def _withdraw_offer(self) -> None:
         if self._reject is not None:
             self._reject = None
             del self._limits.displaceable[self]
@@ -125,7 +125,7 @@ class Attempts:
         return base_s * (1.0 + random() * spread) if base_s else 0.0
 
     def pick(self) -> Instance | None:
-        """Start an attempt, preferably at an instance that was not tried yet. None: send :meth:`no_instance`."""
+        """Start an attempt, preferably at an instance that was not tried yet. If None, send :meth:`no_instance`."""
         now = monotonic()
         instance = self._picker.pick(now, self._tried, self._hash)
         if instance is None and self._may_repeat_instance:
@@ -163,7 +163,7 @@ class Attempts:
         return None
 
     def connected(self, number: int) -> bool:
-        """End the wait of attempt ``number``, however it went; return whether that attempt is still current."""
+        """End the wait of attempt ``number``, whatever the outcome; return whether that attempt is still current."""
         if number != self.number or not self._connecting:
             return False
         self.dial = None
@@ -172,7 +172,7 @@ class Attempts:
 
     def _stop_waiting(self) -> None:
         self._connecting = False
-        self._keep_place()
+        self._withdraw_offer()
         self._limits.pending -= 1
         dial, self.dial = self.dial, None
         if dial is not None:
@@ -187,7 +187,7 @@ class Attempts:
             self._cluster.report_response(self.instance, status)
 
     def retries_status(self, status: int, grpc_status: bytes, *, replayable: bool) -> bool:
-        """Whether the route has this response discarded. The attempt is then over, and the next may start."""
+        """Whether the route retries on this status. If so, the response is discarded and the attempt ends."""
         route = self._route
         if route is None or not (status in route.retry_statuses or grpc_status in route.retry_grpc):
             return False
@@ -243,7 +243,7 @@ class Attempts:
         return self._retry(str(refusal), replayable=replayable, free=True, may_repeat_instance=False)
 
     def not_processed(self, failure: str, *, counts: bool) -> LocalReply | None:
-        """Handle a replayable request that the server did not process. ``counts``: towards the limit of attempts."""
+        """Handle a replayable request that the server did not process. ``counts``: it uses up an attempt."""
         if not counts:
             self._counted -= 1
         return self._retry(failure, replayable=True, free=True, may_repeat_instance=True)
@@ -312,7 +312,7 @@ class Attempts:
         limits = self._limits
         limits.in_flight -= 1
         if self.queued is not None:
-            self._keep_place()
+            self._withdraw_offer()
             limits.dequeue(self.queued)
             self.queued = None
         elif self._has_slot:

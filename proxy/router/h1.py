@@ -1,4 +1,4 @@
-"""Forwards HTTP/1.1 requests to a cluster: each to an instance of its own, on pooled connections.
+"""Forwards HTTP/1.1 requests to a cluster: each is load balanced separately, on pooled connections.
 
 :mod:`proxy.router.attempts` makes the decisions; this module moves the request between connections.
 """
@@ -44,7 +44,7 @@ class RoutedHttp1Connection(Http1Connection):
         self._source: Http1Source = router.pools.http1
         """Provides the connections for the active request."""
         self._pinned: Key | None = None
-        """The instance that the client stays with after a connection-based login."""
+        """The instance that the client is pinned to after connection-based authentication."""
 
     def _route(self, message: Message, exchange: Exchange) -> None:
         router = self._router

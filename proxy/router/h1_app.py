@@ -1,4 +1,4 @@
-"""Forwards HTTP/1.1 requests to the app behind this proxy, on one connection for each client's connection."""
+"""Forwards HTTP/1.1 requests to the app behind this proxy, on one app connection per client connection."""
 
 from __future__ import annotations
 

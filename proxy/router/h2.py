@@ -1,4 +1,4 @@
-"""Forwards HTTP/2 requests to a cluster: each stream to an instance of its own, on shared connections.
+"""Forwards HTTP/2 requests to a cluster: each stream is load balanced separately, on shared connections.
 
 :mod:`proxy.router.attempts` makes the decisions; this module moves the stream between connections. A request that was
 not processed (RFC 9113, sections 6.8 and 8.7) and cannot be replayed is answered with REFUSED_STREAM.
@@ -179,10 +179,10 @@ class RoutedHttp2Connection(Http2Connection):
         elif attempts is None or not exchange.can_be_resent:
             self._refuse(exchange)
         else:
-            excused = going_away and exchange.not_processed_count < GOAWAY_RETRIES_MAX
-            exchange.not_processed_count += excused
+            free_retry = going_away and exchange.not_processed_count < GOAWAY_RETRIES_MAX
+            exchange.not_processed_count += free_retry
             failure = f"{exchange.instance} accepts no more requests"
-            self._continue(exchange, attempts, attempts.not_processed(failure, counts=not excused))
+            self._continue(exchange, attempts, attempts.not_processed(failure, counts=not free_retry))
 
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         assert isinstance(exchange, RoutedExchange)

@@ -19,14 +19,14 @@ from proxy.net.channel import Channel
 from proxy.router.app_client import AppClient, app_timeouts
 
 REPLAY_BYTES: Final = 16 * 1024
-"""What is stored of a request's body in case the app goes away without processing it; the caller has to repeat longer
-ones."""
+"""Bytes of a request body that are buffered for replay, in case the app goes away without processing it. The caller
+has to retry longer requests."""
 
 STREAMS_BEFORE_SETTINGS: Final = 1
 """Streams that are opened on a connection to the app before it announces its limit. Beyond the limit, gRPC servers
 reset the stream with ENHANCE_YOUR_CALM, and others end the connection: the request may not be sent again."""
 _CONNECT_PAUSE_S: Final = 1.0
-"""Pause after the app did not take a further connection."""
+"""Backoff after an additional connection to the app has failed."""
 
 
 class AppHttp2Connection(Http2Connection):
@@ -43,7 +43,7 @@ class AppHttp2Connection(Http2Connection):
         """Exchanges that wait until a connection to the app takes them, by the client's stream id."""
         self._connecting = False
         self._connect_after = 0.0
-        """When a further connection may be tried, after the app did not take one."""
+        """The earliest time to try an additional connection after one has failed."""
         super().__init__(manager, client)
 
     def adopt(self, channel: Channel) -> None:
@@ -72,26 +72,26 @@ class AppHttp2Connection(Http2Connection):
         )
 
     def _dispatch(self, exchange: StreamExchange) -> None:
-        """Send a request to the app. If no connection takes it, it waits for one, or until one knows its limit."""
-        awaited = self._connecting or (self.now < self._connect_after and len(self._apps) > 0)
+        """Send a request to the app, or queue it until a connection has room or learns its stream limit."""
+        connection_expected = self._connecting or (self.now < self._connect_after and len(self._apps) > 0)
         for app in self._apps:
             if app.accepts_requests:
                 if self._send(exchange, app):
                     return
                 self._unflushed.add(app)  # its stream ids are used up
             elif not app.settings_known and not app.closed and not app.going_away:
-                awaited = True
+                connection_expected = True
             elif app.allows_no_streams:
                 self._refuse(exchange)
                 return
         self._waiting[exchange.client_stream_id] = exchange
         self._update_timeouts(exchange)
-        if not awaited:
+        if not connection_expected:
             self._connecting = True
             self._manager.tasks.spawn(self._connect())
 
     def _dispatch_waiting(self) -> None:
-        """Send the requests that wait, as far as connections take them."""
+        """Send as many queued requests as the connections have room for."""
         if self._waiting:
             waiting, self._waiting = self._waiting, {}
             for exchange in waiting.values():

@@ -56,7 +56,7 @@ class Mirrors:
         self.in_flight: set[_MirrorClient] = set()
 
     def use(self, entries: Iterable[RequestTests], more: Iterable[str] = ()) -> None:
-        """Count for the services that ``entries`` mirror to and for ``more``, and forget the others."""
+        """Keep counters for the mirror targets in ``entries`` and ``more``, and drop all others."""
         services = [*(mirror.service for entry in entries for mirror in entry.mirrors), *more]
         self._counts = {service: self._counts.get(service, MirrorCounts(service)) for service in services}
 
@@ -98,7 +98,7 @@ def _outcome(status: int, grpc_status: bytes) -> str:
 
 
 class _MirrorClient:
-    """The client of one mirrored request, as the channel that its upstream serves."""
+    """The client of one mirrored request: an in-memory channel that the target's upstream serves."""
 
     def __init__(self, mirrors: Mirrors, service: str, original: str, original_s: float) -> None:
         self.peer: Channel = NO_PEER
@@ -115,7 +115,7 @@ class _MirrorClient:
         raise NotImplementedError
 
     def write(self, data: Data) -> None:
-        """Take a part of the response."""
+        """Receive part of the response."""
         raise NotImplementedError
 
     def write_eof(self) -> None:
@@ -176,7 +176,7 @@ class _Http1Client(_MirrorClient):
 
 
 class _Http2Client(_MirrorClient):
-    """Speaks HTTP/2 for one stream. It reads in a later turn of the loop, so that no codec is entered twice."""
+    """Speaks HTTP/2 for one stream. It reads in a later turn of the loop, so that no codec is re-entered."""
 
     def __init__(self, mirrors: Mirrors, service: str, original: str, original_s: float) -> None:
         super().__init__(mirrors, service, original, original_s)

@@ -39,7 +39,7 @@ class Share:
 
 
 class Shares:
-    """A splitter; or a resolver, as a splitter with one share."""
+    """A compiled service-splitter. A resolver is represented as a splitter with one share."""
 
     def __init__(self, shares: list[Share]) -> None:
         self.shares = shares
@@ -51,7 +51,7 @@ class Shares:
 
 
 class Rules:
-    """A router."""
+    """A compiled service-router."""
 
     def __init__(self, node: RouterNode) -> None:
         if not node.routes:
@@ -63,7 +63,7 @@ class Rules:
         """Whether every request takes the first route."""
 
     def match(self, asked: RequestView | None) -> Route:
-        """Return the first route that a request matches; for a connection the last one, which matches everything."""
+        """Return the first route that a request matches. A TCP connection gets the last route, the catch-all."""
         if asked is not None:
             if self.unconditional:
                 return self._routes[0]
@@ -85,7 +85,7 @@ class PlanNodes:
     """The nodes of one plan. Methods raise :class:`ValueError` for a node or target that the plan lacks."""
 
     def __init__(self, plan: Plan, balancers: Mapping[str, Balancer], before: PlanNodes | None = None) -> None:
-        """``before``: those of the previous plan, whose unchanged routers keep their compiled expressions."""
+        """``before``: the previous plan's nodes. Unchanged routers keep their compiled expressions."""
         self._plan = plan
         self._balancers = balancers
         self._shares: dict[str, Shares] = {}

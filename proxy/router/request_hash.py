@@ -1,4 +1,4 @@
-"""Hashes of requests and connections, by which a service's instances are chosen. Pure."""
+"""Hashes of requests and connections, for hash-based load balancing. Pure."""
 
 from __future__ import annotations
 
@@ -55,5 +55,5 @@ def _cookie(headers: Headers, wanted: bytes) -> bytes | None:
 
 
 def hash_connection(policies: Sequence[HashPolicy], source_ip: str) -> int | None:
-    """Return a connection's hash; None when the policies use nothing of a connection."""
+    """Return a connection's hash; None if no policy applies to connections."""
     return hash_of(source_ip.encode()) if source_ip and any(policy.source_ip for policy in policies) else None

@@ -1,7 +1,7 @@
 """A route of a plan, compiled: its settings and its destination. Pure.
 
-Sources: Consul's service-router, service-splitter and service-resolver; where they are silent, what Envoy does with
-Consul's configuration of it.
+Sources: Consul's service-router, service-splitter and service-resolver; for anything they leave unspecified,
+Envoy's behavior as Consul configures it.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class InstancePicker(Protocol):
         ...
 
     def unavailable_reason(self) -> str:
-        """Return why no instance is picked, where none was tried."""
+        """Return why no instance is available for a first attempt."""
         ...
 
 
@@ -81,9 +81,9 @@ class Destination:
         return next((found for balancer in self.balancers if (found := balancer.find(key)) is not None), None)
 
     def unavailable_reason(self) -> str:
-        """Return why no instance is picked, where none was tried."""
-        any_there = any(balancer.instances for balancer in self.balancers)
-        return f"{self.named} has no {'healthy ' if any_there else ''}instance"
+        """Return why no instance is available for a first attempt."""
+        has_instances = any(balancer.instances for balancer in self.balancers)
+        return f"{self.named} has no {'healthy ' if has_instances else ''}instance"
 
 
 class HeaderEdits:
@@ -93,7 +93,7 @@ class HeaderEdits:
         self._compiled: dict[int, tuple[HeaderChange, HeaderEdit]] = {}
 
     def of(self, change: HeaderChange, repeated: tuple[tuple[str, str], ...]) -> HeaderEdit:
-        """Return a change, compiled."""
+        """Return the compiled form of a header change."""
         if repeated:
             return HeaderEdit(change, repeated)
         if id(change) not in self._compiled:

@@ -1,7 +1,7 @@
 """Finds the rule that a request at a gateway matches, by its host and path. Pure.
 
-The time for a request does not depend on the number of hosts, exact paths or prefixes; only regular expressions, and
-matches with the same path, are tried in turn. A route that changes is indexed again alone.
+Lookup time does not depend on the number of hosts, exact paths or prefixes; only regular expressions, and
+matches with the same path, are tried in turn. When a route changes, only that route is reindexed.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, Match, prec
 
 ANY_HOST: Final = "*"
 COPIES_MAX: Final = 4
-"""A route with at most this many hosts, or matches, is entered under each host. Others get a table that their hosts
-share, so memory follows hosts plus matches."""
+"""A route with at most this many hosts or matches is copied into each host's table. Larger routes get one table that
+their hosts share, so memory grows with hosts plus matches rather than with their product."""
 _EXACT: Final = "="
 _REGEX: Final = "~"
 _PREFIX: Final = "^"
@@ -45,15 +45,15 @@ class IndexedMatch:
 
     @property
     def conditions(self) -> Conditions:
-        """Compiled for the first request that gets this far."""
+        """The match conditions, compiled on first use."""
         if self._conditions is None:
             self._conditions = Conditions(self.match)
         return self._conditions
 
     @property
     def bucket(self) -> str:
-        """Where a table keeps it: a mark for the kind of match, and its path. The prefix ``/`` matches every target,
-        ``*`` included."""
+        """Its key in a path table: a marker for the kind of match, then its path. The prefix ``/`` matches every
+        target, including ``*``."""
         if self.match.path_exact:
             return _EXACT + self.match.path_exact
         prefix = self.match.path_prefix

@@ -15,7 +15,7 @@ from proxy.telemetry.upstream import UpstreamTelemetry
 
 
 class Router:
-    """What all calls to one upstream share. :class:`~proxy.router.attempts.Attempts` handles a single request."""
+    """State shared by all calls to one upstream. :class:`~proxy.router.attempts.Attempts` handles one request."""
 
     def __init__(self, cluster: Cluster, telemetry: UpstreamTelemetry) -> None:
         self.cluster = cluster
@@ -24,7 +24,7 @@ class Router:
         self.limits = CircuitBreaker(cluster)
         self._service_limits: dict[str, CircuitBreaker] = {}
         self.protocol = "tcp"
-        """What the instances speak, unless a route specifies that."""
+        """The instances' protocol, unless a route specifies one."""
         self.routing: Routing | None = None
         """None without a plan: the cluster's balancer then takes all calls."""
         self.error = "its instances are not known yet"
@@ -80,7 +80,7 @@ class Router:
         return None
 
     def unavailable_reply(self, problem: str, route: RouteSettings | None, *, reached: bool) -> LocalReply:
-        """Return the reply to a request that no instance took. ``reached``: one has seen it, and counted it."""
+        """Return the reply to a request that no instance served. ``reached``: an instance received and counted it."""
         if not reached:
             self.telemetry.not_forwarded(problem, route.service if route is not None else "")
         return LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self.cluster.options.http.service!r}: {problem}")

@@ -3,8 +3,8 @@
 At a gateway a request first matches a rule of the listener's routes, which picks a service. From there it is routed
 as any call to that service is: by its router, its splitter and its resolver.
 
-Sources: Consul's service-router, service-splitter and service-resolver; where they are silent, what Envoy does with
-Consul's configuration of it.
+Sources: Consul's service-router, service-splitter and service-resolver; for anything they leave unspecified,
+Envoy's behavior as Consul configures it.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class Routing:
         self._edits = HeaderEdits()
         self._routes: dict[object, PlanRoute] = {}
         self._only: PlanRoute | None = None
-        """The route of every request, if neither the request nor chance makes a difference."""
+        """The route of every request, if routing depends on neither the request nor a weighted split."""
         self._start()
 
     def update(self, plan: Plan, balancers: Mapping[str, Balancer]) -> None:
@@ -74,7 +74,7 @@ class Routing:
         return bool(self._plan.mirror_targets)
 
     def connection(self) -> PlanRoute:
-        """Return the route of a connection: the last one, which requires nothing of a request."""
+        """Return the route of a TCP connection: the last route, which is the catch-all."""
         return self._route_from(self._plan.start, None, None, None)
 
     def request(self, asked: RequestView) -> PlanRoute:
@@ -130,7 +130,7 @@ class Routing:
         return False
 
     def allows_overrides(self, asked: RequestView, route: PlanRoute) -> bool:
-        """Whether each method that a request may be executed as would reach the same services, with no more guards.
+        """Whether every override method would reach the same services, with no additional access restrictions.
 
         The JWT requirements of those methods are left to :meth:`jwt_of_other_methods`.
         """
@@ -153,7 +153,7 @@ class Routing:
         return True
 
     def jwt_of_other_methods(self, asked: RequestView) -> tuple[JwtRequirement, ...]:
-        """Return what a request would need with the other methods that an app may execute it as."""
+        """Return the JWT requirements of the other methods that an app may treat the request as having."""
         request = DecodedRequest(asked)
         found: list[JwtRequirement] = []
         for method in self._other_methods(request):
@@ -221,7 +221,7 @@ class Routing:
     def _route_from(
         self, name: str, asked: RequestView | None, match: IndexedMatch | None, backend: Backend | None
     ) -> PlanRoute:
-        """Return the route from a node on. ``match`` and ``backend``: how a gateway has chosen that node."""
+        """Return the route starting at a node. At a gateway, ``match`` and ``backend`` selected that node."""
         rule = None
         if (rules := self._nodes.rules(name)) is not None:
             if asked is not None and match is not None and not rules.unconditional:
@@ -273,6 +273,6 @@ def _lacks_guard(route: PlanRoute, other: IndexedMatch) -> bool:
 
 
 def route_of(plan: Plan, asked: RequestView | None) -> Route | None:
-    """Return the route that a request takes, without one that of a connection; None if the plan has no router."""
+    """Return the route of a request, or of a TCP connection if ``asked`` is None; None if the plan has no router."""
     start = plan.nodes.get(plan.start)
     return Rules(start).match(asked) if isinstance(start, RouterNode) and start.routes else None

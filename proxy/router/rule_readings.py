@@ -1,4 +1,4 @@
-"""Which rules of a plan a request selects when it is read as apps may read it. Pure."""
+"""Checks that all readings of a path (the ways an app might interpret it) select the same rule. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from raftstate.model.plan import Match
 
 
 def stays_in_prefix(match: Match | None, path: str) -> bool:
-    """Whether no reading of a path leaves the prefix that it matched, or the root."""
+    """Whether every reading of a path stays within the prefix that it matched, and within the root."""
     size = max(len(match.path_prefix), 1) if match is not None else 1
     return not leaves_prefix(path[:size], path[size:])
 

@@ -1,6 +1,6 @@
 """Requests that a filter makes itself, to a service in its listener's plan.
 
-A subrequest passes no filters, but is routed like a client's request: the service's router, load balancing, retries,
+A subrequest skips the filters, but is routed like a client's request: the service's router, load balancing, retries,
 connection pools and intentions all apply to it.
 """
 

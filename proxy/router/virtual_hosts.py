@@ -19,7 +19,7 @@ from proxy.router.router import Router
 
 
 class VirtualHost:
-    """What serves the requests of one listener."""
+    """The connection manager and router that serve one listener's requests."""
 
     def __init__(
         self, router: Router, manager: Callable[[], ConnectionManager], new_client: Callable[[Channel], Client]
@@ -41,7 +41,7 @@ class _HostSelector:
         self.own = own
         self._last = own
         self._client = client
-        """The client as the last request's listener knows it, so that each listener counts its own requests."""
+        """The client object for the last request's listener, so that each listener counts its own requests."""
 
     def select(self, exchange: Exchange) -> VirtualHost:
         own = self.own
@@ -68,7 +68,7 @@ class IngressHttp1Connection(RoutedHttp1Connection):
             return self._manager.pipeline
         host = self._hosts.select(exchange)
         if host.router is not self._router:
-            self._drop_server()  # one that was kept for a connection-based login belongs to the other listener
+            self._drop_server()  # a connection pinned by authentication belongs to the previous listener
             self._router = host.router
         return host.manager().pipeline
 

@@ -18,7 +18,7 @@ GOAWAY_TIMEOUT_S = 2.0
 """How long callers may take to acknowledge a GOAWAY."""
 LAST_CALLS_S = 1.0
 """Upstream listeners close this long before the drain times out, so that the app's last calls can finish."""
-RETIRES_S = 15.0
+HANDOVER_IDLE_S = 15.0
 """How long the app's idle HTTP connections stay open after another process has taken over."""
 
 
@@ -58,19 +58,19 @@ class Drain:
                 log.warning("%d calls were still in flight at the drain timeout", calls)
 
     def _hand_over(self) -> None:
-        """Leave new connections to the next process. Idle ones close later, when no request can be on its way."""
+        """Leave new connections to the next process. Idle ones close later, when no request can be in transit."""
         self._context.ports.close()
         self._context.upstreams.retire()
         self._context.tasks.spawn(self._close_idle())
 
     async def _close_idle(self) -> None:
-        await asyncio.sleep(RETIRES_S)
+        await asyncio.sleep(HANDOVER_IDLE_S)
         self._context.upstreams.drain()
 
     async def _drain_inbound(self, mesh: MeshListener | None, *, replaced: bool) -> None:
         if mesh is not None:
             mesh.drain("sidecar is draining", replaced=replaced)
-            # Idle HTTP connections close only after that, when no request can be on its way to them.
+            # Idle HTTP connections close only after that, when no request can be in transit to them.
             with suppress(TimeoutError):
                 async with asyncio.timeout(GOAWAY_TIMEOUT_S):
                     await _until(lambda: mesh.drain_acknowledged)

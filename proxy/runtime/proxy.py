@@ -230,7 +230,7 @@ class Proxy:
         return self.config.tokens.unknown_keys()
 
     def on_unknown_key(self, call: Callable[[], None]) -> None:
-        """Have ``call`` called when :meth:`unknown_keys` has a new entry."""
+        """Register a callback for when :meth:`unknown_keys` has a new entry."""
         self.config.tokens.on_unknown_key = call
 
     def tap(self, taps: Sequence[Tap], take: OnCall) -> None:

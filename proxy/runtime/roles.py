@@ -63,11 +63,11 @@ class Roles:
         return merged_mirror_counts(item for role in self._all for item in role.mirrored())
 
     def admissions(self) -> list[InboundCalls]:
-        """Return the admission of each service that receives calls from the mesh."""
+        """Return the admission control of each service that receives calls from the mesh."""
         return list(chain.from_iterable(role.admissions() for role in self._all))
 
     def _called(self) -> Iterator[InboundCalls]:
-        """Yield the admissions that may have calls or counters: the app's, and those of called external services."""
+        """Yield the admission control of the app, and of each external service that has been called."""
         yield from self.sidecar.admissions()
         yield from filter(attrgetter("was_called"), self.terminating.admissions())
 

@@ -54,7 +54,7 @@ class Entry(NamedTuple):
     origin: str
     """What ended the call: ``app``, or a reason of the sidecar: ``denied``, ``cut``, ``app-down``, ``timeout``, …"""
     bytes_received: int
-    """Bytes received from the app: of a connection, or of a response's body."""
+    """Bytes received from the app: over the whole connection (L4), or in the response body (L7)."""
     seconds: float
     trace_id: str = ""
     """Trace id of the request; empty without one."""
