@@ -13,7 +13,7 @@ from cli.cluster.mesh import Mesh, WorkloadStatus
 from cli.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
 from cli.cluster.processes import DEAD, PAUSED, forget_children, stop_all
 from cli.cluster.supervisor import STOP_TIMEOUT_S, Supervisor, remove
-from cli.connection import CONNECTION_FLAGS, token_of
+from cli.connection import CONNECTION_FLAGS, setting, token_of
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
 from cli.output import has_colours, note, print_json, print_table, say, several_lines
@@ -93,7 +93,8 @@ def _from_file(args: Args) -> Supervisor:
 
     if flags := [flag for flag in ("servers", "clients", "port-offset", "ipv6") if args.given(flag)]:
         raise UsageError(f"-{flags[0]} cannot be used with -config: the file specifies the nodes and their addresses")
-    adopt(_layout(args), Path(args.text("config")), has_token=bool(token_of(args)))
+    has_token = any(setting(args, flag.name) for flag in TOKEN_FLAGS)  # its file may not exist yet
+    adopt(_layout(args), Path(args.text("config")), has_token=has_token)
     return _supervisor(args)
 
 

@@ -78,7 +78,7 @@ def project(tmp_path):
 def test_the_life_of_a_mesh_with_acls(project):
     acls = 'acl_enabled = true\nacl_token_file = "root.token"'
     project.write(replicas=2, cluster=acls, more='[services.web]\nupstreams = ["api"]')
-    project.run("cluster", "up", "-config", "mesh.toml")
+    project.run("cluster", "up", "-config", "mesh.toml", "-token-file", "root.token")  # which it creates
     before = project.status()
     assert [before[name]["health"] for name in ("api-1", "api-2", "edge")] == ["passing"] * 3
     assert "Hello" in get(before["web-1"]["upstreams"]["api"])
