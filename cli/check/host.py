@@ -40,10 +40,10 @@ _TIMEX_BYTES = 256
 _TIME_ERROR = 5
 
 
-def open_files(agent_most: int | None) -> Finding:
+def open_files(agent_limit: int | None) -> Finding:
     """Check the agent's open file limit; with None, the limit of a process started from here."""
-    who = "a process started here" if agent_most is None else "the agent"
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1] if agent_most is None else agent_most
+    who = "a process started here" if agent_limit is None else "the agent"
+    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1] if agent_limit is None else agent_limit
     if limit == resource.RLIM_INFINITY or limit >= OPEN_FILES_MIN:
         return Finding("files", OK, f"{who} may open enough files and connections")
     return Finding(

@@ -26,16 +26,16 @@ def entry_jwts(api: Api) -> Iterator[Row]:
     return (entry_jwt_of(row["Name"], row["JWT"]) for row in api.rows(f"/v1/config/{INTENTIONS}") if row.get("JWT"))
 
 
-def plan_with_entry_jwts(api: Api, wanted: DesiredState, held: list[Row], *, prune: bool) -> list[Change]:
+def plan_with_entry_jwts(api: Api, wanted: DesiredState, stored: list[Row], *, prune: bool) -> list[Change]:
     """As `plan`, including the changes of top-level JWTs."""
     before = {row.name: row.fields["JWT"] for row in entry_jwts(api)} if INTENTION in wanted.kinds else {}
     services = sorted({*before, *(name for name, jwt in wanted.entry_jwts.items() if jwt)})
     if not services or not _can_store(api, services[0]):
-        return plan(_inheriting(wanted, [], {}, wanted.entry_jwts), held, prune=prune)
+        return plan(_inheriting(wanted, [], {}, wanted.entry_jwts), stored, prune=prune)
     after = _final(wanted, before, prune=prune and not wanted.empty_files)
-    changes = plan(_inheriting(wanted, [] if prune else held, before, after), held, prune=prune)
+    changes = plan(_inheriting(wanted, [] if prune else stored, before, after), stored, prune=prune)
     deleted = {change.row.name for change in changes if change.after is None and change.row.kind == INTENTION}
-    remaining = _sources(row for row in (*held, *wanted.rows) if row.name not in deleted)
+    remaining = _sources(row for row in (*stored, *wanted.rows) if row.name not in deleted)
     own = [
         Change(entry_jwt_of(name, before[name]) if name in before else None, entry_jwt_of(name, after[name]))
         for name in services
@@ -72,7 +72,7 @@ def _final(wanted: DesiredState, before: Jwts, *, prune: bool) -> Jwts:
     return kept | wanted.entry_jwts
 
 
-def _inheriting(wanted: DesiredState, held: list[Row], before: Jwts, after: Jwts) -> DesiredState:
+def _inheriting(wanted: DesiredState, stored: list[Row], before: Jwts, after: Jwts) -> DesiredState:
     """Return the files' rows with the entry's JWT on each source that has none. If the entry's JWT changes,
     stored sources that inherit it are included too."""
     named = {row.name for row in wanted.rows if row.kind == INTENTION}
@@ -80,7 +80,7 @@ def _inheriting(wanted: DesiredState, held: list[Row], before: Jwts, after: Jwts
         _with_jwt(row, after.get(_destination(row))) if _allows(row) and "JWT" not in row.fields else row
         for row in wanted.rows
     ]
-    for name, sources in _sources(held).items():
+    for name, sources in _sources(stored).items():
         if name in after and name not in wanted.fully_listed and before.get(name) != after[name]:
             unnamed = (row for row in sources if row.name not in named and _allows(row))
             rows += (_with_jwt(row, after[name]) for row in unnamed if row.fields.get("JWT") == before.get(name))

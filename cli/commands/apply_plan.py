@@ -60,10 +60,10 @@ def joined(parts: Iterable[tuple[str, DesiredState]]) -> DesiredState:
     return whole
 
 
-def plan(wanted: DesiredState, held: Iterable[Row], *, prune: bool = False) -> list[Change]:
+def plan(wanted: DesiredState, stored: Iterable[Row], *, prune: bool = False) -> list[Change]:
     """Return the changes that make the cluster match the files, in dependency order."""
     prune = prune and not wanted.empty_files
-    existing = {(row.kind, row.name): row for row in held}
+    existing = {(row.kind, row.name): row for row in stored}
     named = {(row.kind, row.name) for row in wanted.rows}
     folders = {folder_of(row.name) for row in wanted.rows if row.kind == KEY}
     changes = [
@@ -191,12 +191,12 @@ def _flat(value: Any, at: str = "") -> dict[str, Any]:
 def _text_lines(old: str, new: str) -> Iterator[str]:
     for line in difflib.ndiff(old.splitlines(), new.splitlines()):
         if not line.startswith("?"):
-            yield _cut(line).rstrip()
+            yield _truncate(line).rstrip()
 
 
 def _format_value(value: Any) -> str:
-    return _cut(json.dumps(value, ensure_ascii=False))
+    return _truncate(json.dumps(value, ensure_ascii=False))
 
 
-def _cut(text: str) -> str:
+def _truncate(text: str) -> str:
     return text if len(text) <= DIFF_CHARS_MAX else f"{text[:DIFF_CHARS_MAX]}… ({len(text)} characters)"

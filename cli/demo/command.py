@@ -24,7 +24,7 @@ from cli.output import Styled, say
 SETTLE_S = 5.0
 """How long a change may need to take effect before the step counts as failed."""
 BALANCE_CALLS = 40
-BALANCE_LEAST = 10
+BALANCE_MIN = 10
 WALKTHROUGH_PORT = 8080
 CREATE = ("intentions", "create", "-from", "echo-client-1", "-to", "echo-server-1", "-verb", "http")
 
@@ -56,7 +56,7 @@ def run(args: Args) -> int:
         for what, value in walkthrough.measured:
             say(f"   {what:<58} {value}")
         if args.on("keep"):
-            walkthrough.call_on()
+            walkthrough.keep_calling()
             running = [background for background in stage.backgrounds if background.process.poll() is None]
             print_instructions(stage.hosts, walkthrough.address, stage.directory, running)
             kept = True
@@ -293,7 +293,7 @@ class Demo:
         found = calls(load.finish())
         counts = Counter(call.answer for call in found)
         stage.require(len(counts) == 2, f"expected responses from two instances and nothing else, got {dict(counts)}")
-        stage.require(min(counts.values()) >= BALANCE_LEAST, f"the calls are not balanced: {dict(counts)}")
+        stage.require(min(counts.values()) >= BALANCE_MIN, f"the calls are not balanced: {dict(counts)}")
         stage.confirm(
             f"{len(found)} calls went to both: " + ", ".join(f"{n} x {a!r}" for a, n in sorted(counts.items()))
         )
@@ -375,7 +375,7 @@ class Demo:
         self.stage.require(bool(index), f"{name} did not catch up to index {goal}")
         return f"applied index {index}"
 
-    def call_on(self) -> None:
+    def keep_calling(self) -> None:
         """Leave two clients running that call the server every 200 ms: one allowed, one denied."""
         stage = self.stage
         say("\n", end="")

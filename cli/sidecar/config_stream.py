@@ -27,7 +27,7 @@ from raftstate.model.sidecar_changes import DeltaDecoder
 from raftstate.model.wire import to_json
 
 PID_HEADER = "X-Lictor-Pid"
-ANSWERS_HEADER = "X-Lictor-Answers"
+ACKS_HEADER = "X-Lictor-Answers"
 CHANGES_HEADER = "X-Lictor-Changes"
 ROUTES_HEADER = "X-Lictor-Routes"
 GATEWAYS_HEADER = "X-Lictor-Gateways"
@@ -84,7 +84,7 @@ class UpdateStream:
         self._ack_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
         self._ack_task: asyncio.Task[None] | None = None
         self._body = msgspec.json.encode(definition)
-        self._say = say
+        self._log = say
         self._applied = applied
         """Called after each update that the sidecar has applied."""
         self._traffic, self._prober = traffic, trials
@@ -123,7 +123,7 @@ class UpdateStream:
                     raise
                 if error.reason == TOKEN_UNVERIFIED and not reported:
                     reported = True
-                    self._say(waiting_text(error))
+                    self._log(waiting_text(error))
             except Broken as error:
                 if loop.time() + pause_s > deadline:
                     text = f"cannot reach an agent at {self._api.address} ({error}). Start one with lictor cluster up"
@@ -149,7 +149,7 @@ class UpdateStream:
                 async with aclosing(self._lines(response)) as lines:
                     async for line in lines:
                         if lost:
-                            self._say("reconnected to the agent")
+                            self._log("reconnected to the agent")
                         lost, pause_s = "", FIRST_PAUSE_S
                         update = self.read(line)
                         self._configured |= update.upstreams is not None
@@ -163,7 +163,7 @@ class UpdateStream:
                         self._version = update.version
                         self._applied()
                         self._upstreams_known |= update.upstreams is not None
-                        self._answer()
+                        self._acknowledge()
                 message = "lost the agent: it closed the stream"
             except Rejected as error:
                 message = f"the agent no longer accepts this sidecar: {error}"
@@ -181,7 +181,7 @@ class UpdateStream:
                 continue
             if message != lost and not self._draining and not self.token_error:
                 lost = message
-                self._say(f"{message}; keeping the last configuration and retrying")
+                self._log(f"{message}; keeping the last configuration and retrying")
             await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
 
@@ -220,9 +220,9 @@ class UpdateStream:
         if self._failure_timer is not None:
             self._failure_timer.cancel()
         if self._ack_task is not None:
-            answering, self._ack_task = self._ack_task, None
-            answering.cancel()
-            await asyncio.gather(answering, return_exceptions=True)
+            ack_task, self._ack_task = self._ack_task, None
+            ack_task.cancel()
+            await asyncio.gather(ack_task, return_exceptions=True)
         if self._response is not None:
             self._response.close()
             self._response = None
@@ -250,7 +250,7 @@ class UpdateStream:
             raise NoLeader(text)
         raise Rejected(text or f"the agent returned status {response.status}", response.status, reason)
 
-    def _answer(self) -> None:
+    def _acknowledge(self) -> None:
         """Acknowledge the last update, so that the agent can detect a hung sidecar. One acknowledgement may cover
         several.
         """
@@ -260,9 +260,9 @@ class UpdateStream:
     def _send_fresh_ack(self) -> None:
         """Send a fresh acknowledgement, after the one in flight."""
         if self._ack_task is None or self._ack_task.done():
-            self._answer()
+            self._acknowledge()
         else:
-            self._ack_task.add_done_callback(lambda _: None if self._ack_task is None else self._answer())
+            self._ack_task.add_done_callback(lambda _: None if self._ack_task is None else self._acknowledge())
 
     def answer_soon(self) -> None:
         """Schedule an acknowledgement shortly, batching what accumulates until then."""
@@ -273,13 +273,13 @@ class UpdateStream:
             left = self._former.by_upstream() if self._upstreams_known and not self._former_sent else {}
             timeout = aiohttp.ClientTimeout(total=ACK_TIMEOUT_S)
             now = asyncio.get_running_loop().time()
-            answer = msgspec.structs.replace(
+            ack = msgspec.structs.replace(
                 self._traffic.answer(now, self._version),
                 left=left,
                 draining=self._draining,
                 tried=self._prober.outcomes(),
             )
-            body = to_json(answer) if answer != SidecarAck() else None
+            body = to_json(ack) if ack != SidecarAck() else None
             try:
                 async with self._session.put(
                     self._ack_url,
@@ -289,15 +289,15 @@ class UpdateStream:
                     server_hostname=self._api.tls.server_name or None,
                 ) as response:
                     await response.read()
-                    taken = response.status == 200
-                    if taken and answer.traffic is not None:
-                        self._traffic.taken(answer.traffic, now)
+                    accepted = response.status == 200
+                    if accepted and ack.traffic is not None:
+                        self._traffic.taken(ack.traffic, now)
             except (aiohttp.ClientError, TimeoutError, OSError):
                 return  # the stream detects a lost agent, and the next update is acknowledged again
             if self._former_sent or not self._upstreams_known:
                 return
             if left == self._former.by_upstream():
-                self._former_sent = taken
+                self._former_sent = accepted
                 return
 
     def _headers(self) -> dict[str, str]:
@@ -306,7 +306,7 @@ class UpdateStream:
             replaces = {REPLACED_HEADER: "1"}
         return {
             PID_HEADER: str(os.getpid()),
-            ANSWERS_HEADER: "1",
+            ACKS_HEADER: "1",
             CHANGES_HEADER: "1",
             ROUTES_HEADER: "1",
             GATEWAYS_HEADER: "1",

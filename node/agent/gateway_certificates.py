@@ -55,7 +55,7 @@ class GatewayCertificates:
         ``own`` is the gateway's leaf certificate, which the listeners of an ``ingress-gateway`` present.
         """
         self._own, self._cache = own, cache
-        self._gateway, self._node, self._ask, self._held, self._changed = gateway, node, ask, held, changed
+        self._gateway, self._node, self._send_request, self._views, self._changed = gateway, node, ask, held, changed
         self._entries: dict[CertificateRef, tuple[View, Callable[[], None]]] = {}
         """Each view, with the function that unsubscribes from it."""
         self._ready: dict[CertificateRef, tuple[ListenerCertificate, ...]] = {}
@@ -87,7 +87,7 @@ class GatewayCertificates:
         for unused in self._entries.keys() - named:
             view, stop_listening = self._entries.pop(unused)
             stop_listening()
-            self._held.release(view)
+            self._views.release(view)
             for table in (self._ready, self._with_keys, self._keyless):
                 table.pop(unused, None)
 
@@ -152,9 +152,9 @@ class GatewayCertificates:
         """Return the view of a certificate's entry or, for ACME, of the issued certificate."""
         if one not in self._entries:
             if one.kind == ACME_CERTIFICATE.name:
-                view = self._held.hold("public_certificates.get", {"name": one.name})
+                view = self._views.hold("public_certificates.get", {"name": one.name})
             else:
-                view = self._held.hold("config.get", {"kind": one.kind, "name": one.name})
+                view = self._views.hold("config.get", {"kind": one.kind, "name": one.name})
             self._entries[one] = view, view.listen(partial(self._forget, one))
         return self._entries[one][0]
 
@@ -170,7 +170,9 @@ class GatewayCertificates:
         """Fetch the missing keys; the server that responds may not have all of these certificates yet."""
         wanted = dict(self._keyless)
         try:
-            self._fetched = await self._ask(OpenKeys(self._gateway, self._node, tuple(item.name for item in wanted)))
+            self._fetched = await self._send_request(
+                OpenKeys(self._gateway, self._node, tuple(item.name for item in wanted))
+            )
         except NodeError as error:
             log.warning("gateway %s: cannot get the private keys of its certificates: %s", self._gateway, error)
         if self._fetched.keys() >= set(wanted.values()):

@@ -85,16 +85,16 @@ class Instances:
         for target in targets:
             endpoints.setdefault((target.name, target.port), target)
             hosts.setdefault(target.address.data, target)
-        self._places, self._hosts = _by_distance(endpoints.values()), _by_distance(hosts.values())
+        self._endpoints, self._hosts = _by_distance(endpoints.values()), _by_distance(hosts.values())
         self.by_address = all(target.address.kind != QTYPE.CNAME for target in hosts.values())
         """Whether every instance has an IP address rather than a host name."""
 
     def __bool__(self) -> bool:
-        return bool(self._places)
+        return bool(self._endpoints)
 
     def endpoints(self) -> Iterator[Target]:
         """Yield each host and port once: nearest first, and in random order at equal distance."""
-        return _shuffled(self._places)
+        return _shuffled(self._endpoints)
 
     def hosts(self) -> Iterator[Target]:
         """Like `endpoints`, but yield each address only once."""

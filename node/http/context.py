@@ -49,25 +49,25 @@ class Rendered:
 
     def __init__(self, entries_max: int = 512, bytes_max: int = 1 << 20) -> None:
         self._entries_max, self._bytes_max = entries_max, bytes_max
-        self._held: dict[str, tuple[Any, bytes]] = {}
+        self._bodies: dict[str, tuple[Any, bytes]] = {}
 
     def get(self, key: str, raw: Any) -> bytes | None:
         """Return the body cached under this key if it was rendered from equal rows (``raw``).
 
         Rows are replaced, never changed, so equal rows are mostly identical and quickly compared.
         """
-        existing = self._held.pop(key, None)
+        existing = self._bodies.pop(key, None)
         if existing is None or not (existing[0] is raw or existing[0] == raw):
             return None
-        self._held[key] = existing
+        self._bodies[key] = existing
         return existing[1]
 
     def put(self, key: str, raw: Any, body: bytes) -> None:
         """Cache a body that was rendered from these rows."""
         if len(body) <= self._bytes_max:
-            self._held[key] = (raw, body)
-            if len(self._held) > self._entries_max:
-                del self._held[next(iter(self._held))]
+            self._bodies[key] = (raw, body)
+            if len(self._bodies) > self._entries_max:
+                del self._bodies[next(iter(self._bodies))]
 
 
 class LocalReads(Protocol):
@@ -242,10 +242,10 @@ class Routes:
         """
 
         def register(handler: Handler) -> Handler:
-            called = name or getattr(handler, "__name__", "")
+            operation = name or getattr(handler, "__name__", "")
             title = summary or (handler.__doc__ or "").strip().partition("\n")[0].rstrip(".")
-            usual = self._read if methods.startswith("GET") else self._write
-            described = called, title, access or usual, body, response, statuses, text, streams
+            default_access = self._read if methods.startswith("GET") else self._write
+            described = operation, title, access or default_access, body, response, statuses, text, streams
             self.table.append(Route(tuple(methods.split()), path, self._wrap(handler), self.family, *described))
             return handler
 

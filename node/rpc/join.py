@@ -80,7 +80,7 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
         connection.close()
 
 
-async def _join_in_place(
+async def _join_with_retry(
     address: tuple[str, int], token: JoinToken, node: str, report: Callable[[str], object]
 ) -> Joined:
     """Join, retrying while a node with this name counts as alive: it may be the dead node that this one replaces."""
@@ -111,7 +111,7 @@ async def join_cluster(
     ``settings`` go into the node's own section; ``report`` receives progress messages. Raises the errors of `join`,
     ConfigErrors and OSError.
     """
-    joined = await _join_in_place(address, token, node, report)
+    joined = await _join_with_retry(address, token, node, report)
     own: dict[str, object] = {"role": token.role, "advertise_address": joined.address, **settings}
     if token.role == SERVER:
         own |= {"bind_address": joined.address, "join": True}

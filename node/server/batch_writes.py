@@ -36,14 +36,14 @@ class BatchWrites:
     """Handles the ``batch.write`` RPC on a server. ``tokens`` is None if ACLs are disabled."""
 
     def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: Tokens | None, ask: RunQuery) -> None:
-        self._apply, self._tokens, self._ask = apply, tokens, ask
+        self._apply, self._tokens, self._run_query = apply, tokens, ask
 
     async def run(self, request: WriteBatch) -> Outcome:
         """Authorize and apply the batch. Raises Refused (403), BadRequest."""
         command = decode_batch(request)
         if self._tokens is not None:
             bearer = await self._tokens.resolve(request.token)
-            if unmet := first_unmet(bearer, await needs_of(command, self._ask)):
+            if unmet := first_unmet(bearer, await needs_of(command, self._run_query)):
                 raise Refused(lacks(bearer, unmet), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)

@@ -41,7 +41,7 @@ class CertificateRenewal:
     ) -> None:
         """``on_renewed`` is called when the new files are in place. ``spread_s``: the period over which nodes spread
         their renewals after a CA change."""
-        self._files, self._node, self._ask, self._on_renewed = files, node, ask, on_renewed
+        self._files, self._node, self._sign_csr, self._on_renewed = files, node, ask, on_renewed
         self._spread_s = spread_s
         self._wake = asyncio.Event()
         self._announced = ""
@@ -97,7 +97,7 @@ class CertificateRenewal:
     async def _renew(self) -> None:
         certificates: Any = await asyncio.to_thread(importlib.import_module, "node.tls.certificates")
         key, csr = await asyncio.to_thread(certificates.make_request, self._node)
-        reply = await self._ask(csr)
+        reply = await self._sign_csr(csr)
         await asyncio.to_thread(certificates.install, self._files, self._node, key, reply.certificate, reply.trusted)
         self.version = adopted_trust_version(self._files, self._node)
         self._on_renewed()

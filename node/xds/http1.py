@@ -10,11 +10,11 @@ UPGRADES = ("websocket", "tcp", "spdy/3.1")
 _IGNORED = ("tls/", "http/")
 """Upgrade offers that are ignored, as RFC 9110, section 7.8, allows. Apache HttpClient offers TLS."""
 _LIMITS = HttpOptions()
-_FIELDS_ADDED = 16
+_HEADERS_ADDED = 16
 """Headroom for headers that sidecars along the path may have added."""
 HEAD_KB_MAX = _LIMITS.head_bytes_max // 1024 + 4
-REQUEST_FIELDS_MAX = _LIMITS.header_count_max + _FIELDS_ADDED
-RESPONSE_FIELDS_MAX = _LIMITS.response_header_count_max + _FIELDS_ADDED
+REQUEST_FIELDS_MAX = _LIMITS.header_count_max + _HEADERS_ADDED
+RESPONSE_FIELDS_MAX = _LIMITS.response_header_count_max + _HEADERS_ADDED
 
 
 def server_options(service: str, *, trailers: bool = True) -> Rule:

@@ -23,7 +23,7 @@ MISSING = {"string_match": {"exact": "Jwt is missing"}}
 """The failure that it records for a request without a JWT, if it has only one provider."""
 UNKNOWN_KEY = "Jwks doesn't have key"
 """The start of its error message for a JWT that is signed by an unknown key."""
-KEPT = 1000
+JWT_CACHE_SIZE = 1000
 """Size of the cache of verified JWTs in each Envoy worker thread."""
 _UNUSABLE_KEY = {
     "kty": "EC",
@@ -55,7 +55,7 @@ def _provider(one: SidecarJwtProvider) -> Rule:
         "audiences": list(one.audiences),
         "local_jwks": {"inline_string": _public(one.key_set)},
         "clock_skew_seconds": int(one.clock_skew_s),
-        "jwt_cache_config": {"jwt_cache_size": one.cache_size or KEPT},
+        "jwt_cache_config": {"jwt_cache_size": one.cache_size or JWT_CACHE_SIZE},
         "from_headers": [
             {"name": header.name, "value_prefix": prefix}
             for header in headers

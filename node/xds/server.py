@@ -55,14 +55,14 @@ STREAMS_MAX = 1024
 """Maximum streams from all Envoys together."""
 STREAMS_PER_CONNECTION_MAX = 16
 """Maximum streams per connection; an Envoy needs one."""
-SHOWN_MAX = 200
+LOGGED_CHARS_MAX = 200
 """Maximum length of a client's ID in the log."""
 PING_S = PING_TIMEOUT_S = 5.0
 """gRPC keepalive interval and timeout.
 
 A hung Envoy keeps its connection but ignores pings, so its stream ends after their sum.
 """
-SENDING_S = PING_S + PING_TIMEOUT_S
+SEND_TIMEOUT_S = PING_S + PING_TIMEOUT_S
 """How long a closing stream waits for its last message to be sent. Keepalive drops a stalled peer by then."""
 _PINGS = [
     ("grpc.keepalive_time_ms", int(PING_S * 1000)),
@@ -174,7 +174,7 @@ class XdsServer:
                     self._checks.forget(first.node.id)
         except (NodeError, BadDefinition, SubscriptionLimitError) as error:
             log.warning(
-                "rejected the xDS stream of Envoy %s: %s", _log_id(first), ascii(str(error)[:SHOWN_MAX])[1:-1]
+                "rejected the xDS stream of Envoy %s: %s", _log_id(first), ascii(str(error)[:LOGGED_CHARS_MAX])[1:-1]
             )
             code = next((name for kind, name in _CODES if isinstance(error, kind)), "UNAVAILABLE")
             if isinstance(error, Refused) and error.http_status == 403 and error.reason != TOKEN_UNVERIFIED:
@@ -197,8 +197,8 @@ class XdsServer:
         """Report an Envoy's counts to the agent, until cancelled."""
         while True:
             before = self._agent.streams.traffic.mode(sidecar_id)
-            answer = SidecarAck(traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys())
-            self._agent.streams.on_ack(sidecar_id, ENVOY_HOLDER, answer)
+            ack = SidecarAck(traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys())
+            self._agent.streams.on_ack(sidecar_id, ENVOY_HOLDER, ack)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.report_again()
             await asyncio.sleep(COUNTED_EVERY_S)
@@ -260,10 +260,10 @@ class XdsServer:
                     f"node.id {sidecar_id!r} does not match the registration's ID {definition.service_id()!r}"
                 )
             return definition
-        held = self._agent.local.services.get(sidecar_id)
-        if held is None:
+        registered = self._agent.local.services.get(sidecar_id)
+        if registered is None:
             raise UnknownTarget(f'unknown service ID "{sidecar_id}": register the sidecar with this agent first')
-        return msgspec.structs.replace(held.definition, id=sidecar_id)
+        return msgspec.structs.replace(registered.definition, id=sidecar_id)
 
 
 class _Stream:
@@ -285,7 +285,7 @@ class _Stream:
         self._deregistered = deregistered
         self._token_rejected = token_rejected
         self._session = session
-        self._trouble: str | None = None
+        self._reported_error: str | None = None
         self._on_unapplied = on_unapplied
         self._wake = asyncio.Event()
         self._sending: asyncio.Future[None] | None = None
@@ -312,7 +312,7 @@ class _Stream:
             await asyncio.gather(*parts, return_exceptions=True)
             if self._sending is not None:
                 # gRPC cannot end a stream while a message is being sent, and cancelling does not stop that.
-                await asyncio.wait([self._sending], timeout=SENDING_S)
+                await asyncio.wait([self._sending], timeout=SEND_TIMEOUT_S)
         if self._deregistered():
             for response in self._session.closed():
                 await self._send(response)
@@ -324,7 +324,7 @@ class _Stream:
 
     def report_again(self) -> None:
         """Report the unapplied configuration again, after the sidecar's check changed for another reason."""
-        self._trouble = None
+        self._reported_error = None
         self._report()
 
     def _report(self) -> None:
@@ -339,10 +339,10 @@ class _Stream:
             ignored = (
                 f"{ignored}: not applied, because rate limits, fault injection and mirroring require a Lictor sidecar"
             )
-        trouble = "; ".join(filter(None, (self._session.trouble, unsupported, ignored)))
-        if trouble != self._trouble:
-            self._trouble = trouble
-            self._on_unapplied(trouble)
+        unapplied = "; ".join(filter(None, (self._session.trouble, unsupported, ignored)))
+        if unapplied != self._reported_error:
+            self._reported_error = unapplied
+            self._on_unapplied(unapplied)
 
     async def _send(self, response: Any) -> None:
         self._sending = asyncio.ensure_future(self._context.write(response))
@@ -377,7 +377,7 @@ class _Stream:
 
 def _log_id(first: Any) -> str:
     """Return a client's id as safe text for the log."""
-    return ascii(first.node.id[:SHOWN_MAX])[1:-1] or "?"
+    return ascii(first.node.id[:LOGGED_CHARS_MAX])[1:-1] or "?"
 
 
 def _checked(first: Any) -> Checked | None:

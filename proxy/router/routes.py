@@ -95,7 +95,7 @@ class Routing:
         return frozenset([item for used in self._index.optional_filters.values() for item in used])
 
     def selects_one_rule(self, asked: RequestView) -> bool:
-        """Whether all readings of a path select the same rule and router route, and stay inside their prefixes."""
+        """Whether all interpretations of a path select the same rule and router route, within their prefixes."""
         request = DecodedRequest(asked)
         if self._only is not None:
             return stays_in_prefix(None, request.path)

@@ -38,7 +38,7 @@ class Fraction(Part, frozen=True):
 
 
 class RequestMirror(Part, frozen=True):
-    """One ``RequestMirror``. Without ``Percent`` or ``Fraction`` it copies every request."""
+    """One ``RequestMirror``. Without ``Percent`` or ``Fraction`` it mirrors every request."""
 
     backend_ref: BackendRef = BackendRef()
     percent: float | None = None
@@ -59,7 +59,7 @@ class RequestMirror(Part, frozen=True):
 
 
 def path_modifier_problems(path: PathModifier) -> Problems:
-    """Reject a new path that has no replacement, two of them, or a ``Type`` that names the other one."""
+    """Reject a path modifier unless it sets exactly one replacement, and its ``Type`` matches that one."""
     both = {"ReplaceFullPath": path.replace_full_path, "ReplacePrefixMatch": path.replace_prefix_match}
     provided = {field: value for field, value in both.items() if value is not None}
     if len(provided) != 1:

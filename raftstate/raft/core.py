@@ -229,7 +229,7 @@ class RaftCore(Installing):
         self._append_members(after, done)
 
     def _promote_learner(self) -> None:
-        """Promote one learner that has caught up to voter."""
+        """Promote one caught-up learner to voter."""
         if not self.membership_settled or self._transfer is not None:
             return
         for member in self.members.all:
