@@ -77,7 +77,7 @@ class ExternalChecks:
     def __init__(self, store: Callable[[], Store], apply: Callable[..., Awaitable[Applied]]) -> None:
         self._store, self._apply = store, apply
         self._read: tuple[Any, ...] = ()
-        self._again_at = 0.0
+        self._next_read_at = 0.0
         self._nodes: dict[str, _NodeChecks] = {}
         self._sharing = Sharing(())
         self._versions: dict[str, str] = {}
@@ -147,12 +147,12 @@ class ExternalChecks:
         now, store = time.monotonic(), self._store()
         changed = [store.changed_at((family,)) for family in ("nodes", "checks", "service-places")]
         read = (id(store), *changed)
-        if now < self._again_at or read == self._read:
+        if now < self._next_read_at or read == self._read:
             return
         self._read = read
         self._nodes = {item.node.node: item for item in self._assign_all(store)}
         self._versions = _versions(self._nodes.values())
-        self._again_at = time.monotonic() + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.monotonic() - now))
+        self._next_read_at = time.monotonic() + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.monotonic() - now))
 
     def _assign_all(self, store: Store) -> Iterator[_NodeChecks]:
         checks = store.checks.rows

@@ -22,16 +22,16 @@ class Roster:
         self.living: set[str] = set()
         self.critical: set[str] = set()
         self._read: tuple[Store, int, int] | None = None
-        self._again_at = 0.0
+        self._next_read_at = 0.0
 
     def forget(self) -> None:
         """Force the next `refresh` to read the catalog."""
-        self._read, self._again_at = None, 0.0
+        self._read, self._next_read_at = None, 0.0
 
     def refresh(self, store: Store, now: float) -> bool:
         """Read the catalog if it has changed and the last read is old enough; return whether it was read."""
         read = (store, store.changed_at(("nodes",)), store.changed_at(("checks",)))
-        if now < self._again_at or (self._read is not None and self._read[0] is store and self._read == read):
+        if now < self._next_read_at or (self._read is not None and self._read[0] is store and self._read == read):
             return False
         began = time.perf_counter()
         self._read = read
@@ -40,5 +40,5 @@ class Roster:
         for node in store.nodes.rows:
             if (check := checks.get((node, SERF_HEALTH))) is not None:
                 (self.critical if check.status == CRITICAL else self.living).add(node)
-        self._again_at = now + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.perf_counter() - began))
+        self._next_read_at = now + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.perf_counter() - began))
         return True

@@ -20,7 +20,7 @@ from raftstate.model.sidecar import SidecarUpdate
 
 log = logging.getLogger("lictor.xds")
 
-_OF_UPSTREAMS = (types.CLUSTER, types.ENDPOINTS)
+_UPSTREAM_TYPES = (types.CLUSTER, types.ENDPOINTS)
 AGAIN_S = 5.0
 """Delay before rejected resources are resent."""
 READY_S = 0.5
@@ -58,7 +58,7 @@ class Session:
         self._instances: Mapping[str, Sequence[str]] = {}
         self._services: Sequence[str] = ()
         self._rejections = Rejections(sidecar_id)
-        self._again_at: float | None = None
+        self._resend_at: float | None = None
         self._replaced = False
         """Whether a rejected resource was replaced by a fallback, which must be sent now."""
 
@@ -66,18 +66,18 @@ class Session:
         """Process a ``DeltaDiscoveryRequest``."""
         url = request.type_url
         if request.response_nonce:
-            self._answered(request)
+            self._on_ack_or_nack(request)
         initial = dict(request.initial_resource_versions)
         if url == types.LISTENER and initial:
             self._resume(initial)
-        if url in _OF_UPSTREAMS and initial:
+        if url in _UPSTREAM_TYPES and initial:
             self._initial_versions.setdefault(url, {}).update(initial)
             if url == types.CLUSTER:
                 self._ready.update(initial)
             self._compare()
         self._subscriber.request(url, request.resource_names_subscribe, request.resource_names_unsubscribe, initial)
 
-    def _answered(self, request: Any) -> None:
+    def _on_ack_or_nack(self, request: Any) -> None:
         url, nonce, refused = request.type_url, request.response_nonce, request.HasField("error_detail")
         ack = self._subscriber.answered(url, nonce, accepted=not refused)
         names = ack.names if ack else ("?",) if refused else ()
@@ -85,7 +85,7 @@ class Session:
         # Envoy may have accepted the rest of the push. Most of its errors name the rejected resource.
         named = ([one for one in names if one in message] or names) if refused else ()
         if self._rejections.accept(url, nonce, set(names).difference(named)):
-            self._make()
+            self._build_resources()
         if refused:
             self._reject(url, named, message)
 
@@ -94,11 +94,11 @@ class Session:
             # Envoy also rejects a listener that uses a rejected filter.
             self._subscriber.again(types.LISTENER, [types.MESH_LISTENER])
         self._rejections.reject(url, names, why)
-        self._again_at = self._clock() + AGAIN_S
+        self._resend_at = self._clock() + AGAIN_S
         last = [name for name in names if self._subscriber.is_settled(url, name)]
         if self._rejections.withdraw(url, last, self._resources, self._access):
             self._replaced = True
-            self._make()
+            self._build_resources()
 
     def _resume(self, versions: Mapping[str, str]) -> None:
         """Resume from the filter chains that Envoy has from an earlier stream."""
@@ -171,7 +171,7 @@ class Session:
             mixed = self._withdrawn_endpoints.follow(snapshot, self._clock())
         self._generations.follow(snapshot, self._withdrawn_endpoints.checked.__contains__)
         before = self._versions.get(types.CLUSTER, {})
-        self._make()
+        self._build_resources()
         after = self._versions[types.CLUSTER]
         # Calls through a replaced cluster continue, and the new cluster's health checks do not close them.
         mixed |= {upstream_of(name) for name in before.keys() & after.keys() if before[name] != after[name]}
@@ -181,7 +181,7 @@ class Session:
 
     def _compare(self) -> None:
         """Compare the versions that Envoy has from an earlier stream with the current ones."""
-        for url in _OF_UPSTREAMS if self._versions else ():
+        for url in _UPSTREAM_TYPES if self._versions else ():
             ours = self._versions[url]
             initial_versions = self._initial_versions.pop(url, {})
             self._mark_mixed(
@@ -196,13 +196,13 @@ class Session:
         upstreams = upstreams & self._withdrawn_endpoints.checked  # the others always close all their calls together
         if not upstreams <= self._generations.mixed:
             self._generations.mixed |= upstreams
-            self._make()
+            self._build_resources()
 
     @property
     def settle_at(self) -> float | None:
         """The deadline for the next call of :meth:`settle` or :meth:`responses`."""
         times = [since + READY_S for since in self._awaited.values()]
-        times += [at for at in (self._withdrawn_endpoints.next_at(), self._again_at) if at is not None]
+        times += [at for at in (self._withdrawn_endpoints.next_at(), self._resend_at) if at is not None]
         return min(times, default=None)
 
     def settle(self) -> None:
@@ -210,11 +210,11 @@ class Session:
 
         Also resend rejected resources, because the cause, such as a port in use, may be gone.
         """
-        if self._again_at is not None and self._clock() >= self._again_at:
-            self._again_at = None
+        if self._resend_at is not None and self._clock() >= self._resend_at:
+            self._resend_at = None
             for url, name in self._rejections.again():
                 self._subscriber.again(url, [name])
-            self._make()
+            self._build_resources()
         done, overdue = self._withdrawn_endpoints.settle(self._checks.acknowledged(self._sidecar_id), self._clock())
         if not done:
             return
@@ -226,10 +226,10 @@ class Session:
                 name,
             )
             self._generations.end(name)
-        self._make()
+        self._build_resources()
         self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
 
-    def _make(self) -> None:
+    def _build_resources(self) -> None:
         snapshot = self._merge.snapshot()
         if snapshot is None:
             return

@@ -4,8 +4,8 @@ The negotiated application protocol (ALPN) shows which kind a peer needs. A sess
 identity, the endpoint's identity). When our leaf is renewed, sessions made with the old one accept no new streams and
 close with their last one.
 
-Connections to a foreign peer resume its TLS sessions (:mod:`proxy.identity.resumption`). Everywhere else in this
-module, "session" means a mux session.
+Connections to a foreign (non-Lictor) peer, such as Envoy, use TLS session resumption
+(:mod:`proxy.identity.resumption`). Everywhere else in this module, "session" means a mux session.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ IDLE_SESSION_S = 300.0
 MAX_PENDING_DIALS = 1024
 HOT_S = 60.0
 """A session used this recently is replaced proactively when it stops accepting streams."""
-FOREIGN_MEMORY_S = 60.0
-"""How long a peer without mux is dialed without offering it."""
+NO_MUX_TTL_S = 60.0
+"""How long to remember that a peer does not support mux, and so not offer it in ALPN."""
 
 
 class _Peer:
@@ -314,7 +314,7 @@ class SessionPool:
         self._metrics.count("lictor_handshakes_total", direction="outbound", resumed="yes" if proof.resumed else "no")
         peer = self._peers[key]
         if proof.alpn != ALPN:
-            peer.foreign_until = asyncio.get_running_loop().time() + FOREIGN_MEMORY_S
+            peer.foreign_until = asyncio.get_running_loop().time() + NO_MUX_TTL_S
             self._foreign[channel] = key, proof
             channel.pool = self._foreign
             if cache_key is not None and material is self._material:

@@ -79,7 +79,7 @@ def _modify_index(store: Store, command: Any) -> int:
 
 
 _DELETIONS = (c.DeleteIntention, c.DeleteConfigEntry, c.KVDelete, c.DeletePolicy, c.DeleteRole)
-"""Their value may be False because there was nothing to delete."""
+"""Commands that may return False just because there was nothing to delete."""
 _RUN: dict[type, Callable[[Step, Any], Any]] = {
     c.UpsertIntention: lambda step, command: intentions.upsert(step, command, within_batch=True),
     c.DeleteIntention: lambda step, command: intentions.delete(step, command, within_batch=True),

@@ -17,7 +17,7 @@ from raftstate.model.times import read_time, time_of
 PARTS_MAX = 32
 DELAY_S_MAX = 300.0
 DURATION_S_MAX = 30 * 86_400.0
-_END = "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m or 48h"
+_UNTIL_FORMAT = "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m or 48h"
 
 
 class FaultPart(Matching, frozen=True):
@@ -59,12 +59,12 @@ class TestsEntry(Entry, frozen=True):
 
     def input_problems(self) -> Problems:
         try:
-            lasts_s = _end(self.until, 0.0) if self.until else 0.0
+            lasts_s = _parse_until(self.until, 0.0) if self.until else 0.0
         except ValueError:
-            yield "Until", f"{self.until[:80]!r} is not {_END}"
+            yield "Until", f"{self.until[:80]!r} is not {_UNTIL_FORMAT}"
             return
         if not self.until or (lasts_s <= 0 and "T" not in self.until):
-            yield "Until", f"must specify when the entry expires: {_END}"
+            yield "Until", f"must specify when the entry expires: {_UNTIL_FORMAT}"
         if not self.faults and not self.mirrors:
             yield "", "needs Faults or Mirrors: to stop them all, delete the entry"
         for field, parts in (("Faults", self.faults), ("Mirrors", self.mirrors)):
@@ -96,13 +96,13 @@ def with_end(entry: dict[str, Any], now: float) -> dict[str, Any]:
 
     Raises ValueError.
     """
-    until = _end(str(entry["Until"]), now)
+    until = _parse_until(str(entry["Until"]), now)
     if until > now + DURATION_S_MAX:
         raise ValueError(f"{REQUEST_TESTS.name}: Until: {entry['Until']} is more than 30 days away")
     return {**entry, "Until": time_of(until)}
 
 
-def _end(text: str, now: float) -> float:
+def _parse_until(text: str, now: float) -> float:
     """Raises ValueError."""
     try:
         return read_time(text)
