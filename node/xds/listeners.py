@@ -352,7 +352,9 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
         },
     }
     # No trailers if authorization depends on headers, because they arrive after the decision.
-    more["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=not access.headers)
+    # Nor if claim headers are removed, because some servers present trailers as headers.
+    trailers = not access.headers and not claim_headers.protected(snapshot)
+    more["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=trailers)
     more |= own_tracing(snapshot.self)
     options: Rule = {"max_headers_count": http1.REQUEST_FIELDS_MAX}
     if (settings := snapshot.self.normalization) is not None:

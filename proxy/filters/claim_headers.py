@@ -25,6 +25,9 @@ class ClaimHeadersFilter(Filter):
             names = self._from_gateways.get(exchange.client.identity.service.lower(), names)
         exchange.headers = exchange.headers.without(names)
 
+    def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
+        return not self._from_others.includes(name)
+
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter if a JWT provider that protects the destination forwards claims."""

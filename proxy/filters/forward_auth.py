@@ -56,6 +56,9 @@ class ForwardAuthFilter(Filter):
         exchange.keep_trailers = False
         return Pause(self._authenticate(exchange, settings))
 
+    def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
+        return not self._identity_headers.includes(name)
+
     async def _authenticate(self, exchange: Exchange, settings: ForwardAuth) -> LocalReply | None:
         try:
             response = await self._subrequests.get(

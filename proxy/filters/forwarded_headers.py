@@ -16,6 +16,7 @@ from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
+from proxy.matching.method_override import is_override_header
 from proxy.message.headers import HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import LocalReply
 from proxy.router.ingress_client import IngressClient
@@ -74,6 +75,9 @@ class ForwardedHeadersFilter(Filter):
             headers = headers.with_host(client.host)
         exchange.headers = headers.plus(added)
         return None
+
+    def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
+        return not FORWARDING_HEADERS.includes(name) and not is_override_header(name)
 
 
 def _with_trusted_headers(client: IngressClient, received: Headers) -> Headers:

@@ -16,6 +16,13 @@ class HeaderEditsFilter(Filter):
             for edit in exchange.route.request_edits:
                 exchange.headers = edit.apply(exchange.headers)
 
+    def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
+        if exchange.route is not None:
+            for edit in exchange.route.request_edits:
+                if edit.removes(name):
+                    return False
+        return True
+
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         if exchange.route is not None:
             for edit in exchange.route.response_edits:

@@ -12,6 +12,7 @@ from proxy.filters.context import FilterContext, RequestAuthorizer
 from proxy.filters.key_wait import pause_for_keys
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter, Pause
+from proxy.matching.method_override import is_override_header
 from proxy.message.local_reply import BAD_REQUEST, INTENTION_DENIED, LocalReply
 from raftstate.model.normalization import RequestNormalization
 
@@ -45,6 +46,9 @@ class IntentionsFilter(Filter):
         exchange.target = exchange.authorized_target = _forwarded_target(exchange.target, request, decision)
         exchange.verified = request
         return None
+
+    def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
+        return not is_override_header(name)
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Authorize again. If permissions now match on paths, the app must have received the normalized target."""

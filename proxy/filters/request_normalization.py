@@ -62,6 +62,9 @@ class RequestNormalizationFilter(Filter):
             exchange.target = path + mark + query
         return None
 
+    def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
+        return not self._underscores or b"_" not in name
+
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter for inbound and ingress requests, if the mesh entry configures any normalization."""

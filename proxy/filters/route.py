@@ -51,6 +51,8 @@ class RouteFilter(Filter):
                 return LocalReply(400, BAD_REQUEST, f"{problem}, {AMBIGUITY_ADVICE}")
         route = routing.request(exchange)
         exchange.route = route
+        if routing.guarded and routing.by_values:
+            exchange.keep_trailers = False
         if routing.guarded and route.service and routing.evades_guard(exchange, route):
             return _EVADES
         if routing.by_method and route.service and not routing.allows_overrides(exchange, route):

@@ -10,7 +10,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
@@ -48,6 +48,10 @@ class Filter:
         """Reject, pause or edit the request. Return None to continue."""
         return None
 
+    def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
+        """Whether a request's trailer is forwarded. Some servers, such as Uvicorn, present trailers as headers."""
+        return True
+
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Re-evaluate a request that is in flight. A reply ends it."""
         return None
@@ -75,6 +79,7 @@ class Pipeline:
     def __init__(self, filters: Iterable[Filter] = ()) -> None:
         self.filters = list(filters)
         self._request = self._overriding("on_request")
+        self._trailer = self._overriding("allows_trailer")
         self._policy_change = self._overriding("on_policy_change")
         self._local_reply = self._overriding("on_local_reply")[::-1]
         self._response = self._overriding("on_response")[::-1]
@@ -124,6 +129,14 @@ class Pipeline:
             self.wait(exchange, verdict, resume)
         else:
             resume(exchange, verdict)
+
+    def request_trailers(self, exchange: Exchange, trailers: list[Any]) -> list[Any]:
+        """Return the trailers to forward. Untyped fields keep HTTP/2's never-indexed mark in compiled code."""
+        if not trailers or not exchange.keep_trailers:
+            return []
+        for item in self._trailer:
+            trailers = [field for field in trailers if item.allows_trailer(exchange, field[0])]
+        return trailers
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Return the reply that ends a request in flight; None if it may continue."""

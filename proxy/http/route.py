@@ -22,6 +22,10 @@ class HeaderEdit:
         self._removed = HeaderNames(removed) if removed else None
         self._added = headers_of(added) if added else None
 
+    def removes(self, name: bytes) -> bool:
+        """Whether the edit removes or replaces this header."""
+        return self._removed is not None and self._removed.includes(name)
+
     def apply(self, headers: Headers) -> Headers:
         """Return the edited headers."""
         if self._removed is not None:

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from proxy.message.headers import Headers
+from proxy.message.headers import Headers, folded
 
 OVERRIDE_HEADERS: Final = (b"x-http-method-override", b"x-http-method", b"x-method-override")
 OVERRIDES_MAX: Final = 4
 """If a rule depends on the method, a request with more override methods than this is denied."""
+
+
+def is_override_header(name: bytes) -> bool:
+    """Whether an app may read this name as one of the override headers."""
+    return folded(name) in OVERRIDE_HEADERS
 
 
 def overriding_methods(method: str, headers: Headers) -> list[str]:

@@ -45,7 +45,8 @@ class Routing:
         """Whether a route restricts access, by a JWT or otherwise."""
         self.by_method = False
         """Whether a gateway's rule matches methods."""
-        self._by_values = False
+        self.by_values = False
+        """Whether a rule matches headers or query parameters."""
         self._plan = plan
         self._random = random
         self._index = RouteIndex()
@@ -119,7 +120,7 @@ class Routing:
         if self._only is not None:
             return False
         try:
-            readings = other_readings(DecodedRequest(asked), by_values=self._by_values)
+            readings = other_readings(DecodedRequest(asked), by_values=self.by_values)
         except TooManyReadings:
             return True
         for reading in readings:
@@ -147,7 +148,7 @@ class Routing:
             if method in overrides and (other is None or not _services(own) <= _services(other)):
                 return False
             if self._index.has_guards:
-                for reading in readings_as(method, request, by_values=self._by_values):
+                for reading in readings_as(method, request, by_values=self.by_values):
                     if (match := self._index.find_any(reading)) is not None and _lacks_guard(route, match):
                         return False
         return True
@@ -157,7 +158,7 @@ class Routing:
         request = DecodedRequest(asked)
         found: list[JwtRequirement] = []
         for method in self._other_methods(request):
-            for reading in readings_as(method, request, by_values=self._by_values):
+            for reading in readings_as(method, request, by_values=self.by_values):
                 jwt = self._jwt_for(reading)
                 if jwt is not None and jwt not in found:
                     found.append(jwt)
@@ -167,7 +168,7 @@ class Routing:
         """Most frameworks run the handler of GET for HEAD, so that counts too, unless HEAD has a rule of its own."""
         methods = overriding_methods(request.method, request.headers)
         if self.guarded and (request.method == "HEAD" or "HEAD" in methods):
-            for reading in readings_as("HEAD", request, by_values=self._by_values):
+            for reading in readings_as("HEAD", request, by_values=self.by_values):
                 if not self._names_method(reading):
                     return [*methods, "GET"]
         return methods
@@ -198,7 +199,7 @@ class Routing:
         self.asks_tokens = self._index.requires_jwt or any(route.jwt is not None for route in routes)
         self.guarded = self.asks_tokens or self._index.has_guards
         self.by_method = self._index.by_method or (self.asks_tokens and any(route.match.methods for route in routes))
-        self._by_values = self._index.by_values or any(route.match.by_values for route in routes)
+        self.by_values = self._index.by_values or any(route.match.by_values for route in routes)
         self._only = self._only_route()
 
     def _only_route(self) -> PlanRoute | None:

@@ -299,8 +299,8 @@ class Http1Connection(RequestReader):
         if message.complete and not message.sent:
             message.sent = exchange.request_complete = True
             if chunked:
-                trailers = trailer_lines(message.trailers) if exchange.keep_trailers else b""
-                fresh.append(b"0\r\n" + trailers + b"\r\n")
+                trailers = self._pipeline.request_trailers(exchange, message.trailers)
+                fresh.append(b"0\r\n" + trailer_lines(trailers) + b"\r\n")
             if exchange.timeouts is not None:
                 self._update_timeouts(exchange, exchange.timeouts, sent=True)
         return fresh

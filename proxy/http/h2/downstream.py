@@ -289,9 +289,9 @@ class Http2Connection(StreamRelay):
             for part in exchange.to_server:  # what arrived before the later filters ran
                 if exchange.body_copy is not None:
                     exchange.body_copy.add(bytes(part.data))
-                if part.trailers is not None and not exchange.keep_trailers:
+                if part.trailers is not None:
                     exchange.waiting_bytes -= part.trailers.size
-                    part.trailers = None
+                    part.trailers = exchange.admit_trailers(part.trailers)
             self._route(exchange)
         self.flush()
 

@@ -180,6 +180,15 @@ class StreamExchange(Exchange):
             self.waiting_bytes += self.replay.size
             self.replay.rewind(self.to_server)
 
+    def admit_trailers(self, trailers: FieldList) -> FieldList | None:
+        """Return the request's trailers that the filters allow, if any, and count them as waiting."""
+        fields = self.pipeline.request_trailers(self, trailers.fields)
+        if not fields:
+            return None
+        allowed = FieldList(fields)
+        self.waiting_bytes += allowed.size
+        return allowed
+
 
 def add_data(parts: list[Part], data: bytes | bytearray, flow: int, *, end: bool) -> None:
     """Append data to the queued parts."""

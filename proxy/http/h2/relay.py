@@ -147,9 +147,7 @@ class StreamRelay(ExchangeOwner):
         self._update_timeouts(exchange)
 
     def _request_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
-        if exchange.keep_trailers:
-            exchange.waiting_bytes += trailers.size
-        exchange.to_server.append(Part(b"", 0, end=True, trailers=trailers if exchange.keep_trailers else None))
+        exchange.to_server.append(Part(b"", 0, end=True, trailers=exchange.admit_trailers(trailers)))
         exchange.request_complete = True
         self._update_timeouts(exchange)
         self._pump_to_server(exchange)
