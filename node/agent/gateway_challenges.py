@@ -15,29 +15,29 @@ class GatewayChallenges:
     """Watches the pending challenges of all certificates, because a host may resolve to any gateway."""
 
     def __init__(self, held: HeldViews) -> None:
-        self._held = held
-        self._open: View | None = None
+        self._views = held
+        self._pending: View | None = None
         self._entries: dict[str, View] = {}
 
     def open(self) -> tuple[AcmeChallenge, ...]:
         """Return the pending challenges."""
-        if self._open is None:  # only once there is a listener, because older servers do not support the query
-            self._open = self._held.hold("public_certificates.challenges")
-        return self._open.typed(AcmeChallenge)
+        if self._pending is None:  # only once there is a listener, because older servers do not support the query
+            self._pending = self._views.hold("public_certificates.challenges")
+        return self._pending.typed(AcmeChallenge)
 
     def listeners_of(self, form: GatewayEntry) -> tuple[Listener, ...]:
         """Return a gateway's listeners, plus one for HTTP-01 challenges if they need it and no other serves them."""
         plain = any(listener.protocol == "http" and listener.tls is None for listener in form.listeners)
         taken = any(listener.port == HTTP_PORT or listener.name == ACME_LISTENER for listener in form.listeners)
-        if plain or taken or all(challenge_for(item, form.listeners) != HTTP_01 for item in self._named(form)):
+        if plain or taken or all(challenge_for(item, form.listeners) != HTTP_01 for item in self._acme_entries(form)):
             return form.listeners
         return (*form.listeners, Listener(ACME_LISTENER, HTTP_PORT))
 
-    def _named(self, form: GatewayEntry) -> Iterator[AcmeEntry]:
+    def _acme_entries(self, form: GatewayEntry) -> Iterator[AcmeEntry]:
         for listener in form.listeners:
             for item in listener.tls.certificates if listener.tls is not None else ():
                 if item.kind == ACME_CERTIFICATE.name:
                     if item.name not in self._entries:
                         params = {"kind": item.kind, "name": item.name}
-                        self._entries[item.name] = self._held.hold("config.get", params)
+                        self._entries[item.name] = self._views.hold("config.get", params)
                     yield from self._entries[item.name].typed(AcmeEntry)

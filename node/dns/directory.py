@@ -71,7 +71,7 @@ class ViewDirectory:
 
     async def service_name(self, name: str) -> str | None:
         """Return the registered spelling of a service name, matched case-insensitively."""
-        view = await _known(self._services)
+        view = await _loaded(self._services)
         found = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
         return found if found is not None and (await self._authorizer()).allows("service", found, READ) else None
 
@@ -82,9 +82,9 @@ class ViewDirectory:
         """
         query = "health.connect" if connect else "health.service"
         async with self._views.holding(query, {"service": service}, timeout_s=KNOWN_WAIT_S) as view:
-            seen = await self._authorizer()
+            authorizer = await self._authorizer()
             depend_on(view.unchanged())
-            visible = _visible_to(seen)
+            visible = _visible_to(authorizer)
             key = "dns, passing" if self.only_passing else "dns"
             targets = view.mapped(key, self._target)
 
@@ -135,20 +135,20 @@ class ViewDirectory:
 
     async def node(self, name: str) -> Node | None:
         """Return a node by name, matched case-insensitively."""
-        view = await _known(self._nodes)
+        view = await _loaded(self._nodes)
         row = view.memo("by name", lambda: _by_name(view)).get(name)
         return row if row is not None and (await self._authorizer()).allows("node", row.node, READ) else None
 
     async def name_at(self, address: str) -> str:
         """Return ``NODE.node`` or ``SERVICE.service`` for the owner of an address; empty for none."""
-        view, seen = await _known(self._nodes), await self._authorizer()
+        view, authorizer = await _loaded(self._nodes), await self._authorizer()
         for node in view.memo("by address", lambda: _by_address(view)).get(address, ()):
-            if seen.allows("node", node.node, READ):
+            if authorizer.allows("node", node.node, READ):
                 return f"{node.node}.node"
         depend_on(never_current)
         found = await self._backend.query("catalog.services_by_address", {"address": address}, mode="stale")
         for row in found.decode(list[ServiceInstance]):
-            if seen.allows("service", row.service, READ):
+            if authorizer.allows("service", row.service, READ):
                 return f"{row.service}.service"
         return ""
 
@@ -157,14 +157,16 @@ def _health(row: Any) -> InstanceHealth:
     return row if type(row) is InstanceHealth else msgspec.convert(row, InstanceHealth, from_attributes=False)
 
 
-def _visible_to(seen: Authorizer) -> Callable[[Any], bool] | None:
+def _visible_to(authorizer: Authorizer) -> Callable[[Any], bool] | None:
     """Return a predicate for the instances that may be shown; None if all may be."""
-    if seen.everything or (seen.allows_all("node", READ) and seen.allows_all("service", READ)):
+    if authorizer.everything or (authorizer.allows_all("node", READ) and authorizer.allows_all("service", READ)):
         return None
 
     def visible(row: Any) -> bool:
         health = _health(row)
-        return seen.allows("node", health.node.node, READ) and seen.allows("service", health.service.service, READ)
+        return authorizer.allows("node", health.node.node, READ) and authorizer.allows(
+            "service", health.service.service, READ
+        )
 
     return visible
 
@@ -180,7 +182,7 @@ def _by_address(view: View) -> dict[str, list[Node]]:
     return found
 
 
-async def _known(view: View) -> View:
+async def _loaded(view: View) -> View:
     if not await view.ready(KNOWN_WAIT_S):
         raise NodeError(f"no data for {view.name} yet")
     depend_on(view.unchanged())

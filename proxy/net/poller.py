@@ -177,7 +177,7 @@ class Poller:
         for item in list(self._handlers):
             if item is not None:
                 item.finish()
-        self._settle()
+        self._end_batch()
         epoll, self._epoll = self._epoll, None
         if self._host is not None:
             self._host.leader, self._host = None, None
@@ -233,7 +233,7 @@ class Poller:
         poll, handlers = host.poll, self._handlers
         others: list[Ready] = []
         if self.flushes or self._ends:
-            self._settle()
+            self._end_batch()
         batching = False
         now = _monotonic()
         for _ in range(BATCHES):
@@ -260,7 +260,7 @@ class Poller:
                 # Without flushes there is nothing to batch, so polling again would be wasted.
                 batching = len(ready) > 1 and len(self.flushes) > 0
                 if self.flushes or self._ends:
-                    self._settle()
+                    self._end_batch()
             finally:
                 self.inside = False
             now = _monotonic()
@@ -288,7 +288,7 @@ class Poller:
                         except Exception as error:  # noqa: BLE001 - as above
                             self._failed(found, error)
             if self.flushes or self._ends:
-                self._settle()
+                self._end_batch()
         finally:
             self.inside = False
         if self._again:
@@ -310,7 +310,7 @@ class Poller:
         if self._loop is not None:
             self._loop.call_exception_handler({"message": message, "exception": error})
 
-    def _settle(self) -> None:
+    def _end_batch(self) -> None:
         inside, self.inside = self.inside, True
         try:
             while self.flushes or self._ends:

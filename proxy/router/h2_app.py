@@ -24,7 +24,7 @@ has to retry longer requests."""
 
 STREAMS_BEFORE_SETTINGS: Final = 1
 """Streams that are opened on a connection to the app before it announces its limit. Beyond the limit, gRPC servers
-reset the stream with ENHANCE_YOUR_CALM, and others end the connection: the request may not be sent again."""
+reset the stream with ENHANCE_YOUR_CALM, and others close the connection, so the request cannot be retried."""
 _CONNECT_PAUSE_S: Final = 1.0
 """Backoff after an additional connection to the app has failed."""
 
