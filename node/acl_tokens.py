@@ -287,7 +287,7 @@ def first_token_of(config: ClusterConfig, seal: Callable[[str, str], bytes]) -> 
 
 
 def bearer_of(grants: Grants, default: int) -> Bearer:
-    """Return the bearer with a token's compiled permissions; none if this version cannot parse its rules."""
+    """Return a token's bearer. It has no permissions if this version cannot parse the token's rules."""
     texts = [*grants.rules]
     texts += [service_rules(identity.service_name) for identity in grants.service_identities]
     texts += [node_rules(identity.node_name) for identity in grants.node_identities]
@@ -333,10 +333,10 @@ class AgentTokens:
 
     def __init__(self, path: Path | None = None) -> None:
         self._path = path
-        self._held: dict[str, str] = {}
+        self._by_kind: dict[str, str] = {}
         if path is not None and path.exists():
             try:
-                self._held = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
+                self._by_kind = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
             except OSError as error:
                 raise Unreadable(path, error) from None
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
@@ -350,35 +350,35 @@ class AgentTokens:
 
     def without_secret(self) -> list[str]:
         """Return the token kinds for which an older release stored only the hash."""
-        return [kind for kind, stored in self._held.items() if not stored.startswith(self._PREFIX)]
+        return [kind for kind, stored in self._by_kind.items() if not stored.startswith(self._PREFIX)]
 
     def in_use(self) -> dict[str, str]:
         """Return the hashes of the tokens that are set and that the agent uses, by kind."""
         used = ("default", "dns", "config_file_service_registration")
-        return {kind: self.hash_for(kind) for kind in used if kind in self._held}
+        return {kind: self.hash_for(kind) for kind in used if kind in self._by_kind}
 
     def secret_for(self, kind: str) -> str:
         """Return the secret to use, empty for none."""
-        existing = self._held.get(kind) or self._held.get("default", "")
+        existing = self._by_kind.get(kind) or self._by_kind.get("default", "")
         return existing.removeprefix(self._PREFIX) if existing.startswith(self._PREFIX) else ""
 
     def hash_for(self, kind: str) -> str:
         """Return the hash of the secret to use, empty for none."""
         if secret := self.secret_for(kind):
             return hash_of(secret)
-        return self._held.get(kind) or self._held.get("default", "")
+        return self._by_kind.get(kind) or self._by_kind.get("default", "")
 
     def set(self, kind: str, secret: str) -> None:
         """Set a token, durably; an empty secret clears it. Raises KeyError for an unknown kind, OSError."""
         kind = self.OLD_NAMES.get(kind, kind)
         if kind not in self.KINDS:
             raise KeyError(kind)
-        existing = {name: item for name, item in self._held.items() if name != kind}
+        existing = {name: item for name, item in self._by_kind.items() if name != kind}
         if secret:
             existing[kind] = self._PREFIX + secret
         if self._path is not None:
             update_private(self._path, msgspec.json.encode(existing))
-        self._held = existing
+        self._by_kind = existing
 
 
 @dataclass(frozen=True, slots=True)

@@ -98,8 +98,8 @@ def _joins_by_token(args: Args) -> bool:
 
 
 def _require_only(args: Args, names: tuple[str, ...], why: str) -> None:
-    if typed := [flag.name for flag in FLAGS if args.given(flag.name) and flag.name not in names]:
-        raise UsageError(f"lictor agent: -{typed[0]} cannot be used here: {why}")
+    if given_flags := [flag.name for flag in FLAGS if args.given(flag.name) and flag.name not in names]:
+        raise UsageError(f"lictor agent: -{given_flags[0]} cannot be used here: {why}")
 
 
 def _join(args: Args, node: str) -> Path:
@@ -109,8 +109,8 @@ def _join(args: Args, node: str) -> Path:
 
     directory = Path(args.text("data-dir", DEFAULT_DIR))
     if (file := directory / "cluster.toml").exists():
-        if typed := [name for name in _PORTS if args.given(name)]:
-            raise UsageError(f"lictor agent: this host has already joined; change its {typed[0]} in {file}")
+        if given_flags := [name for name in _PORTS if args.given(name)]:
+            raise UsageError(f"lictor agent: this host has already joined; change its {given_flags[0]} in {file}")
         return file
     servers = args.many("join")
     host, colon, port = servers[0].rpartition(":") if len(servers) == 1 else ("", "", "")
@@ -121,11 +121,11 @@ def _join(args: Args, node: str) -> Path:
     try:
         token = parse_token(read_text(args.text("token-file")))
         ports = {name.replace("-", "_"): args.number(name) for name in _PORTS if args.given(name)}
-        built = asyncio.run(join_cluster((host.strip("[]"), int(port)), token, node, directory, ports, note))
+        config_file = asyncio.run(join_cluster((host.strip("[]"), int(port)), token, node, directory, ports, note))
     except OSError as error:
         raise CliError(f"cannot join: {error}") from None
-    note(f"Joined as {node}, a {token.role}. Its settings are in {built}")
-    return built
+    note(f"Joined as {node}, a {token.role}. Its settings are in {config_file}")
+    return config_file
 
 
 _PORTS = ("rpc-port", "http-port", "dns-port")

@@ -157,6 +157,6 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     def rows() -> list[InstanceHealth]:
         return [row for item in found for row in item.decode(list[InstanceHealth])]
 
-    # Always pass a function, to bypass the response cache: its key is the reading, which does not cover the gateways.
+    # Always pass a function, to bypass the response cache: it is keyed on a query result that omits the gateways.
     change = await central_config(ctx, request) or (lambda row: row)
     return await rows_response(ctx, request, reading, rows, health_shape, HealthRow, change)
