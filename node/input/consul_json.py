@@ -99,7 +99,7 @@ _CLEANERS = {NAME: clean_name, HOST: clean_host, ADDRESS: clean_address, TAGGED_
 T = TypeVar("T")
 _EMPTY: tuple[object, ...] = (None, "", [])
 _MAX_DEPTH = 32
-_FAULTS_MAX = 10
+_PROBLEMS_MAX = 10
 """The maximum number of invalid fields reported at once."""
 
 
@@ -135,11 +135,11 @@ def convert(value: Any, kind: type[T], *, blanks: bool = True) -> T:
             return msgspec.convert(value, kind)
         except (msgspec.ValidationError, ValueError, RecursionError):
             pass  # perhaps a null for "not set": it is dropped or rejected by name below
-    faults: list[str] = []
+    problems: list[str] = []
     try:
-        conformed = _conform(value, kind, 0, faults)
-        if faults:
-            raise BadJson(f"Request decode failed: {', '.join(faults)}")
+        conformed = _conform(value, kind, 0, problems)
+        if problems:
+            raise BadJson(f"Request decode failed: {', '.join(problems)}")
         return msgspec.convert(conformed, kind)
     except BadJson:
         raise
@@ -209,10 +209,10 @@ def _nullable(hint: Any) -> bool:
     return hint is Any or hint is None or type(None) in get_args(hint)
 
 
-def _conform(value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
+def _conform(value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     """Rename keys and parse durations according to the type; mismatched values are left for msgspec to reject.
 
-    Errors in field names are added to ``faults``.
+    Errors in field names are added to ``problems``.
     """
     if depth > _MAX_DEPTH:
         raise BadJson("Request decode failed: nested too deeply")
@@ -221,14 +221,14 @@ def _conform(value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
         return _normalize_value(value, hint.__metadata__)
     if origin in (types.UnionType, Union):
         inner = [argument for argument in arguments if argument not in (type(None), msgspec.UnsetType)]
-        return value if value is None or len(inner) > 1 else _conform(value, inner[0], depth, faults)
+        return value if value is None or len(inner) > 1 else _conform(value, inner[0], depth, problems)
     if _is_struct(hint):
-        return _conform_struct(value, hint, depth, faults) if isinstance(value, dict) else value
+        return _conform_struct(value, hint, depth, problems) if isinstance(value, dict) else value
     if origin in (list, tuple, set, frozenset) and isinstance(value, list):
-        return [_within(f"[{position}]", item, arguments[0], depth, faults) for position, item in enumerate(value)]
+        return [_within(f"[{position}]", item, arguments[0], depth, problems) for position, item in enumerate(value)]
     if origin is dict and isinstance(value, dict):
         return {
-            key: _within(f"[{str(key)[:80]!r}]", item, arguments[1], depth, faults)
+            key: _within(f"[{str(key)[:80]!r}]", item, arguments[1], depth, problems)
             for key, item in value.items()
             if item is not None or _nullable(arguments[1])
         }
@@ -248,7 +248,7 @@ def _normalize_value(value: Any, means: tuple[Any, ...]) -> Any:
 
 
 def _conform_struct(
-    value: dict[Any, Any], kind: type[msgspec.Struct], depth: int, faults: list[str]
+    value: dict[Any, Any], kind: type[msgspec.Struct], depth: int, problems: list[str]
 ) -> dict[str, Any]:
     fields = _fields(kind)
     result: dict[str, Any] = {}
@@ -257,16 +257,16 @@ def _conform_struct(
         if known is None:
             if _fold(str(key)) in getattr(kind, "internal", ()) and is_neutral(item):
                 continue  # Lictor's own programs send complete structs
-            fault = _fault(str(key), item, fields)
-            if fault and (instead := getattr(kind, "misplaced", {}).get(_fold(str(key)))):
-                fault = f"unknown field {str(key)!r}: {instead}"
-            if fault and len(faults) < _FAULTS_MAX:
-                faults.append(fault)
+            problem = _field_problem(str(key), item, fields)
+            if problem and (instead := getattr(kind, "misplaced", {}).get(_fold(str(key)))):
+                problem = f"unknown field {str(key)!r}: {instead}"
+            if problem and len(problems) < _PROBLEMS_MAX:
+                problems.append(problem)
             continue
         name, hint, nullable = known
         if item is None and not nullable:
             continue
-        conformed = _within(f".{name}", item, hint, depth, faults)
+        conformed = _within(f".{name}", item, hint, depth, problems)
         earlier = result.get(name, conformed)
         if conformed in _EMPTY:  # clients that know two names of a field may send the unused one empty
             conformed = earlier
@@ -284,10 +284,10 @@ class _BadValue(ValueError):
         self.at, self.text = at, text
 
 
-def _within(at: str, value: Any, hint: Any, depth: int, faults: list[str]) -> Any:
+def _within(at: str, value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     """Conform a part of a value. Raises _BadValue."""
     try:
-        return _conform(value, hint, depth + 1, faults)
+        return _conform(value, hint, depth + 1, problems)
     except _BadValue as error:
         raise _BadValue(at + error.at, error.text) from None
     except BadJson:
@@ -296,7 +296,7 @@ def _within(at: str, value: Any, hint: Any, depth: int, faults: list[str]) -> An
         raise _BadValue(at, str(error)) from None
 
 
-def _fault(key: str, value: Any, fields: dict[str, tuple[str, Any, bool]]) -> str:
+def _field_problem(key: str, value: Any, fields: dict[str, tuple[str, Any, bool]]) -> str:
     """Return why a field that is not in ``fields`` is rejected; empty for an unimplemented Consul field with a
     neutral value."""
     name, instead = _UNUSED.get(_fold(key), ("", ""))

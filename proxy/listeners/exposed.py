@@ -81,7 +81,7 @@ class _Listener:
     async def _dial(self, peer: Channel) -> Channel:
         return await self._service.connect(self._app, self._service.traffic.connections_of(ANONYMOUS), peer)
 
-    def show(self, paths: frozenset[str]) -> None:
+    def expose(self, paths: frozenset[str]) -> None:
         """Expose these paths, and end the requests in flight for any others."""
         if paths != self._paths:
             self._paths = paths
@@ -117,7 +117,7 @@ class ExposedPaths:
         for at, paths in wanted.items():
             if at in self._listeners or self._open(at, paths[0]):
                 self._listeners[at].configure()
-                self._listeners[at].show(frozenset(path.path for path in paths))
+                self._listeners[at].expose(frozenset(path.path for path in paths))
         self._failed &= wanted.keys()
         self._sockets.keep("exposed", {host_port(*at): listener.sock for at, listener in self._listeners.items()})
 

@@ -80,7 +80,7 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
             f"unknown parameter {min(unknown)!r}; the supported parameters are source, destination, method, path, url"
         )
     if "url" in query:
-        return await _of_url(ctx, query["url"], query.get("method", "").upper() or "GET")
+        return await _explain_url(ctx, query["url"], query.get("method", "").upper() or "GET")
     if not query.get("source") or not query.get("destination"):
         raise BadRequest("source and destination are required")
     path, method = query.get("path", ""), query.get("method", "").upper()
@@ -100,7 +100,7 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=tried, troubles=troubles))
 
 
-async def _of_url(ctx: Context, text: str, method: str) -> web.StreamResponse:
+async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamResponse:
     """Explain one request to a gateway."""
     if not may_diagnose(ctx):
         raise Refused(f"Permission denied: {RESTRICTED}", http_status=403)
@@ -246,7 +246,7 @@ class _FactCollector:
         services = facts.routed_to or (facts.destination,)
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
         callers = {caller.id for caller in facts.callers}
-        left_out = {
+        ejected = {
             item["Instance"]: f"ejected by a sidecar of {facts.source} until {item['Until'][11:19]}: {item['Reason']}"
             for sidecar in traffic["Sidecars"]
             if sidecar["Instance"] in callers
@@ -258,7 +258,7 @@ class _FactCollector:
         callees = [
             msgspec.structs.replace(
                 callee,
-                left_out=left_out.get(callee.id, ""),
+                left_out=ejected.get(callee.id, ""),
                 tokens=unavailable if (callee.node, callee.id) in older else "",
             )
             for callee in facts.callees
