@@ -88,11 +88,11 @@ def _read(path: str | Path, wanted: str) -> bytes:
     except OSError as error:
         raise PkiError(f"{path} cannot be read: {error.strerror}") from None
     if not _BLOCK[wanted].search(data):
-        raise PkiError(f"{path} {_fault(data, wanted)}")
+        raise PkiError(f"{path} {_diagnose(data, wanted)}")
     return pem.normalized(data)
 
 
-def _fault(data: bytes, wanted: str) -> str:
+def _diagnose(data: bytes, wanted: str) -> str:
     """Return what is wrong with a file that does not contain the expected PEM block."""
     other = KEY if wanted == CERTIFICATE else CERTIFICATE
     if not data.strip():

@@ -72,7 +72,7 @@ def hosts_of(listener: str, route: Iterable[str]) -> list[str]:
 
 
 def covers(pattern: str, name: str) -> bool:
-    """Whether a wildcard such as ``*.example.com`` matches all hosts that a name or wildcard matches."""
+    """Whether ``pattern``, such as ``*.example.com``, covers ``name``, which may itself be a wildcard."""
     pattern, name = pattern.lower(), name.lower()
     if pattern == "*" or pattern == name:
         return True

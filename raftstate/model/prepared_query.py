@@ -8,7 +8,7 @@ from raftstate.model.clean import Name
 from raftstate.model.wire import Row, Wire
 
 NAME_PREFIX_MATCH = "name_prefix_match"
-"""The only template type: the query matches every name that has its own name as a prefix."""
+"""The only template type: it matches every requested name that starts with the template's name."""
 
 
 class QueryTemplate(Wire, frozen=True):

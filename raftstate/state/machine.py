@@ -23,7 +23,7 @@ from raftstate.state.table import undo
 
 REQUESTS_MAX = 131_072
 REQUESTS_KEPT = 4_096
-"""The newest requests never expire by age, so that a leader's wrong clock cannot make a retry apply twice."""
+"""This many recent request IDs are kept regardless of age, so that clock skew cannot make a retry apply twice."""
 REQUEST_WEIGHT_MAX = 64 * 1024 * 1024
 REQUEST_AGE_US_MAX = 10 * 60 * 1_000_000
 _SWEEP_EVERY = 1_024
