@@ -1,0 +1,19 @@
+"""Envoy removes forged claim headers only from the head of a request, so it must not forward trailers."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from node.xds import types
+from node.xds.resources import resources
+from raftstate.model.sidecar import CallerTrust
+from tests.support.xds import make_snapshot
+
+
+@pytest.mark.parametrize(("claim_headers", "enabled"), [((), True), (("x-user",), False)])
+def test_trailers_are_forwarded_unless_the_service_has_claim_headers(claim_headers, enabled) -> None:
+    snapshot = make_snapshot(protocol="http", trust=CallerTrust(claim_headers=claim_headers))
+    listener = resources(snapshot)[types.LISTENER][types.MESH_LISTENER]
+    assert f'"enable_trailers": {json.dumps(enabled)}' in json.dumps(listener, default=str)
