@@ -69,7 +69,7 @@ def run(args: Args) -> int:
         old = responses_in(args.text("from"))
     else:
         old = _old(args)
-        _require_two(old, new)
+        _require_distinct(old, new)
     if args.on("watch"):
         if args.on("dry-run") or args.on("json"):
             raise UsageError("lictor import: -watch cannot be used with -dry-run or -json")
@@ -94,14 +94,14 @@ def run(args: Args) -> int:
 
 
 def _old(args: Args) -> Api:
-    typed = {name: args.value(f"from-{name}") for name in ("token", "token-file") if args.given(f"from-{name}")}
+    token_flags = {name: args.value(f"from-{name}") for name in ("token", "token-file") if args.given(f"from-{name}")}
     # The environment's settings are for this cluster, and its token must not be sent to the other one.
-    token = token_of(Args(typed, [], [])) if typed else ""
+    token = token_of(Args(token_flags, [], [])) if token_flags else ""
     tls = TlsSettings(ca_file=args.text("from-ca-file"))
     return Api(args.text("from"), token=token, tls=tls, wait_s=args.seconds("wait", DEFAULT_WAIT_S), prints_json=True)
 
 
-def _require_two(old: Api, new: Api) -> None:
+def _require_distinct(old: Api, new: Api) -> None:
     """Reject importing a cluster into itself, which happens if the environment still points at the old one."""
     ids = [_agent_config(api).get("NodeID") for api in (old, new)]
     if old.endpoint == new.endpoint or (ids[0] and ids[0] == ids[1]):

@@ -51,7 +51,7 @@ class AgentCalls:
 
     def __init__(self, tokens: Tokens, ask: RunQuery, *, tokens_required: Callable[[], bool]) -> None:
         """``tokens_required``: whether to check calls that have no token field, as sent by older agents."""
-        self._tokens, self._ask, self._required = tokens, ask, tokens_required
+        self._tokens, self._run_query, self._required = tokens, ask, tokens_required
 
     def checked(self, token: str | None) -> bool:
         """Whether a call is checked at all."""
@@ -69,16 +69,16 @@ class AgentCalls:
             # Otherwise a caller could use a token by its hash alone, without knowing its secret.
             raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
         if not _is_own_registration(command, node):
-            needs = await _needs(command, self._ask)
+            needs = await _needs(command, self._run_query)
         else:
             needs = await _needs(command, self._query_own_registration)
-            own = _registered(await self._ask("catalog.node", {"node": node}), command)
+            own = _registered(await self._run_query("catalog.node", {"node": node}), command)
             needs = [need for need in needs if not (need.resource == "service" and need.name in own)]
         await self._require(node, token, needs)
 
     async def _query_own_registration(self, query: str, params: dict[str, Any]) -> Any:
         """Run a query for a node's own registration, which may replace whatever checks the node has."""
-        return [] if query == "health.node" else await self._ask(query, params)
+        return [] if query == "health.node" else await self._run_query(query, params)
 
     async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> Keep | None:
         """Authorize a query; return a filter for its value, if parts of it may be hidden. Raises Refused (403)."""
@@ -107,7 +107,7 @@ class AgentCalls:
         """Authorize a request for a service certificate. A node may get one for each service registered on it."""
         if not self.checked(token) or instance:  # an instance must be registered on the calling node anyway
             return
-        existing = await self._ask("catalog.node", {"node": node})
+        existing = await self._run_query("catalog.node", {"node": node})
         if existing and any(row["Service"] == service for row in existing["Services"].values()):
             return
         await self._require(node, token, [Need("service", WRITE, service)])

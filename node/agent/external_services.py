@@ -38,7 +38,7 @@ class ExternalServices:
     """Watches the services in one gateway's entry, and rebuilds only those whose views have changed."""
 
     def __init__(self, gateway: str, held: HeldViews) -> None:
-        self._held = held
+        self._held_views = held
         self._links = held.hold("gateway.services", {"gateway": gateway})
         self._agents, self._nodes = held.hold("health.agents"), held.hold("catalog.nodes")
         self._linked: dict[str, GatewayLink] = {}
@@ -120,7 +120,7 @@ class ExternalServices:
             self._stale.add(name)
 
     def _hold(self, service: str) -> None:
-        hold = self._held.hold
+        hold = self._held_views.hold
         views = _Views(
             hold("health.service", {"service": service}),
             hold("config.get", {"kind": "service-defaults", "name": service}),
@@ -131,7 +131,7 @@ class ExternalServices:
     def _release(self, service: str) -> None:
         for view, stop_listening in zip(*self._views.pop(service), strict=True):
             stop_listening()
-            self._held.release(view)
+            self._held_views.release(view)
         self._stale.discard(service)
         self._built.pop(service, None)
         self._jwts.pop(service, None)

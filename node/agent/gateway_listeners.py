@@ -62,7 +62,7 @@ class GatewayListeners:
         """
         self._require_hosts = require_hosts
         self._certificates, self._challenges = certificates, GatewayChallenges(held)
-        self._source, self._address, self._options, self._held = source, address, options, held
+        self._source, self._address, self._options, self._held_views = source, address, options, held
         self._entry: View = held.hold("config.get", {"kind": API_GATEWAY.name, "name": source.service})
         self._older: View = held.hold("config.get", {"kind": INGRESS, "name": source.service})
         self._feeds: dict[str, tuple[Listener, UpstreamFeed]] = {}
@@ -125,4 +125,4 @@ class GatewayListeners:
             local_bind_address=self._address or ALL_IPV4,
             local_bind_port=listener.port,
         )
-        return UpstreamFeed(upstream, self._source, 0, self._options, self._held)
+        return UpstreamFeed(upstream, self._source, 0, self._options, self._held_views)

@@ -27,7 +27,7 @@ class PlanInstances:
     """
 
     def __init__(self, held: HeldViews) -> None:
-        self._held = held
+        self._held_views = held
         self.endpoints: dict[str, tuple[Endpoint, ...]] = {}
         """The endpoints of each target."""
         self.targets: dict[str, Target] = {}
@@ -138,13 +138,13 @@ class PlanInstances:
 
     def _hold(self, service: str) -> None:
         if service not in self._views:
-            view = self._held.hold("health.connect", {"service": service})
+            view = self._held_views.hold("health.connect", {"service": service})
             self._views[service] = view, view.listen(partial(self._stale.add, service))
         self._stale.add(service)
 
     def _release(self, service: str) -> None:
         view, stop_listening = self._views.pop(service)
         stop_listening()
-        self._held.release(view)
+        self._held_views.release(view)
         self._stale.discard(service)
         self._registered.pop(service, None)

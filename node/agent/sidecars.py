@@ -129,11 +129,11 @@ class SidecarFeed:
         """Version of the last update that changed the configuration."""
         self._sent: dict[str, Any] = {}
         self._upstreams: list[UpstreamFeed] = []
-        self._views, self._held = views, HeldViews(views, self._wake.set)
-        self._providers = JwtProviders(key_sets, self._held, self._wake.set)
+        self._views, self._held_views = views, HeldViews(views, self._wake.set)
+        self._providers = JwtProviders(key_sets, self._held_views, self._wake.set)
 
         def feed_of(upstream: Upstream) -> UpstreamFeed:
-            return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, self._held)
+            return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, self._held_views)
 
         self._registered_upstreams, self._mirrors = UpstreamSet(feed_of), UpstreamSet(feed_of)
         """The registered upstreams, and the targets of mirrored requests."""
@@ -289,26 +289,26 @@ class SidecarFeed:
         leaf.holders += 1
         stop_leaf = leaf.listen(self._wake.set)
         try:
-            self._roots = self._held.hold("connect.roots")
-            self._defaults = self._held.hold("config.get", {"kind": "service-defaults", "name": service})
-            self._everyone = self._held.hold("config.get", {"kind": "proxy-defaults", "name": "global"})
-            self._mesh = self._held.hold("config.get", {"kind": "mesh", "name": "mesh"})
-            self._rules = RequestRules(self._held)
-            self._intentions = self._held.hold("intentions.match", self._match("destination"))
-            self._revocations = self._held.hold("connect.revocations")
-            self._trust = CallerTrustFeed(service, self._options.datacenter, self._held)
+            self._roots = self._held_views.hold("connect.roots")
+            self._defaults = self._held_views.hold("config.get", {"kind": "service-defaults", "name": service})
+            self._everyone = self._held_views.hold("config.get", {"kind": "proxy-defaults", "name": "global"})
+            self._mesh = self._held_views.hold("config.get", {"kind": "mesh", "name": "mesh"})
+            self._rules = RequestRules(self._held_views)
+            self._intentions = self._held_views.hold("intentions.match", self._match("destination"))
+            self._revocations = self._held_views.hold("connect.revocations")
+            self._trust = CallerTrustFeed(service, self._options.datacenter, self._held_views)
             if self._gateway == KIND_TERMINATING_GATEWAY:
-                self._external = ExternalServices(service, self._held)
+                self._external = ExternalServices(service, self._held_views)
             elif self._gateway:
                 address = str(settings_of(self._proxy.config).get("bind_address") or "")
                 certificates = self._certificates = GatewayCertificates(
-                    service, self._options.node, self._views.ask, self._held, self._wake.set, leaf, self._views
+                    service, self._options.node, self._views.ask, self._held_views, self._wake.set, leaf, self._views
                 )
                 self._listeners = GatewayListeners(
                     self._identity,
                     address,
                     self._options,
-                    self._held,
+                    self._held_views,
                     certificates,
                     lambda hosts: self._leaves.require_hosts(leaf, hosts),
                 )
@@ -355,7 +355,7 @@ class SidecarFeed:
             for following in (*self._upstreams, self._external):
                 if following is not None:
                     following.close()
-            self._held.release_all()
+            self._held_views.release_all()
             if self._listeners is not None:
                 await self._listeners.close()
 
@@ -430,7 +430,7 @@ class SidecarFeed:
                 feed.resolve(None)  # its plan names the mirror targets
             return feeds + self._mirror_targets(*(target for feed in feeds for target in feed.mirror_targets))
         if self._sources is None and any(upstream.destination_port for upstream in self._proxy.upstreams):
-            self._sources = self._held.hold("intentions.match", self._match("source"))
+            self._sources = self._held_views.hold("intentions.match", self._match("source"))
         port = self._proxy.local_service_port
         return self._registered_upstreams.follow(self._proxy.upstreams, port) + self._mirror_targets()
 

@@ -38,7 +38,7 @@ class UpstreamFeed:
         self._upstream, self._source, self._app_port = upstream, source, app_port
         self.listener: GatewayListener | None = None
         """Set if the upstream represents a gateway's listener."""
-        self._options, self._held = options, held
+        self._options, self._held_views = options, held
         self._named: View | None = None
         self._proxies: View | None = None
         """The proxies that serve this name. An external service may have a gateway but no catalog instance."""
@@ -88,7 +88,7 @@ class UpstreamFeed:
             if resolution.service and not resolution.loopback_port:
                 params = {"service": resolution.service, "datacenter": self._options.datacenter}
                 query = "gateway.plan" if is_listener(resolution.service) else "discovery.chain"
-                self._chain = PlanView(self._held.hold(query, params))
+                self._chain = PlanView(self._held_views.hold(query, params))
                 self._instances.prefetch(resolution.service)
         self._resolution = resolution
         return True
@@ -143,14 +143,14 @@ class UpstreamFeed:
         self._leave()
         for view in (self._named, self._proxies, self._on_port):
             if view is not None:
-                self._held.release(view)
+                self._held_views.release(view)
 
     def _leave(self) -> None:
         if self._chain is not None:
-            self._held.release(self._chain.view)
+            self._held_views.release(self._chain.view)
         self._chain = None
         self._instances.close()
-        self._instances = PlanInstances(self._held)
+        self._instances = PlanInstances(self._held_views)
 
     def _resolution_with(self, sources: View | None) -> Resolution:
         upstream = self._upstream

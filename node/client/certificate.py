@@ -30,7 +30,7 @@ class ClientCertificate:
     ) -> None:
         """``ask(csr_pem, node)`` asks the servers to sign a CSR for a name."""
         self._files, self._node, self._datacenter = files, node, datacenter
-        self._ask, self._on_changed = ask, on_changed
+        self._send_request, self._on_changed = ask, on_changed
         before = certified_name(node.data_dir)
         self.name = before if before and files.cert(before).exists() else node.name
         """The node's name in the certificate that it uses."""
@@ -49,7 +49,7 @@ class ClientCertificate:
             return
         certificates: Any = await asyncio.to_thread(importlib.import_module, "node.tls.certificates")
         key, csr = await asyncio.to_thread(certificates.make_request, name)
-        reply = await self._ask(csr, name)
+        reply = await self._send_request(csr, name)
         if not certificates.names_node(reply.certificate, name, CLIENT, self._datacenter):
             raise PkiError("the servers do not support renaming a node: upgrade them first")
         await asyncio.to_thread(certificates.install, self._files, name, key, reply.certificate, reply.trusted)

@@ -47,7 +47,7 @@ class ClientNode:
             self._files,
             self.certificate.name,
             self._request,
-            self._use_new,
+            self._use_renewed_certificate,
             spread_s=config.liveness.node_ttl_s,
         )
         self.node_warnings = NodeWarnings(self.renewal, self.clock)
@@ -60,12 +60,12 @@ class ClientNode:
     def _context(self) -> ssl.SSLContext:
         return node_tls.client_context(self._files, self.certificate.name, node_tls.ALPN_RPC)
 
-    def _use_new(self) -> None:
+    def _use_renewed_certificate(self) -> None:
         self.link.use(self._context())
 
     def _renamed(self) -> None:
         self.renewal.use(self.certificate.name)
-        self._use_new()
+        self._use_renewed_certificate()
         self.link.reconnect("this node was renamed")
 
     async def _request(self, csr_pem: str, name: str = "") -> CertificateReply:

@@ -75,7 +75,7 @@ class QueryCache:
     """All cached queries of an agent."""
 
     def __init__(self, ask: RunQuery) -> None:
-        self._ask = ask
+        self._send_query = ask
         self._queries: dict[str, tuple[CachedQuery, asyncio.Task[None]]] = {}
         self._asked_once: OrderedDict[str, float] = OrderedDict()
         self._tasks = Tasks("query cache")
@@ -122,7 +122,7 @@ class QueryCache:
             while query.parked or loop.time() - query.used_at < IDLE_S:
                 index = query.result.index if query.result is not None else 0
                 # An idle query is noticed at the end of a wait; those that no one uses are few and cheap.
-                result, applied = await self._ask(query.name, query.params, index, WAIT_S if index else 0.0)
+                result, applied = await self._send_query(query.name, query.params, index, WAIT_S if index else 0.0)
                 query.take(result, applied)
         except BadRequest as error:
             query.failure = error

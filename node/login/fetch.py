@@ -147,7 +147,7 @@ class Document:
     def __init__(self, url: URL, tls: ssl.SSLContext, clock: Callable[[], float] = time.monotonic) -> None:
         self.url, self._tls, self._clock = url, tls, clock
         self._lock = asyncio.Lock()
-        self._held: dict[str, Any] | None = None
+        self._cached: dict[str, Any] | None = None
         self._expires_s = clock()
         self._again = Allowance(clock)
 
@@ -158,17 +158,17 @@ class Document:
         refetched, subject to the rate limit.
         """
         async with self._lock:
-            if self._held is not None and not self._is_due(self._held, instead_of):
-                return self._held
+            if self._cached is not None and not self._is_due(self._cached, instead_of):
+                return self._cached
             try:
-                self._held = await fetch_json(self.url, self._tls)
+                self._cached = await fetch_json(self.url, self._tls)
                 self._expires_s = self._clock() + CACHE_TTL_S
             except Refused as error:
-                if self._held is None:
+                if self._cached is None:
                     raise
                 self._expires_s = max(self._expires_s, self._clock() + RETRY_S)
                 log.warning("acl: cannot refresh an identity provider's document; using the cached copy: %s", error)
-            return self._held
+            return self._cached
 
     def _is_due(self, held: dict[str, Any], instead_of: dict[str, Any] | None) -> bool:
         return self._clock() >= self._expires_s or (held is instead_of and self._again.take())

@@ -97,7 +97,7 @@ class AclWrites:
         check: Check | None = None,
     ) -> None:
         """``ask`` reads this server's state. ``check`` rejects auth methods and binding rules that cannot work."""
-        self._apply, self._tokens, self._secrets, self._ask = apply, tokens, secrets, ask
+        self._apply, self._tokens, self._secrets, self._run_query = apply, tokens, secrets, ask
         self._reset_file = data_dir / RESET_FILE
         self._check = check
 
@@ -109,7 +109,7 @@ class AclWrites:
             command = c.BootstrapACL(command.token, reset_index)
         elif isinstance(command, c.UpsertPreparedQuery):
             bearer = await self._tokens.resolve(token)
-            if unmet := first_unmet(bearer, await needs_of(command, self._ask)):
+            if unmet := first_unmet(bearer, await needs_of(command, self._run_query)):
                 raise Refused(lacks(bearer, unmet), http_status=403)
         elif not await self._may_write(token):
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)

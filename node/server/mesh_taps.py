@@ -35,15 +35,15 @@ class Taps:
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self._changed = changed
-        self._held: dict[str, _Held] = {}
+        self._open_taps: dict[str, _Held] = {}
 
     def wanted(self) -> tuple[Tap, ...]:
         """Return all taps."""
-        return tuple(stored.tap for stored in self._held.values())
+        return tuple(stored.tap for stored in self._open_taps.values())
 
     def take(self, calls: Sequence[TappedCall]) -> None:
         """Buffer calls for the taps that requested them."""
-        for stored in self._held.values():
+        for stored in self._open_taps.values():
             for call in calls:
                 if matches(stored.tap, call):
                     stored.calls.append(call)
@@ -51,13 +51,13 @@ class Taps:
 
     def read(self, tap: Tap, after: int) -> tuple[tuple[TappedCall, ...], int]:
         """Return the calls after a sequence number, and the last number. Starts or renews the tap. Raises Busy."""
-        existing = self._held.get(tap.id)
+        existing = self._open_taps.get(tap.id)
         expiry = asyncio.get_running_loop().call_later(TAP_TTL_S, self._end, tap.id)
         if existing is None:
-            if len(self._held) >= TAPS_MAX:
+            if len(self._open_taps) >= TAPS_MAX:
                 expiry.cancel()
                 raise Busy(f"{TAPS_MAX} taps are already active: stop one of them")
-            self._held[tap.id] = _Held(tap, expiry)
+            self._open_taps[tap.id] = _Held(tap, expiry)
             self._changed()
             return (), 0
         existing.expiry.cancel()
@@ -66,11 +66,11 @@ class Taps:
         return tuple(existing.calls)[len(existing.calls) - fresh :], existing.last
 
     def _end(self, id: str) -> None:
-        del self._held[id]
+        del self._open_taps[id]
         self._changed()
 
     def close(self) -> None:
         """End all taps."""
-        for stored in self._held.values():
+        for stored in self._open_taps.values():
             stored.expiry.cancel()
-        self._held.clear()
+        self._open_taps.clear()

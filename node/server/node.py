@@ -161,7 +161,7 @@ class ServerNode:
         startup = RaftStartup(cluster, member, self.replica, self.peers, marker=rejoin, on_failure=self._on_failure)
         route = LeaderRoute(self.replica, self.peers, silent=self.transport.silent)
         self.backend = ServerBackend(self.replica, route, node=node.name)
-        self.backend.authority = authority = self._make_authority(cluster_key)
+        self.backend.authority = authority = self._make_ca(cluster_key)
         self.backend.verbs = verbs = OperatorVerbs(
             self.replica,
             route,
@@ -187,7 +187,9 @@ class ServerNode:
         orders = self._make_orders(secrets, keys)
         verbs.add(RenewAcmeCertificate, orders.renew, on_leader=True)
         self.certificates = self._make_certificates(cluster_key, verbs)
-        self.renewal = CertificateRenewal(files, id, self._renew, self._use_new, spread_s=config.liveness.node_ttl_s)
+        self.renewal = CertificateRenewal(
+            files, id, self._renew, self._use_renewed_certificate, spread_s=config.liveness.node_ttl_s
+        )
         self.reports = AgentReports(
             QUIET_TTLS * max(config.liveness.node_ttl_s, REPORT_EVERY_S), self.certificates.trust
         )
@@ -213,7 +215,7 @@ class ServerNode:
         self.duties.start()
         for work in (
             self._own_heartbeat(await asyncio.to_thread(node_id, node.data_dir)),
-            self._keep_peers_near(),
+            self._keep_peers_connected(),
             self._collect(),
             follow_leaf_ttl(authority, config.leaf_ttl_s, node.data_dir),
             self._follow_changes(),
@@ -266,10 +268,10 @@ class ServerNode:
             recovery=recovery,
             on_failure=self._on_failure,
         )
-        replica.announcements.on_cluster_id = self._cluster_named
+        replica.announcements.on_cluster_id = self._use_cluster_id
         return replica
 
-    def _make_authority(self, cluster_key: bytes) -> Authority:
+    def _make_ca(self, cluster_key: bytes) -> Authority:
         return Authority(
             datacenter=self.config.datacenter,
             trust_domain=self.config.trust_domain,
@@ -398,7 +400,7 @@ class ServerNode:
         await self.transport.stop()
         await self.peers.close()
 
-    def _cluster_named(self, cluster_id: str) -> None:
+    def _use_cluster_id(self, cluster_id: str) -> None:
         """Start using the cluster ID, so that this server and those of other clusters reject each other."""
         self.peers.set_cluster_id(cluster_id)
         offer_protocols(self.transport.context, RAFT_PROTOCOLS, cluster_id)
@@ -431,12 +433,12 @@ class ServerNode:
     async def _renew(self, csr_pem: str) -> CertificateReply:
         return self.certificates.issue(csr_pem, self._member.name, SERVER)
 
-    def _use_new(self) -> None:
+    def _use_renewed_certificate(self) -> None:
         """Use the renewed certificate for new connections."""
         name = self._member.name
         self.transport.context = client_context(self._files, name, *RAFT_PROTOCOLS)
         self.peers.use(client_context(self._files, name, ALPN_RPC))
-        self._cluster_named(self.replica.cluster_id)
+        self._use_cluster_id(self.replica.cluster_id)
         self.listener.context = server_context(self._files, name)
         self.listener.joining = self._joining()
         self.certificates.keep_key()
@@ -473,7 +475,7 @@ class ServerNode:
         connection = await self.peers.get(name, address)
         return await connection.call(OPERATOR, request, timeout_s)
 
-    async def _keep_peers_near(self) -> None:
+    async def _keep_peers_connected(self) -> None:
         """Keep a connection to each server, so that requests need no handshake after a change of leader."""
         while True:
             await self.peers.warm(self.nodes.other_servers())

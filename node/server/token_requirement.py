@@ -28,13 +28,13 @@ class TokenRequirement:
 
     def __init__(self, store: Callable[[], Store], apply: Callable[[Any], Awaitable[Any]]) -> None:
         self._store, self._apply = store, apply
-        self._held = False
+        self._latched = False
         self._warned_at = float("-inf")
 
     def holds(self) -> bool:
         """Whether tokens are required. Once true, it stays true for this process, even if the key is deleted."""
-        self._held = self._held or KEY in self._store().kv.rows
-        return self._held
+        self._latched = self._latched or KEY in self._store().kv.rows
+        return self._latched
 
     async def update(self, old_agents: LaggingNodes, servers: Collection[str], now: float) -> None:
         """Require tokens if no agent of an older release is left. The leader calls it. Raises NodeError."""

@@ -20,7 +20,7 @@ class KnownCallers:
     """Instances of selected services, and the names of all services. ``changed`` is called on each change."""
 
     def __init__(self, views: Views, changed: Callable[[], None]) -> None:
-        self._held = HeldViews(views, changed)
+        self._held_views = HeldViews(views, changed)
         self._views: dict[str, View] = {}
         """By service. The view of all services has the empty key."""
 
@@ -32,9 +32,9 @@ class KnownCallers:
         if everyone:
             wanted[""] = ("catalog.services", {})
         for key in self._views.keys() - wanted.keys():
-            self._held.release(self._views.pop(key))
+            self._held_views.release(self._views.pop(key))
         for key in wanted.keys() - self._views.keys():
-            self._views[key] = self._held.hold(*wanted[key])
+            self._views[key] = self._held_views.hold(*wanted[key])
 
     def instances(self) -> dict[str, tuple[str, ...]]:
         """Return the known instances by service."""
@@ -47,7 +47,7 @@ class KnownCallers:
 
     def close(self) -> None:
         """Release all views."""
-        self._held.release_all()
+        self._held_views.release_all()
 
 
 def _instances(view: View) -> tuple[str, ...]:

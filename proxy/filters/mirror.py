@@ -23,7 +23,7 @@ from raftstate.model.request_tests import RequestTests
 
 BODY_BYTES_MAX: Final = 64 * 1024
 """Requests with a longer body are not mirrored."""
-MARK: Final = b"x-lictor-copy-of"
+MIRROR_HEADER: Final = b"x-lictor-copy-of"
 """Names the service that a mirrored request was meant for. Such a request is not mirrored again."""
 _NOT_MIRRORED: Final = HeaderNames((b"content-length", b"expect"))
 
@@ -40,7 +40,7 @@ class MirrorFilter(Filter):
         clock: Callable[[], float],
     ) -> None:
         """``clock`` returns Unix time."""
-        self._mark = headers_of([(MARK, service.encode())])
+        self._mark = headers_of([(MIRROR_HEADER, service.encode())])
         self._rules = [
             (mirror, Conditions(mirror.match), entry.until) for entry in entries for mirror in entry.mirrors
         ]
@@ -50,7 +50,7 @@ class MirrorFilter(Filter):
         of_route = exchange.route.mirrors if exchange.route is not None else ()
         if not (of_route or self._rules):
             return
-        if exchange.upgrade or exchange.method == b"CONNECT" or exchange.headers.values_folded(MARK):
+        if exchange.upgrade or exchange.method == b"CONNECT" or exchange.headers.values_folded(MIRROR_HEADER):
             return
         now, request = self._clock(), exchange.request()
         services = [

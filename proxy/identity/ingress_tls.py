@@ -230,7 +230,9 @@ class IngressCertificates:
             certificate: self._loaded[certificate] for certificate in tls.certificates if certificate in self._loaded
         }
         self._served = list(self._loaded.values())
-        self._places = {name: at for at, served in reversed(list(enumerate(self._served))) for name in served.names}
+        self._index_by_name = {
+            name: at for at, served in reversed(list(enumerate(self._served))) for name in served.names
+        }
         self._alternatives = _alternatives(self._served)
         self._combined: dict[tuple[_Loaded, ...], ssl.SSLContext] = {}
         self._selector.certificates = self
@@ -280,8 +282,8 @@ class IngressCertificates:
 
     def index_for(self, name: str) -> int:
         """Return the index of the certificate for ``name``: the first exact match, else a wildcard match, else 0."""
-        found = self._places.get(name)
-        return found if found is not None else self._places.get("*." + name.partition(".")[2], 0)
+        found = self._index_by_name.get(name)
+        return found if found is not None else self._index_by_name.get("*." + name.partition(".")[2], 0)
 
     def choose(self, connection: Any, name: str | None) -> None:
         """Select a connection's certificate by its SNI."""
@@ -296,9 +298,9 @@ class IngressCertificates:
 
     def _context_for(self, name: str, first: _Loaded) -> ssl.SSLContext:
         """Return a context with a name's certificates of all key types. OpenSSL picks one for the client."""
-        if name not in self._places:
+        if name not in self._index_by_name:
             wildcard = "*." + name.partition(".")[2]
-            name = wildcard if wildcard in self._places else min(first.names, default="")
+            name = wildcard if wildcard in self._index_by_name else min(first.names, default="")
         others = [item for item in self._alternatives.get(name, ()) if time.time() < item.not_after_s]
         if not others:
             return first.context

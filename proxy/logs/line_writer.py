@@ -95,7 +95,7 @@ class LineWriter:
         self._changed = threading.Condition()
         """Guards the attributes below."""
         self._lines: list[bytes] = []
-        self._held = 0
+        self._buffered_bytes = 0
         """Bytes that are queued or being written."""
         self._thread: threading.Thread | None = None
         self._idle = self._flush_requested = self._closed = False
@@ -113,14 +113,14 @@ class LineWriter:
     def put(self, lines: bytes) -> None:
         """Queue complete lines. Never blocks on the sink, and never raises."""
         with self._changed:
-            if self._closed or self._held > self._held_bytes_max:
+            if self._closed or self._buffered_bytes > self._held_bytes_max:
                 self._drop(lines.count(b"\n"), "they could not be written fast enough")
                 return
             if self._thread is None and not self._start():
                 self._drop(lines.count(b"\n"), "the writer thread could not be started")
                 return
             self._lines.append(lines)
-            self._held += len(lines)
+            self._buffered_bytes += len(lines)
             if self._idle:
                 self._idle = False
                 self._changed.notify_all()
@@ -130,7 +130,7 @@ class LineWriter:
         with self._changed:
             self._flush_requested = True
             self._changed.notify_all()
-            self._changed.wait_for(lambda: not self._held, timeout_s)
+            self._changed.wait_for(lambda: not self._buffered_bytes, timeout_s)
             self._flush_requested = False
 
     def close(self) -> None:
@@ -166,7 +166,7 @@ class LineWriter:
             for line in lines or [b""]:
                 self._write(line)
             with self._changed:
-                self._held -= sum(map(len, lines))
+                self._buffered_bytes -= sum(map(len, lines))
                 self._changed.notify_all()
         self.sink.close()
 

@@ -80,7 +80,7 @@ class SpanExporter:
         self._headers = {**dict(headers), "Content-Type": "application/json", "User-Agent": "lictor"}
         self._tasks = tasks
         self._waiting: deque[bytes] = deque()
-        self._held = 0
+        self._buffered_bytes = 0
         self._export_task: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
         self._closing = asyncio.Event()
@@ -107,12 +107,12 @@ class SpanExporter:
         if self._closing.is_set():
             self.dropped_by[STOPPING] += 1
             return
-        if len(self._waiting) >= SPANS_MAX or self._held >= SPANS_MAX_BYTES:
+        if len(self._waiting) >= SPANS_MAX or self._buffered_bytes >= SPANS_MAX_BYTES:
             self.dropped_by[FULL] += 1
             return
         span = encode_span(entry, trace, time.time_ns())
         self._waiting.append(span)
-        self._held += len(span)
+        self._buffered_bytes += len(span)
         if self._export_task is None:
             self._export_task = self._tasks.spawn(self._export())
         elif len(self._waiting) >= SPANS_PER_BATCH:
@@ -129,7 +129,7 @@ class SpanExporter:
             await asyncio.gather(task, return_exceptions=True)
         self.dropped_by[STOPPING] += len(self._waiting)
         self._waiting.clear()
-        self._held = 0
+        self._buffered_bytes = 0
         session, self._session = self._session, None
         if session is not None:
             await session.close()
@@ -142,7 +142,7 @@ class SpanExporter:
                     self._hurry.clear()
                     await _until(self._closing if self._closing.is_set() else self._hurry, EXPORT_S)
                 batch = [self._waiting.popleft() for _ in range(min(SPANS_PER_BATCH, len(self._waiting)))]
-                self._held -= sum(map(len, batch))
+                self._buffered_bytes -= sum(map(len, batch))
                 await self._deliver(batch)
         finally:
             self._export_task = None

@@ -1,7 +1,7 @@
 """A client's HTTP connection.
 
-Plain requests are served here, one at a time. The first request that is not plain hands the connection over to
-aiohttp's protocol permanently.
+This fast path serves plain requests (as :mod:`node.http.front.heads` defines them), one at a time. Any other request
+hands the connection over to aiohttp's protocol permanently.
 """
 
 from __future__ import annotations
