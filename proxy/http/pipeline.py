@@ -131,7 +131,7 @@ class Pipeline:
             resume(exchange, verdict)
 
     def request_trailers(self, exchange: Exchange, trailers: list[Any]) -> list[Any]:
-        """Return the trailers to forward. Untyped fields keep HTTP/2's never-indexed mark in compiled code."""
+        """Return the trailers to forward. They are ``Any`` so that compiled code keeps HPACK's never-indexed flag."""
         if not trailers or not exchange.keep_trailers:
             return []
         for item in self._trailer:

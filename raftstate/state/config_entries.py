@@ -89,7 +89,7 @@ def all_entries(store: Store) -> dict[tuple[str, str], dict[str, Any]]:
 
 
 def require_together(step: Step, changes: Changes, entries: Entries) -> None:
-    """Reject changes that would break a service's plan which compiles with the current ``entries``."""
+    """Reject changes that would break a discovery chain that is valid under the current ``entries``."""
     if problem := problem_together(changes, entries, datacenter_of(step.store)):
         raise Refused(INVALID, problem)
 

@@ -274,8 +274,8 @@ def find_exact(store: Store, source: str, destination: str) -> list[Intention]:
     A plain reference matches a service first, then an instance ID, whether or not it is still registered.
     """
     found: dict[int, list[Intention]] = {}
-    for source_service, source_name in _readings(source):
-        for destination_service, destination_name in _readings(destination):
+    for source_service, source_name in _interpretations(source):
+        for destination_service, destination_name in _interpretations(destination):
             for key, row in store.intentions.by_names.get((source_name, destination_name), {}).items():
                 source_fit = _fit(source_service, key[0])
                 destination_fit = _fit(destination_service, key[2])
@@ -284,7 +284,7 @@ def find_exact(store: Store, source: str, destination: str) -> list[Intention]:
     return sorted(found[min(found)], key=intention_key) if found else []
 
 
-def _readings(reference: str) -> list[tuple[str | None, str]]:
+def _interpretations(reference: str) -> list[tuple[str | None, str]]:
     """Return the possible interpretations of a reference, as (service or None, name)."""
     service, colon, instance = reference.partition(":")
     plain: list[tuple[str | None, str]] = [(None, reference)]

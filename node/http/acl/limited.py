@@ -30,22 +30,22 @@ class _Readable(Mapping[str, T]):
     """The services or checks of this node that a token may read."""
 
     def __init__(self, held: Mapping[str, T], reader: Reader) -> None:
-        self._held, self._reader = held, reader
+        self._all, self._reader = held, reader
 
-    def _sees(self, one: T) -> bool:
+    def _may_read(self, one: T) -> bool:
         row = one.row
         if isinstance(row, Check):
             return sees_instance(self._reader.bearer.authorizer, row.node, row.service_name)
         return self._reader.may("service", row.service)
 
     def __getitem__(self, id: str) -> T:
-        item = self._held[id]
-        if not self._sees(item):
+        item = self._all[id]
+        if not self._may_read(item):
             raise KeyError(id)
         return item
 
     def __iter__(self) -> Iterator[str]:
-        return (id for id, item in self._held.items() if self._sees(item))
+        return (id for id, item in self._all.items() if self._may_read(item))
 
     def __len__(self) -> int:
         return sum(1 for _ in self)
@@ -76,13 +76,13 @@ class ReadableTraffic(MeshView):
         if wait_s:
             await self._reader.renew()
         seen = {
-            "Pairs": [row for row in value["Pairs"] if self._sees("service", row["Source"], row["Destination"])],
+            "Pairs": [row for row in value["Pairs"] if self._may_read("service", row["Source"], row["Destination"])],
             "Sidecars": [
                 self._sidecar(row)
                 for row in value["Sidecars"]
-                if self._sees("node", row["Node"]) and self._sees("service", row["Service"])
+                if self._may_read("node", row["Node"]) and self._may_read("service", row["Service"])
             ],
-            "Silent": [node for node in value["Silent"] if self._sees("node", node)],
+            "Silent": [node for node in value["Silent"] if self._may_read("node", node)],
         }
         self.filtered = any(len(rows) < len(value[name]) for name, rows in seen.items())
         return index, value | seen
@@ -94,9 +94,9 @@ class ReadableTraffic(MeshView):
 
     def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return a sidecar's state. Its failures and dependencies may name any service, node or entry."""
-        seen = row | {"LeftOut": [item for item in row["LeftOut"] if self._sees("service", item["Service"])]}
+        seen = row | {"LeftOut": [item for item in row["LeftOut"] if self._may_read("service", item["Service"])]}
         is_unrestricted = self._reader.may_all("service", "node") and self._reader.may("mesh", "")
         return seen if is_unrestricted else seen | {"Observations": None, "Dependencies": None}
 
-    def _sees(self, resource: str, *names: str) -> bool:
+    def _may_read(self, resource: str, *names: str) -> bool:
         return all(self._reader.may(resource, name) for name in names)
