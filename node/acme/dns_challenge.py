@@ -14,6 +14,7 @@ from contextlib import asynccontextmanager, suppress
 import dns.asyncquery
 import dns.exception
 import dns.message
+import dns.name
 import dns.rcode
 import dns.rdatatype
 import dns.tsig
@@ -83,8 +84,10 @@ async def update(settings: DynamicUpdate, secret: str, action: str, name: str, v
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
         addresses = [str(one[4][0]) for one in found]
-        zone = settings.zone or await _zone_of(name, addresses, port)
         key = dns.tsig.Key(settings.key_name, secret, settings.algorithm or "hmac-sha256")
+        zone = settings.zone or await _zone_of(name, key, addresses, port)
+        if not dns.name.from_text(name).is_subdomain(dns.name.from_text(zone)):
+            raise ValueError(f"that name is not in the zone {zone}: correct Zone, or remove it")
         message = dns.update.UpdateMessage(zone, keyring=key)
         if action == PRESENT:
             message.add(name, TTL_S, "TXT", f'"{value}"')
@@ -98,16 +101,22 @@ async def update(settings: DynamicUpdate, secret: str, action: str, name: str, v
         raise OrderError(f"{text}: check the key and the zone's update policy", refused=False)
 
 
-async def _zone_of(name: str, addresses: list[str], port: int) -> str:
-    response = await _query(dns.message.make_query(name, "SOA"), addresses, port)
+async def _zone_of(name: str, key: dns.tsig.Key, addresses: list[str], port: int) -> str:
+    query = dns.message.make_query(name, "SOA")
+    query.use_tsig(key)  # the server may select a view, or allow queries, by the key
+    response = await _query(query, addresses, port)
     parent = name.partition(".")[2]
     if parent and any(records.rdtype == dns.rdatatype.CNAME for records in response.answer):
         # The response describes the CNAME's target. A CNAME is never at a zone's apex, so its parent is in its zone.
-        return await _zone_of(parent, addresses, port)
+        return await _zone_of(parent, key, addresses, port)
     for records in (*response.answer, *response.authority):
         if records.rdtype == dns.rdatatype.SOA:
             return records.name.to_text()
-    raise ValueError("the server has no zone for that name: check Server, or set Zone")
+    for records in response.authority:
+        if records.rdtype == dns.rdatatype.NS and records.name != dns.name.root:
+            raise ValueError(f"{records.name} is delegated to {records[0]}: set Server to that zone's primary server")
+    code = dns.rcode.to_text(response.rcode())
+    raise ValueError(f"the server has no zone for that name ({code}): check Server, or set Zone")
 
 
 async def _query(message: dns.message.Message, addresses: list[str], port: int) -> dns.message.Message:
