@@ -5,6 +5,7 @@ Sources: the Fetch standard (CORS protocol), and the CORS filter of Kubernetes' 
 
 from __future__ import annotations
 
+import re
 from typing import Final
 
 from proxy.message.headers import Field, HeaderNames, Headers, headers_of
@@ -13,6 +14,7 @@ from raftstate.model.route_filters import Cors
 _CORS_HEADERS: Final = HeaderNames((), prefixes=(b"access-control-",))
 _VARY: Final = headers_of([(b"vary", b"Origin")])
 _DEFAULT_PORTS: Final = {b"http": b"80", b"https": b"443"}
+_HOSTNAME: Final = re.compile(rb"[a-z0-9_-]+(?:\.[a-z0-9_-]+)*\.?")
 
 
 def _parts(origin: bytes) -> tuple[bytes, bytes, bytes]:
@@ -46,7 +48,10 @@ class CorsPolicy:
             return bool(origin) and not (self._credentials and origin == b"null")
         scheme, host, port = _parts(origin)
         for allowed_scheme, allowed, allowed_port in self._origins:
-            matches = host.endswith(allowed[1:]) if allowed.startswith(b"*") else host == allowed
+            if allowed.startswith(b"*"):
+                matches = host.endswith(allowed[1:]) and _HOSTNAME.fullmatch(host) is not None
+            else:
+                matches = host == allowed
             if matches and scheme == allowed_scheme and port == allowed_port:
                 return True
         return False

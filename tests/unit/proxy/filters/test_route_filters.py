@@ -35,7 +35,8 @@ async def test_preflights_need_no_jwt_and_a_401_has_cors_headers(case) -> None:
         assert (allowed.status, allowed.headers["access-control-allow-origin"]) == (204, APP)
         assert allowed.headers["access-control-allow-methods"] == "PUT"
         assert allowed.headers["access-control-allow-headers"] == "Authorization"
-        for origin in ("https://evilshop.example", "http://app.shop.example", f"{APP}:8443", "null"):
+        malformed = ("https://evil.example/.shop.example", "https://.shop.example", "https://a@b.shop.example")
+        for origin in ("https://evilshop.example", "http://app.shop.example", f"{APP}:8443", "null", *malformed):
             denied = await s.request(method="OPTIONS", origin=origin, access_control_request_method="PUT")
             assert (denied.status, denied.headers.get("access-control-allow-origin")) == (403, None)
         rejected = await s.request(method="PUT", origin=APP)
