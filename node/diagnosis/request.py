@@ -6,10 +6,13 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
+from msgspec.structs import replace
+
 from node.diagnosis.certificates import covers as certificate_covers
 from node.diagnosis.objects import LISTENER, ObjectState
 from raftstate.chain.gateway_routes import covers
-from raftstate.model.plan import GatewayRule, Match, Plan, Route
+from raftstate.model.plan import Backend, GatewayRule, Match, Plan, ResolverNode, Route
+from raftstate.model.route_filters import RouteFilters
 from raftstate.model.wire import Wire, consul_name
 
 
@@ -62,8 +65,8 @@ def certificate_for(url: Url, certificates: Iterable[ObjectState]) -> ObjectStat
     return next(valid, None)
 
 
-def rule_for(url: Url, method: str, plan: Plan) -> tuple[str, int, GatewayRule] | None:
-    """Return the route, rule number and rule that match a request with no extra headers."""
+def rule_for(url: Url, method: str, plan: Plan) -> tuple[str, int, GatewayRule, Match] | None:
+    """Return the route, rule number, rule and match that select a request with no extra headers."""
     # Imported late: agents do not route requests.
     from proxy.matching.conditions import DecodedRequest
     from proxy.message.head import RequestView
@@ -76,14 +79,29 @@ def rule_for(url: Url, method: str, plan: Plan) -> tuple[str, int, GatewayRule] 
     match = index.find(DecodedRequest(RequestView(method.encode(), url.target.encode(), headers)))
     if match is None:
         return None
-    return match.route, plan.http_routes[match.route].rules.index(match.rule) + 1, match.rule
+    return match.route, plan.http_routes[match.route].rules.index(match.rule) + 1, match.rule, match.match
+
+
+def forwarded_target(url: Url, rule: GatewayRule, match: Match, backend: Backend) -> str | None:
+    """Return the path and query that a backend receives; None if the path would escape a rewrite's new prefix."""
+    # Imported late: agents do not route requests.
+    from proxy.http.errors import BadRequest
+    from proxy.http.rewrite import rewritten
+    from proxy.router.route import Destination, HeaderEdits, PlanRoute
+
+    route = PlanRoute(Destination((), ResolverNode(""), "", backend.service, ""), HeaderEdits())
+    route.add_gateway_rule(replace(rule.action, match=match), rule.filters, backend)
+    try:
+        return rewritten(url.target.encode(), route.rewrites).decode(errors="replace")
+    except BadRequest:
+        return None
 
 
 def filters_of(rule: GatewayRule, plan: Plan) -> list[str]:
     """Return the names of the settings that a rule applies to its requests."""
     plain = Route(Match(), "")
     fields = [name for name in Route.__struct_fields__ if name not in ("match", "next_node", "jwt")]
-    found = [
-        consul_name(name.removesuffix("_s")) for name in fields if getattr(rule.action, name) != getattr(plain, name)
-    ]
+    used = [name for name in fields if getattr(rule.action, name) != getattr(plain, name)]
+    used += [name for name in RouteFilters.__struct_fields__ if any(getattr(one, name) for one in rule.all_filters)]
+    found = [consul_name(name.removesuffix("_s")) for name in dict.fromkeys(used)]
     return (["JWT"] if (plan.jwt if rule.listener_jwt else rule.action.jwt) else []) + found

@@ -109,8 +109,8 @@ async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamRespon
     except ValueError as error:
         raise BadRequest(f"url is invalid: {error}") from None
 
-    async def explain_calls(gateway: str, service: str) -> tuple[Facts, Reason]:
-        return await explained(ctx, (gateway, ""), (service, ""), (method, url.target), tokens=False)
+    async def explain_calls(gateway: str, service: str, target: str) -> tuple[Facts, Reason]:
+        return await explained(ctx, (gateway, ""), (service, ""), (method, target), tokens=False)
 
     steps, reason = await explain_url(ctx, url, method, explain_calls)
     return json_response(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping
 
 from node.diagnosis.objects import WORKING, ObjectState
-from node.diagnosis.request import Step, Url, certificate_for, filters_of, listeners_for, rule_for
+from node.diagnosis.request import Step, Url, certificate_for, filters_of, forwarded_target, listeners_for, rule_for
 from node.http.context import Context
 from node.http.endpoints.mesh_status import report_of
 from node.mesh.parties import Reason
@@ -13,8 +13,8 @@ from node.mesh.why import CAUSES, NOTHING, Facts
 from raftstate.chain.listener_name import listener_service
 from raftstate.model.plan import Plan
 
-Explain = Callable[[str, str], Awaitable[tuple[Facts, Reason]]]
-"""Diagnoses the calls from a gateway to a service."""
+Explain = Callable[[str, str, str], Awaitable[tuple[Facts, Reason]]]
+"""Diagnoses the calls from a gateway to a service, for a request target."""
 
 
 async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> tuple[list[Step], Reason]:
@@ -59,17 +59,21 @@ async def _follow(
     if (found := rule_for(url, method, plan)) is None:
         text = f"no rule matches {method} {url.host}{url.target}, so the gateway {gateway.name} responds with 404"
         return Reason("route", text, "check the routes' Parents, Hostnames and Matches: lictor status -all")
-    route, number, rule = found
+    route, number, rule, match = found
     steps += (
         Step("rule", f"number {number} of the route {route}"),
         Step("filters", ", ".join(filters_of(rule, plan)) or "none"),
     )
+    backends = [item for item in rule.backends if item.weight]
+    if rule.action.redirect is not None or (backends and all(item.redirect is not None for item in backends)):
+        return Reason(NOTHING, "the gateway responds with a redirect")
     if not rule.backends:
-        if rule.action.redirect is not None:
-            return Reason(NOTHING, "the gateway responds with a redirect")
         return Reason("route", f"rule {number} of the route {route} has no service", "add one to its Services")
-    for backend in [item for item in rule.backends if item.weight]:
-        facts, reason = await explain(gateway.name, backend.service)
+    for backend in [item for item in backends if item.redirect is None]:
+        if (target := forwarded_target(url, rule, match, backend)) is None:
+            text = f"the rewritten path escapes the route's prefix, so the gateway {gateway.name} responds with 400"
+            return Reason("route", text, "send the path without .. segments")
+        facts, reason = await explain(gateway.name, backend.service, target)
         if facts.verdict.allowed:
             steps.append(Step("intention", facts.verdict.intention or "allowed by default"))
         if reason.cause != NOTHING:

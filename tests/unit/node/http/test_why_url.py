@@ -1,0 +1,70 @@
+"""``lictor why URL`` applies a rule's rewrites and redirects as the gateway does."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace as Fake
+from typing import Any
+
+import pytest
+
+from node.diagnosis.objects import WORKING
+from node.diagnosis.request import Step, parse_url
+from node.http.endpoints import why_url
+from node.mesh.parties import Reason
+from node.mesh.why import NOTHING
+from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, Match, Plan, Redirect, Route
+from raftstate.model.route_filters import PathModifier, RouteFilters
+
+REWRITE = RouteFilters(path_rewrite=PathModifier(replace_prefix_match="/v2"))
+
+
+async def follow(
+    backend: Backend, filters: RouteFilters | None = None, path: str = "/api/x?q", **action: Any
+) -> tuple[list[str], str, Reason]:
+    """Return the request targets that are diagnosed at the service, the filters that are listed, and the result."""
+    rule = GatewayRule((Match(path_prefix="/api"),), Route(Match(), "", **action), (backend,), filters=filters)
+    plan = Plan("edge", http_routes={"shop": GatewayRoute(("*",), (rule,))})
+    targets: list[str] = []
+    steps: list[Step] = []
+
+    async def query(*_: object) -> Any:
+        return Fake(decode=lambda _: plan)
+
+    async def explain(_gateway: str, _service: str, target: str) -> Any:
+        targets.append(target)
+        return Fake(verdict=Fake(allowed=False), callees=()), Reason(NOTHING, "")
+
+    ctx: Any = Fake(agent=Fake(options=Fake(datacenter="dc1")), unfiltered=Fake(query=query))
+    listener: Any = Fake(name="web", state=WORKING, parents=["edge"], details={"Certificates": []})
+    states: Any = {"edge": Fake(name="edge", state=WORKING)}
+    reason = await why_url._follow(ctx, parse_url(f"http://shop{path}"), "GET", listener, states, steps, explain)
+    return targets, next(step.text for step in steps if step.name == "filters"), reason
+
+
+@pytest.mark.parametrize(
+    ("backend", "settings", "target", "filters"),
+    [
+        (Backend("api"), {}, "/api/x?q", "none"),
+        (Backend("api"), {"prefix_rewrite": "/v1"}, "/v1/x?q", "PrefixRewrite"),
+        (Backend("api"), {"filters": REWRITE}, "/v2/x?q", "PathRewrite"),
+        (Backend("api", filters=REWRITE), {"prefix_rewrite": "/v1"}, "/v2/x?q", "PrefixRewrite, PathRewrite"),
+    ],
+)
+async def test_the_service_is_diagnosed_with_the_rewritten_path(
+    backend: Backend, settings: dict[str, Any], target: str, filters: str
+) -> None:
+    assert (await follow(backend, **settings))[:2] == ([target], filters)
+
+
+async def test_a_service_is_not_diagnosed_if_its_requests_are_redirected() -> None:
+    redirect = Redirect(hostname="other")
+    for targets, _, reason in (
+        await follow(Backend("api", redirect=redirect)),
+        await follow(Backend("api"), redirect=redirect),
+    ):
+        assert (targets, reason.text) == ([], "the gateway responds with a redirect")
+
+
+async def test_a_path_that_escapes_the_new_prefix_is_reported() -> None:
+    targets, _, reason = await follow(Backend("api"), REWRITE, "/api../x")
+    assert (targets, reason.cause) == ([], "route")
