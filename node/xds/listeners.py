@@ -352,8 +352,9 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
         },
     }
     # No trailers if authorization depends on headers, because they arrive after the decision.
-    # Nor if claim headers are removed, because some servers present trailers as headers.
-    trailers = not access.headers and not claim_headers.protected(snapshot)
+    # Some servers present trailers as headers, so a trailer could also forge a claim header or override the method.
+    by_method = any(permission.http.methods for decision in access.decisions for permission in decision.permissions)
+    trailers = not (access.headers or by_method or claim_headers.protected(snapshot))
     more["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=trailers)
     more |= own_tracing(snapshot.self)
     options: Rule = {"max_headers_count": http1.REQUEST_FIELDS_MAX}

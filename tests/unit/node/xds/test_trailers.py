@@ -1,4 +1,4 @@
-"""Envoy removes forged claim headers only from the head of a request, so it must not forward trailers."""
+"""Envoy checks only the head of a request, so it must drop trailers that could bypass those checks."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import pytest
 
 from node.xds import types
 from node.xds.resources import resources
+from raftstate.model.intention import HTTPMatch, Intention, Permission
 from raftstate.model.sidecar import CallerTrust
 from tests.support.xds import make_snapshot
 
@@ -15,5 +16,14 @@ from tests.support.xds import make_snapshot
 @pytest.mark.parametrize(("claim_headers", "enabled"), [((), True), (("x-user",), False)])
 def test_trailers_are_forwarded_unless_the_service_has_claim_headers(claim_headers, enabled) -> None:
     snapshot = make_snapshot(protocol="http", trust=CallerTrust(claim_headers=claim_headers))
+    listener = resources(snapshot)[types.LISTENER][types.MESH_LISTENER]
+    assert f'"enable_trailers": {json.dumps(enabled)}' in json.dumps(listener, default=str)
+
+
+@pytest.mark.parametrize("action", ["allow", "deny"])
+@pytest.mark.parametrize(("methods", "enabled"), [((), True), (("DELETE",), False)])
+def test_trailers_cannot_override_a_method_that_permissions_match(action, methods, enabled) -> None:
+    permissions = (Permission(action, HTTPMatch(path_prefix="/", methods=methods)),)
+    snapshot = make_snapshot(Intention("web", "backend", permissions=permissions), protocol="http")
     listener = resources(snapshot)[types.LISTENER][types.MESH_LISTENER]
     assert f'"enable_trailers": {json.dumps(enabled)}' in json.dumps(listener, default=str)
