@@ -18,7 +18,7 @@ from cli.errors import UsageError
 from node.input.given_entries import stored_entry
 from raftstate.chain import INTENTIONS, KINDS, stored_kinds
 from raftstate.chain.form import converted, shape_of
-from raftstate.chain.given import given_entry
+from raftstate.chain.given import normalized_entry
 from raftstate.chain.key_material import without_secrets
 from raftstate.chain.kinds import unknown_kind
 from raftstate.chain.parts import input_problems_of
@@ -139,7 +139,7 @@ class _InvalidRow(ValueError):
 
 def _typed(value: Mapping[str, Any], kind: type[Any], name: str) -> Any:
     """Convert a mapping with case-insensitive keys to a struct. Raises BadEntry, which names the field."""
-    return converted(given_entry(value, shape_of(kind), name, name), kind, name, name)
+    return converted(normalized_entry(value, shape_of(kind), name, name), kind, name, name)
 
 
 def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStored) -> DesiredState:

@@ -15,8 +15,10 @@ STILL_RUNNING_AFTER_S = 1.0
 def processes_listening(port: int) -> list[psutil.Process]:
     """Return the processes that listen on a TCP port; none if they run in another container or belong to another
     user."""
-    listening = [one for one in psutil.net_connections("tcp") if one.status == psutil.CONN_LISTEN]
-    pids = {one.pid for one in listening if tuple(one.laddr)[1:2] == (port,)}
+    listening = [
+        connection for connection in psutil.net_connections("tcp") if connection.status == psutil.CONN_LISTEN
+    ]
+    pids = {item.pid for item in listening if tuple(item.laddr)[1:2] == (port,)}
     found = []
     for pid in pids - {None}:
         try:

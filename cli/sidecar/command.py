@@ -103,7 +103,7 @@ def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService
 def _has_check(api: Api, instance: str, *names: str) -> bool:
     """Return whether the instance has a check that an earlier run with ``-register`` left behind."""
     checks = api.get("/v1/agent/checks").json().values()
-    return any(one["ServiceID"] == instance and one["Name"] in names for one in checks)
+    return any(check["ServiceID"] == instance and check["Name"] in names for check in checks)
 
 
 def _app_check(entry: ProxyService) -> dict[str, Any]:
@@ -150,7 +150,7 @@ def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
 def _report_dropped(row: dict[str, Any] | None, upstreams: tuple[UpstreamSpec, ...]) -> None:
     """Warn about registered upstreams that this run removes."""
     before = ((row or {}).get("Proxy") or {}).get("Upstreams") or ()
-    names = {one.get("UpstreamName") or one.get("DestinationName") for one in before}
+    names = {item.get("UpstreamName") or item.get("DestinationName") for item in before}
     if dropped := sorted(names - {spec.name for spec in upstreams}):
         note(f"Warning: these upstreams are removed from the sidecar's registration: {', '.join(dropped)}")
 
@@ -274,10 +274,10 @@ def env(args: Args) -> None:
 
     upstreams = (registration.get("Proxy") or {}).get("Upstreams") or ()
     addresses = {
-        str(one.get("UpstreamName") or one["DestinationName"]): address_for_app(
-            one.get("LocalBindAddress") or LOOPBACK, int(one["LocalBindPort"])
+        str(upstream.get("UpstreamName") or upstream["DestinationName"]): address_for_app(
+            upstream.get("LocalBindAddress") or LOOPBACK, int(upstream["LocalBindPort"])
         )
-        for one in upstreams
+        for upstream in upstreams
     }
     print("\n".join(shell_exports(environment(addresses))))
 

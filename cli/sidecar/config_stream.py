@@ -21,7 +21,7 @@ from cli.sidecar.probes import Prober
 from cli.sidecar.startup import waiting_text
 from cli.sidecar.traffic_reports import TrafficReports
 from proxy.net.light_aiohttp import aiohttp
-from raftstate.model.reason_codes import REASON_HEADER, STREAM_HELD, TOKEN_UNVERIFIED, reason_code
+from raftstate.model.reason_codes import REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
 from raftstate.model.sidecar import SidecarAck, SidecarUpdate
 from raftstate.model.sidecar_changes import DeltaDecoder
 from raftstate.model.wire import to_json
@@ -36,7 +36,7 @@ REPLACES_HEADER = "X-Lictor-Replaces"
 REPLACED_HEADER = "X-Lictor-Replaced"
 STARTING_HEADER = "X-Lictor-Starting"
 """Indicates that the sidecar has no configuration yet, so that a cached one is better than none."""
-HELD_WAIT_S = 10.0
+RESERVED_WAIT_S = 10.0
 """How long the agent may keep the stream reserved for another process after that process has exited."""
 ACK_TIMEOUT_S = 5.0
 TAP_BATCH_S = 0.2
@@ -89,7 +89,7 @@ class UpdateStream:
         """Called after each update that the sidecar has applied."""
         self._traffic, self._prober = traffic, trials
         """Their reports and results are sent to the agent with the acknowledgements."""
-        traffic.on_call, trials.on_outcome = self.answer_soon, self._send_fresh_ack
+        traffic.on_call, trials.on_outcome = self.schedule_ack, self._send_fresh_ack
         self._failure_timer: asyncio.TimerHandle | None = None
         """The timer that checks for new failures while traffic is being watched."""
         self._former = FormerInstances()
@@ -118,7 +118,7 @@ class UpdateStream:
                 self._response = await self._dial()
                 return
             except Rejected as error:
-                until = {STREAM_HELD: began + HELD_WAIT_S, TOKEN_UNVERIFIED: deadline}.get(error.reason, began)
+                until = {STREAM_IN_USE: began + RESERVED_WAIT_S, TOKEN_UNVERIFIED: deadline}.get(error.reason, began)
                 if loop.time() >= until:
                     raise
                 if error.reason == TOKEN_UNVERIFIED and not reported:
@@ -171,7 +171,7 @@ class UpdateStream:
                     self.token_error = f"the agent rejects its ACL token: {error}"
                     yield SidecarUpdate(version=self._version, registered=False)
                     self._applied()
-                self.replaced = self.replaced or (self._draining and error.reason == STREAM_HELD)
+                self.replaced = self.replaced or (self._draining and error.reason == STREAM_IN_USE)
             except (Broken, CliError) as error:
                 message = lost or f"lost the agent: {error}"
             except (msgspec.DecodeError, ValueError) as error:
@@ -264,7 +264,7 @@ class UpdateStream:
         else:
             self._ack_task.add_done_callback(lambda _: None if self._ack_task is None else self._acknowledge())
 
-    def answer_soon(self) -> None:
+    def schedule_ack(self) -> None:
         """Schedule an acknowledgement shortly, batching what accumulates until then."""
         asyncio.get_running_loop().call_later(TAP_BATCH_S, self._send_fresh_ack)
 

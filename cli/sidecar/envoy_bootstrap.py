@@ -84,7 +84,7 @@ def bootstrap(
         static["clusters"].append(_static_cluster(ADMIN_CLUSTER, admin.host, admin.port))
     if metrics.backend_port:
         static["clusters"].append(_static_cluster(METRICS_CLUSTER, LOOPBACK, metrics.backend_port))
-    made: dict[str, Any] = {
+    built: dict[str, Any] = {
         "node": {
             "id": row["ID"],
             "cluster": row["Proxy"]["DestinationServiceName"],
@@ -101,7 +101,7 @@ def bootstrap(
         "layered_runtime": {"layers": [{"name": "lictor", "static_layer": RUNTIME}]},
         "static_resources": {name: value for name, value in static.items() if value},
     }
-    return made | _statistics(config) | _tracing(config)
+    return built | _statistics(config) | _tracing(config)
 
 
 def _ads() -> dict[str, Any]:
@@ -222,10 +222,10 @@ def _statistics(config: Mapping[str, Any]) -> dict[str, Any]:
     found: dict[str, Any] = {"stats_sinks": sinks} if sinks else {}
     if interval := config.get("envoy_stats_flush_interval"):
         found["stats_flush_interval"] = str(interval)
-    if given := _json_object(config, "envoy_stats_config_json"):
-        found["stats_config"] = given
+    if provided := _json_object(config, "envoy_stats_config_json"):
+        found["stats_config"] = provided
     elif tags := config.get("envoy_stats_tags"):
-        found["stats_config"] = {"stats_tags": [_tag(str(one)) for one in tags], "use_all_default_tags": True}
+        found["stats_config"] = {"stats_tags": [_tag(str(tag)) for tag in tags], "use_all_default_tags": True}
     return found
 
 
@@ -252,8 +252,8 @@ def _sink_address(key: str, url: str) -> dict[str, Any]:
 
 
 def _tracing(config: Mapping[str, Any]) -> dict[str, Any]:
-    given = _json_object(config, "envoy_tracing_json")
-    return {"tracing": given} if given else {}
+    provided = _json_object(config, "envoy_tracing_json")
+    return {"tracing": provided} if provided else {}
 
 
 def _metrics_listeners(config: Mapping[str, Any], metrics: MetricsEndpoint) -> list[dict[str, Any]]:
@@ -292,10 +292,10 @@ def _page_listener(
 
 
 def _server_tls(metrics: MetricsEndpoint) -> dict[str, Any]:
-    given = metrics.cert_file, metrics.key_file, metrics.ca_file or metrics.ca_path
-    if not any(given):
+    provided = metrics.cert_file, metrics.key_file, metrics.ca_file or metrics.ca_path
+    if not any(provided):
         return {}
-    if not all(given):
+    if not all(provided):
         raise CliError("TLS for Prometheus needs -prometheus-cert-file, -prometheus-key-file, and a CA file or path")
     trusted = {"filename": metrics.ca_file} if metrics.ca_file else {"filename": metrics.ca_path}
     certificate = {
@@ -324,7 +324,7 @@ def _json_list(config: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
         found = json.loads(text if text.startswith("[") else f"[{text}]")
     except ValueError as error:
         raise CliError(f"{key} is not JSON: {error}") from None
-    if not all(isinstance(one, dict) for one in found):
+    if not all(isinstance(item, dict) for item in found):
         raise CliError(f"{key} must consist of JSON objects")
     return list(found)
 

@@ -150,10 +150,11 @@ class EnvoyRun:
         service, instance = proxy["DestinationServiceName"], proxy["DestinationServiceID"]
         say(f"Envoy of {service} ({instance}) {READY}, pid {os.getpid()}")
         say(f"  public    {host_port(self.plan.mesh_address, row['Port'])}")
-        for one in proxy["Upstreams"] or ():
-            name = one.get("UpstreamName") or one["DestinationName"]
-            host = one.get("LocalBindAddress") or LOOPBACK
-            say(f"  upstream  {name} -> {host_port('localhost' if host == LOOPBACK else host, one['LocalBindPort'])}")
+        for upstream in proxy["Upstreams"] or ():
+            name = upstream.get("UpstreamName") or upstream["DestinationName"]
+            host = upstream.get("LocalBindAddress") or LOOPBACK
+            address = host_port("localhost" if host == LOOPBACK else host, upstream["LocalBindPort"])
+            say(f"  upstream  {name} -> {address}")
         say(f"  admin     http://{self._admin_address()}/")
         if remark := unsupported_envoy(await self._version(admin)):
             say(f"Warning: {remark}: {envoy_install_command()}")

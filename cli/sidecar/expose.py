@@ -31,14 +31,14 @@ def expose(args: Args) -> None:
     found = api.get(f"/v1/config/{INGRESS_GATEWAY.name}/{quote(gateway)}", allow_404=True)
     entry: dict[str, Any] = {"Kind": INGRESS_GATEWAY.name, "Name": gateway} if found.status == 404 else found.json()
     listeners: list[dict[str, Any]] = entry.setdefault("Listeners", [])
-    listener = next((one for one in listeners if one["Port"] == number), None)
+    listener = next((item for item in listeners if item["Port"] == number), None)
     if listener is None:
         listener = {"Port": number, "Protocol": protocol, "Services": []}
         listeners.append(listener)
     elif (listener.get("Protocol") or "tcp").lower() != protocol:
         raise CliError(f"the listener on port {number} uses {listener.get('Protocol') or 'tcp'}, not {protocol}")
     exposed = {"Name": service, "Hosts": args.many("host")}
-    listener["Services"] = [*(one for one in listener["Services"] if one["Name"] != service), exposed]
+    listener["Services"] = [*(item for item in listener["Services"] if item["Name"] != service), exposed]
     if not api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
         raise CliError(f"{INGRESS_GATEWAY.name} {gateway} was changed concurrently: try again")
     say(f'Successfully updated config entry for ingress service "{gateway}"')

@@ -24,7 +24,7 @@ class FormerInstances:
 
     def follow(self, upstreams: Iterable[SidecarUpstream]) -> None:
         """Record the current upstreams."""
-        before, self._now = self._now, {each.name: each for each in upstreams}
+        before, self._now = self._now, {upstream.name: upstream for upstream in upstreams}
         for name, now in self._now.items():
             if self._service.get(name) != now.service:  # the sidecar has closed all calls to the previous service
                 self._service[name] = now.service
@@ -32,10 +32,10 @@ class FormerInstances:
             elif (last := before.get(name)) is not now:
                 left = self._left[name] | (by_key(_removed(last, now)) if last is not None else {})
                 ended = by_key(now.deregistered)
-                left = {key: one for key, one in left.items() if key not in ended}
+                left = {key: item for key, item in left.items() if key not in ended}
                 if left:  # usually empty, which avoids scanning thousands of current endpoints
                     led_to = by_key(chain(now.endpoints, *now.targets.values()))
-                    left = {key: one for key, one in left.items() if key not in led_to}
+                    left = {key: item for key, item in left.items() if key not in led_to}
                 while len(left) > FORMER_ENDPOINTS_MAX:
                     del left[next(iter(left))]
                 self._left[name] = left
@@ -49,8 +49,8 @@ def _removed(before: SidecarUpstream, after: SidecarUpstream) -> Iterator[Endpoi
     """Yield the instances that were removed from any instance list between ``before`` and ``after``."""
     lists = [(before.endpoints, after.endpoints)]
     changed = changed_items(before.targets, after.targets)
-    lists += [(before.targets[id], each or ()) for id, each in changed.items() if id in before.targets]
+    lists += [(before.targets[id], item or ()) for id, item in changed.items() if id in before.targets]
     for old, new in lists:
         for at, drop, put in difference(old, new):
             stay = by_key(put)
-            yield from (one for one in old[at : at + drop] if key_of(one) not in stay)
+            yield from (item for item in old[at : at + drop] if key_of(item) not in stay)

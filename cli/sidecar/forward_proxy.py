@@ -29,16 +29,18 @@ def forward_proxy_of(args: Args) -> ForwardProxy | None:
     from proxy.clusters.external.forward_proxy import parse_no_proxy, parse_url
     from proxy.clusters.external.tunnel import read_credentials
 
-    given = args.text("forward-proxy")
-    url = given or os.environ.get("LICTOR_FORWARD_PROXY", "")
+    provided = args.text("forward-proxy")
+    url = provided or os.environ.get("LICTOR_FORWARD_PROXY", "")
     if not url:
         args.refuse(FORWARD_PROXY_FLAGS, "set the proxy's URL with -forward-proxy")
         return None
     try:
         proxy = parse_url(url)
     except ValueError as error:
-        raise UsageError(f"lictor gateway: {'-forward-proxy' if given else 'LICTOR_FORWARD_PROXY'} {error}") from None
-    if given and proxy.credentials:
+        raise UsageError(
+            f"lictor gateway: {'-forward-proxy' if provided else 'LICTOR_FORWARD_PROXY'} {error}"
+        ) from None
+    if provided and proxy.credentials:
         raise UsageError(
             "lictor gateway: -forward-proxy must not contain credentials, because every user of this host can read"
             " command lines. Use -forward-proxy-credentials FILE, or put the URL in LICTOR_FORWARD_PROXY"

@@ -14,7 +14,7 @@ from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_of
 from cli.sidecar.gateway_bootstrap import read_bootstrap, render_bootstrap
 from cli.sidecar.registered import kept, registered, sidecar_of
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
-from cli.sidecar.startup import RetryingApi, briefly, is_temporary, note_cached, startup_of
+from cli.sidecar.startup import RetryingApi, is_temporary, note_cached, startup_of, with_short_timeout
 from cli.sidecar.ttl_check import register_check
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import is_ip
@@ -56,11 +56,11 @@ def gateway(args: Args) -> int:
     name = args.words[0] if args.words else args.text("name")
     if not name:
         raise UsageError("lictor gateway: NAME is required; use the name of the gateway's configuration entry")
-    given = args.text("kind")
-    if given and given not in _KINDS:
-        raise UsageError(f"lictor gateway: -kind {given}: must be one of {', '.join(_KINDS)}")
+    provided = args.text("kind")
+    if provided and provided not in _KINDS:
+        raise UsageError(f"lictor gateway: -kind {provided}: must be one of {', '.join(_KINDS)}")
     address = Address(args.text("address"), args.number("port"), args.text("bind-address"))
-    return run_gateway(args, name, args.text("id") or name, address, kind=_KINDS.get(given, ""))
+    return run_gateway(args, name, args.text("id") or name, address, kind=_KINDS.get(provided, ""))
 
 
 def _run_from_bootstrap(args: Args) -> int:
@@ -76,10 +76,10 @@ def _kind_of(api: Api, name: str, last: str) -> str:
     """Return the kind of the configuration entry with this name; an API gateway if there is none. ``last`` is the
     kind that it last ran as, used while no server is reachable.
     """
-    asked = briefly(api) if last else api
+    requested = with_short_timeout(api) if last else api
     try:
         for kind in _KINDS.values():
-            if asked.get(f"/v1/config/{kind}/{quote(name)}", allow_404=True).status != 404:
+            if requested.get(f"/v1/config/{kind}/{quote(name)}", allow_404=True).status != 404:
                 return kind
     except CliError as error:
         if not (last and is_temporary(error)):
@@ -135,13 +135,13 @@ def run_gateway(
         say(f"Connecting to external services through the forward proxy {forward_proxy}")
     if registers:
         definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind}
-        given = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
+        provided = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
         before = {
             key: registration[key]
             for key in ("Address", "Port")
             if registration is not None and registration.get(key)
         }
-        api.put("/v1/agent/service/register", {**kept(registration or {}), **before, **definition, **given})
+        api.put("/v1/agent/service/register", {**kept(registration or {}), **before, **definition, **provided})
         say(f"Registered gateway: {name} ({instance})")
     register_check(api, instance, deregister_after)
     config: dict[str, Any] = {"bind_address": address.bind_host} if address.bind_host else {}
@@ -188,12 +188,12 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     """Run a gateway from ``consul connect envoy -gateway`` flags, ignoring those for Envoy. ``kind`` is set for a
     gateway that is already registered.
     """
-    given = args.text("gateway")
-    kind = kind or _KINDS.get(given)
+    provided = args.text("gateway")
+    kind = kind or _KINDS.get(provided)
     if kind is None:
         absent = "mesh gateways are not supported"
-        reason = absent if given == "mesh" else "must be api, ingress or terminating"
-        raise UsageError(f"lictor connect envoy: -gateway {given}: {reason}")
+        reason = absent if provided == "mesh" else "must be api, ingress or terminating"
+        raise UsageError(f"lictor connect envoy: -gateway {provided}: {reason}")
     if other := next((name for name in _FOR_SIDECARS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{other} applies only to sidecars, not to gateways")
     name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
@@ -211,7 +211,7 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     host, _, number = args.text("address").rpartition(":")
     if not args.on("register") and not proxy_id:
         raise UsageError(
-            f"lictor connect envoy: -gateway {given} needs -register, or -proxy-id of a registered gateway"
+            f"lictor connect envoy: -gateway {provided} needs -register, or -proxy-id of a registered gateway"
         )
     bound = [text.partition("=")[2].rpartition(":")[0].strip("[]") for text in args.many("bind-address")]
     if len(set(bound)) > 1 or not all(map(is_ip, bound)):

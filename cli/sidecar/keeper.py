@@ -44,9 +44,11 @@ class Keeper:
         with suppress(BlockingIOError):
             while True:
                 data, descriptors, _, _ = socket.recv_fds(self._socket, MESSAGE_MAX, 1)
-                self._take(data.decode().splitlines(), [socket.socket(fileno=one) for one in descriptors])
+                self._adopt(
+                    data.decode().splitlines(), [socket.socket(fileno=descriptor) for descriptor in descriptors]
+                )
 
-    def _take(self, lines: list[str], sockets: list[socket.socket]) -> None:
+    def _adopt(self, lines: list[str], sockets: list[socket.socket]) -> None:
         for line in lines:
             name, _, value = line.partition("=")
             if name == "MAINPID" and value.isdigit():

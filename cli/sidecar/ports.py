@@ -44,8 +44,8 @@ def ports_of(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int]:
     if row is None:
         return {}
     found = {(PUBLIC, ""): int(row.get("Port") or 0)}
-    for one in (row.get("Proxy") or {}).get("Upstreams") or ():
-        found[UPSTREAM, one.get("UpstreamName") or one.get("DestinationName")] = int(one.get("LocalBindPort") or 0)
+    for item in (row.get("Proxy") or {}).get("Upstreams") or ():
+        found[UPSTREAM, item.get("UpstreamName") or item.get("DestinationName")] = int(item.get("LocalBindPort") or 0)
     return found
 
 
@@ -69,10 +69,10 @@ class ChosenSockets(KeptSockets):
             try:
                 return super().bind(kind, name, host, candidate)
             except PortUnavailable as error:
-                if not _is_taken(error):
+                if not _is_in_use(error):
                     raise
         raise PortUnavailable(f"no free port from {first} to {first + RANGE - 1} on {host}")
 
 
-def _is_taken(error: PortUnavailable) -> bool:
+def _is_in_use(error: PortUnavailable) -> bool:
     return isinstance(cause := error.__cause__, OSError) and cause.errno in (errno.EADDRINUSE, errno.EACCES)

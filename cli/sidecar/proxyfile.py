@@ -150,7 +150,9 @@ class _Reader:
             bound["bind_address"] = address
         if bind_port := self.port(path, entry, "bind_port"):
             bound["bind_port"] = bind_port
-        found = [self.upstream(f"{path}.upstreams[{position}]", one) for position, one in enumerate(upstreams)]
+        found = [
+            self.upstream(f"{path}.upstreams[{position}]", upstream) for position, upstream in enumerate(upstreams)
+        ]
         return ProxyService(
             name=self.text(f"{path}.name", entry.get("name"), needed=True),
             port=self.number(f"{path}.port", entry.get("port", 0), "port", 0, 65535),
@@ -160,7 +162,7 @@ class _Reader:
             app_address=self.address(f"{path}.app_address", entry.get("app_address")) or LOOPBACK,
             public_address=self.text(f"{path}.public_address", entry.get("public_address")),
             config=bound,
-            upstreams=tuple(one for one in found if one is not None),
+            upstreams=tuple(item for item in found if item is not None),
             workers=self.number(f"{path}.workers", entry.get("workers", 1), "number", 1, MAX_WORKERS),
         )
 
@@ -198,11 +200,13 @@ def read_proxy_file(path: str) -> tuple[ProxyService, ...]:
 def choose(services: tuple[ProxyService, ...], name: str, instance: str, path: str) -> ProxyService:
     """Return the entry that the flags select. Raises :class:`UsageError` if they conflict with the file."""
     matching = [
-        one for one in services if (not name or one.name == name) and (not instance or one.id in ("", instance))
+        service
+        for service in services
+        if (not name or service.name == name) and (not instance or service.id in ("", instance))
     ]
     if len(matching) == 1:
         return matching[0]
-    available = ", ".join(f"{one.name}{f' ({one.id})' if one.id else ''}" for one in services)
+    available = ", ".join(f"{service.name}{f' ({service.id})' if service.id else ''}" for service in services)
     wanted = " ".join([*([f"-name {name}"] if name else []), *([f"-service-id {instance}"] if instance else [])])
     if matching:
         raise UsageError(

@@ -26,7 +26,7 @@ def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> 
     proxy = row.get("Proxy") or {}
     config = dict(proxy.get("Config") or {})
     rows = (proxy.get("Upstreams") or ()) if with_upstreams else ()
-    upstreams = [_upstream(f"{row['ID']}: Upstreams[{n}]", one) for n, one in enumerate(rows)]
+    upstreams = [_upstream(f"{row['ID']}: Upstreams[{n}]", item) for n, item in enumerate(rows)]
     return ProxyService(
         name=str(proxy.get("DestinationServiceName") or ""),
         port=int(proxy.get("LocalServicePort") or 0),

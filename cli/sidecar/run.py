@@ -30,7 +30,7 @@ from cli.sidecar.takeover import CONFIGURED_WITHIN_S, unusable_files
 from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment
-from node.host.service_manager import kept_sockets, notify, notify_ready
+from node.host.service_manager import inherited_sockets, notify, notify_ready
 from proxy.errors import ProxyError
 from proxy.logs.serving_output import log_handler
 from proxy.net.descriptors import lower_limit, raise_limit
@@ -65,7 +65,7 @@ class Runner:
         self.api = api
         options = plan.options()
         try:
-            found = before.sockets if before is not None else kept_sockets()
+            found = before.sockets if before is not None else inherited_sockets()
             sockets = ChosenSockets(found, plan.ports)
             self.sidecar = (
                 Proxy(options, sockets) if plan.workers == 1 else WorkerGroup(options, plan.workers, sockets)
@@ -115,7 +115,7 @@ class Runner:
             applied=self._applied,
             replaces=self._before.pid if self._before is not None else "",
         )
-        self.sidecar.on_unknown_key(stream.answer_soon)
+        self.sidecar.on_unknown_key(stream.schedule_ack)
         self._handle_signals()
         running: asyncio.Task[None] | None = None
         if self.plan.has_ttl_check:

@@ -48,8 +48,8 @@ def serving_options(args: Args, command: str) -> SidecarOptions:
     from proxy.roles.options import OFF, SidecarOptions
     from proxy.telemetry.otlp_headers import endpoint_of, headers_of, resource_of, traces_url
 
-    given, share = args.text("otlp-endpoint"), args.share("otlp-sample")
-    endpoint = traces_url(given) if given else endpoint_of(os.environ)
+    provided, share = args.text("otlp-endpoint"), args.share("otlp-sample")
+    endpoint = traces_url(provided) if provided else endpoint_of(os.environ)
     if share and not endpoint:
         raise UsageError(f"{command}: -otlp-sample needs -otlp-endpoint, the collector that receives the spans")
     if endpoint and not _is_address(endpoint):

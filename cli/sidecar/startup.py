@@ -18,7 +18,7 @@ from raftstate.model.wire import Wire
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 2.0
 ATTEMPT_S = 10.0
-BRIEF_S = 1.0
+SHORT_TIMEOUT_S = 1.0
 """The timeout for requests to the servers that can fall back to the agent's cache."""
 
 
@@ -39,7 +39,7 @@ class RetryingApi(Api):
     def waiting(cls, api: Api, args: Args) -> RetryingApi:
         """Return a client like ``api`` that waits for the ``-wait`` time, by default indefinitely."""
         retry_for_s = args.seconds("wait", math.inf)
-        settings = {one.name: getattr(api, one.name) for one in fields(Api)}
+        settings = {field.name: getattr(api, field.name) for field in fields(Api)}
         return cls(**settings | {"wait_s": min(retry_for_s, ATTEMPT_S)}, retry_for_s=retry_for_s)
 
     def _request_with_retries(
@@ -85,9 +85,9 @@ def startup_of(api: Api, service: str, instance: str) -> Startup:
     return msgspec.convert(response.json(), Startup) if response.status == 200 else Startup()
 
 
-def briefly(api: Api) -> Api:
+def with_short_timeout(api: Api) -> Api:
     """Return a client with a short timeout and no retries."""
-    brief = replace(api, wait_s=min(api.wait_s, BRIEF_S))
+    brief = replace(api, wait_s=min(api.wait_s, SHORT_TIMEOUT_S))
     return replace(brief, retry_for_s=0.0) if isinstance(brief, RetryingApi) else brief
 
 

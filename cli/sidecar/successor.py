@@ -54,12 +54,12 @@ class Predecessor:
         """
         loop = asyncio.get_running_loop()
         self._link.setblocking(False)
-        answer = b""
+        response = b""
         with suppress(OSError):
             await loop.sock_sendall(self._link, b"ready\n")
-            answer = await loop.sock_recv(self._link, 16)
+            response = await loop.sock_recv(self._link, 16)
         self._link.close()
-        return bool(answer) or not _runs(int(self.pid))  # if the old process has died, this one must serve
+        return bool(response) or not _runs(int(self.pid))  # if the old process has died, this one must serve
 
 
 @cache

@@ -20,9 +20,9 @@ def unusable_files(update: SidecarUpdate) -> Iterator[str]:
     for upstream in update.upstreams or ():
         if upstream.listener is not None and (tls := upstream.listener.tls) is not None:
             where = f"listener {upstream.name}"
-            for one in tls.certificates:
-                if one.from_files:
-                    yield from _load(where, one.certificate, one.private_key)
+            for certificate in tls.certificates:
+                if certificate.from_files:
+                    yield from _load(where, certificate.certificate, certificate.private_key)
             if tls.client_validation is not None and tls.client_validation.ca_file:
                 yield from _load(where, tls.client_validation.ca_file)
     for service in update.outside or ():

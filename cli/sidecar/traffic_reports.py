@@ -57,9 +57,9 @@ class TrafficReports:
         self._watch = watch
 
     def _tap(self, taps: Sequence[Tap]) -> None:
-        self._sidecar.tap(taps, self._take)
+        self._sidecar.tap(taps, self._buffer_call)
 
-    def _take(self, call: TappedCall) -> None:
+    def _buffer_call(self, call: TappedCall) -> None:
         self._calls.append(call)
         if len(self._calls) == 1:
             self.on_call()
@@ -141,7 +141,7 @@ def _shown(states: tuple[ExternalState, ...]) -> tuple[ExternalState, ...]:
 
 
 def _failed(known: Iterable[CallerCounts]) -> int:
-    return sum(one.errors + one.refusals + one.audited for one in known)
+    return sum(item.errors + item.refusals + item.audited for item in known)
 
 
 def _accepted(counts: CallerCounts, watch: Watch) -> CallerCounts:

@@ -71,7 +71,7 @@ def parse_upstream(text: str) -> UpstreamSpec:
 def merge(*groups: tuple[UpstreamSpec, ...]) -> tuple[UpstreamSpec, ...]:
     """Merge upstreams from several sources. Duplicates are combined, and conflicts are an error."""
     merged: dict[str, UpstreamSpec] = {}
-    for spec in (one for group in groups for one in group):
+    for spec in (item for group in groups for item in group):
         earlier = merged.get(spec.variable)
         if earlier is None:
             merged[spec.variable] = spec

@@ -21,9 +21,11 @@ def account_for(form: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount
     account is the one that it was used for. Without a binding, an entry keeps its previous account, because CAA
     records may name it.
     """
-    found = [one for one in accounts if one.id in (account_id(form), account_id(form, _email_in(one.id)))]
+    found = [
+        account for account in accounts if account.id in (account_id(form), account_id(form, _email_in(account.id)))
+    ]
     own = account_id(form, form.email) if form.external_account is None else ""
-    return min(found, key=lambda one: (one.id != own, one.create_index), default=None)
+    return min(found, key=lambda item: (item.id != own, item.create_index), default=None)
 
 
 def _email_in(id: str) -> str:

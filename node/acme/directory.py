@@ -19,7 +19,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 
 from node.acme.schedule import OrderError, hosts_failed, seconds_of
 from node.acme.transport import Response, Transport, base64url, rejection, signed
-from node.login.fetch import trusting
+from node.login.fetch import tls_context_for
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeChallenge
 
@@ -138,7 +138,7 @@ class Directory:
 
     async def _connect(self) -> None:
         if not self._urls:
-            tls = await asyncio.to_thread(trusting, self._form.directory_ca_cert, "DirectoryCACert")
+            tls = await asyncio.to_thread(tls_context_for, self._form.directory_ca_cert, "DirectoryCACert")
             self._transport = Transport(self._account_key, tls, self._proxy)
             self._urls = (await self._transport.get(self._form.url)).document
             self._transport.nonce_url = self._urls.get("newNonce", "")
@@ -183,25 +183,27 @@ class Directory:
         if authorization["status"] == "valid":
             return None
         host = ("*." if authorization.get("wildcard") else "") + authorization["identifier"]["value"]
-        offered = {one["type"]: one for one in authorization["challenges"]}
+        offered = {challenge["type"]: challenge for challenge in authorization["challenges"]}
         if (found := offered.get(self._form.challenge)) is None:
             raise hosts_failed({host: f"can only be validated by {', '.join(offered)}"})
         token = found["token"]
         return OpenChallenge(AcmeChallenge(host, token, f"{token}.{self._transport.thumbprint}"), found["url"], url)
 
     async def _validate(self, challenges: tuple[OpenChallenge, ...]) -> None:
-        for one in challenges:
+        for challenge in challenges:
             try:
-                await self._transport.post(one.url, {})
+                await self._transport.post(challenge.url, {})
             except OrderError as error:
                 if error.kind != "malformed":  # the challenge is in progress or decided already
                     raise
         failed = {}
-        for one in challenges:
-            state = await self._poll(one.authorization_url, "pending", VALIDATION_TIMEOUT_S)
+        for challenge in challenges:
+            state = await self._poll(challenge.authorization_url, "pending", VALIDATION_TIMEOUT_S)
             if state["status"] != "valid":
-                errors = [str(rejection(each["error"])) for each in state["challenges"] if each.get("error")]
-                failed[one.challenge.host] = errors[0] if errors else f"its authorization is {state['status']}"
+                errors = [
+                    str(rejection(challenge["error"])) for challenge in state["challenges"] if challenge.get("error")
+                ]
+                failed[challenge.challenge.host] = errors[0] if errors else f"its authorization is {state['status']}"
         if failed:
             raise hosts_failed(failed)
 

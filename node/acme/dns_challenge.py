@@ -38,13 +38,13 @@ async def published(challenges: Iterable[AcmeChallenge], publish: Publish) -> As
     """Add the records, and remove them afterwards. Yields the errors from adding them, by host."""
     records, failed = [], {}
     try:
-        for one in challenges:
-            name = f"_acme-challenge.{one.host.removeprefix('*.')}."
-            records.append((name, base64url(hashlib.sha256(one.answer.encode()).digest())))
+        for challenge in challenges:
+            name = f"_acme-challenge.{challenge.host.removeprefix('*.')}."
+            records.append((name, base64url(hashlib.sha256(challenge.answer.encode()).digest())))
             try:
                 await publish(PRESENT, *records[-1])
             except OrderError as error:
-                failed[one.host] = str(error)
+                failed[challenge.host] = str(error)
         yield failed
     finally:
         for name, value in records:
@@ -83,7 +83,7 @@ async def update(settings: DynamicUpdate, secret: str, action: str, name: str, v
     host, port = settings.endpoint
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        addresses = [str(one[4][0]) for one in found]
+        addresses = [str(item[4][0]) for item in found]
         key = dns.tsig.Key(settings.key_name, secret, settings.algorithm or "hmac-sha256")
         zone = settings.zone or await _zone_of(name, key, addresses, port)
         if not dns.name.from_text(name).is_subdomain(dns.name.from_text(zone)):

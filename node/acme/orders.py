@@ -127,7 +127,7 @@ class CertificateOrders:
 
     def _cancel_outdated(self, entries: Mapping[tuple[str, str], ConfigEntry]) -> None:
         """Cancel the work for entries that have changed, and forget tasks that have ended."""
-        self._in_flight = {name: one for name, one in self._in_flight.items() if not one[1].done()}
+        self._in_flight = {name: item for name, item in self._in_flight.items() if not item[1].done()}
         for name, (index, task) in self._in_flight.items():
             entry = entries.get((ACME_CERTIFICATE.name, name))
             if entry is None or entry.modify_index != index:
@@ -160,7 +160,7 @@ class CertificateOrders:
         found: list[Listener] = []
         for row in self._store().config_entries.by_kind.get(API_GATEWAY.name, {}).values():
             listeners = msgspec.convert(row.entry, GatewayEntry).listeners
-            named = [ref for one in listeners if one.tls is not None for ref in one.tls.certificates]
+            named = [ref for listener in listeners if listener.tls is not None for ref in listener.tls.certificates]
             if any((ref.kind, ref.name) == (ACME_CERTIFICATE.name, name) for ref in named):
                 found += listeners
         return found
@@ -260,7 +260,7 @@ class CertificateOrders:
                 request, current.certificate if set(current.hosts) & set(form.names) else ""
             )
         async with AsyncExitStack() as cleanup:
-            challenges = tuple(one.challenge for one in order.challenges)
+            challenges = tuple(challenge.challenge for challenge in order.challenges)
             if challenges and form.challenge == DNS_01:
                 await self._publish_records(name, form.dns or DnsSettings(), challenges, cleanup)
             elif challenges:
@@ -297,12 +297,12 @@ class CertificateOrders:
     ) -> None:
         """Wait until the hosts resolve to gateways that serve the challenges, and report any problem meanwhile."""
         begun = time.time()
-        while why := await self_check.challenge_problems(challenges, kind):
+        while reason := await self_check.challenge_problems(challenges, kind):
             waited_s = time.time() - begun
             if waited_s > timeout_s:
                 return
-            if waited_s > PROPAGATION_S and why != self._row(name).problem:
-                await self._write(SetAcmeCertificate(replace(self._row(name), problem=why)))
+            if waited_s > PROPAGATION_S and reason != self._row(name).problem:
+                await self._write(SetAcmeCertificate(replace(self._row(name), problem=reason)))
             await asyncio.sleep(POLL_S)
 
     async def _poll_renewal_time(self, name: str, form: AcmeEntry) -> None:

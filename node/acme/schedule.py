@@ -50,7 +50,7 @@ class OrderError(NodeError):
 
 def hosts_failed(hosts: Mapping[str, str], *, refused: bool = True) -> OrderError:
     """Return the error for hosts that cannot be validated, given the reason for each."""
-    return OrderError("; ".join(f"{host}: {why}" for host, why in hosts.items()), refused=refused, hosts=hosts)
+    return OrderError("; ".join(f"{host}: {reason}" for host, reason in hosts.items()), refused=refused, hosts=hosts)
 
 
 def retry_after_s(header: str, now: float) -> float:

@@ -33,7 +33,7 @@ async def addresses_of(host: str) -> list[str] | None:
 
 async def challenge_problems(challenges: Iterable[AcmeChallenge], kind: str) -> str:
     """Return why the CA would fail to validate the challenges, as seen from this server; empty if it would not."""
-    found = await asyncio.gather(*(_challenge_problem(one, kind) for one in challenges))
+    found = await asyncio.gather(*(_challenge_problem(challenge, kind) for challenge in challenges))
     return "; ".join(filter(None, found))
 
 

@@ -64,9 +64,9 @@ def signed(payload: Any, key: Any, algorithm: str, header: dict[str, Any]) -> di
 def rejection(problem: dict[str, Any], wait_s: float = 0.0) -> OrderError:
     """Return the error for a problem document (RFC 8555, section 6.7)."""
     kind = str(problem.get("type", "")).rpartition(":")[2]
-    parts = [one for one in problem.get("subproblems") or () if one.get("identifier")]
-    hosts = {str(one["identifier"]["value"]): str(one.get("detail", kind)) for one in parts}
-    text = "; ".join([str(problem.get("detail") or kind), *(f"{host}: {why}" for host, why in hosts.items())])
+    parts = [item for item in problem.get("subproblems") or () if item.get("identifier")]
+    hosts = {str(part["identifier"]["value"]): str(part.get("detail", kind)) for part in parts}
+    text = "; ".join([str(problem.get("detail") or kind), *(f"{host}: {reason}" for host, reason in hosts.items())])
     return OrderError(text[:2000], refused=True, retry_after_s=wait_s, kind=kind, hosts=hosts)
 
 

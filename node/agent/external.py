@@ -15,7 +15,7 @@ import msgspec
 from node.agent.checks.manager import REAP_AFTER_MIN_S
 from node.agent.checks.ping import may_ping, ping_probe
 from node.agent.checks.probes import probe_for
-from node.agent.checks.resolving import InternalAddressError, as_given, external_addresses
+from node.agent.checks.resolving import InternalAddressError, external_addresses, unresolved
 from node.agent.checks.runner import CheckResult, Probe, run_check
 from node.agent.definitions import CheckDefinition
 from node.agent.options import AgentOptions
@@ -52,10 +52,10 @@ def offered(options: AgentOptions) -> str:
 
 def definition_of(check: Check) -> CheckDefinition:
     """Return the definition of a catalog check. Raises BadJson."""
-    given: dict[str, Any] = {name: check.definition[name] for name in _FIELDS if name in check.definition}
+    provided: dict[str, Any] = {name: check.definition[name] for name in _FIELDS if name in check.definition}
     # the default is true for an agent's own checks, but false in Consul's catalog
-    given.setdefault("H2PINGUseTLS", False)
-    definition = convert(given, CheckDefinition)
+    provided.setdefault("H2PINGUseTLS", False)
+    definition = convert(provided, CheckDefinition)
     return msgspec.structs.replace(definition, check_id=check.check_id, interval=definition.interval or INTERVAL_S)
 
 
@@ -167,7 +167,7 @@ class ExternalChecker:
 
     def _probe(self, running: _Running) -> tuple[CheckDefinition, Probe]:
         assigned = running.assigned
-        resolve = as_given if self._options.external_checks == "local" else running.addresses
+        resolve = unresolved if self._options.external_checks == "local" else running.addresses
         if assigned.check.check_id == NODE_HEALTH:
             return CheckDefinition(check_id=NODE_HEALTH, interval=10.0), ping_probe(assigned.address, resolve)
         definition = definition_of(assigned.check)

@@ -144,7 +144,7 @@ def without_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
     If the upstream includes an external service, it is replaced by an error.
     """
     instances = itertools.chain(upstream.endpoints, *upstream.targets.values())
-    if (found := next((one for one in instances if one.gateway), None)) is None:
+    if (found := next((instance for instance in instances if instance.gateway), None)) is None:
         return upstream
     text = (
         f"{found.service} is an external service, and only a current Lictor sidecar can reach it through the "

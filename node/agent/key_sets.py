@@ -21,7 +21,7 @@ from node.agent.observable import Observable
 from node.agent.oidc_discovery import jwks_url
 from node.errors import Refused
 from node.host.files import file_name, write_public
-from node.login.fetch import TIMEOUT_S, Allowance, checked_url, fetch_json, trusting
+from node.login.fetch import TIMEOUT_S, Allowance, checked_url, fetch_json, tls_context_for
 from node.tasks import Tasks
 from proxy.authz.jwks import NoSigningKey, read_key_set
 from raftstate.chain.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys, key_set_text
@@ -216,11 +216,11 @@ def _tls(remote: RemoteKeys) -> ssl.SSLContext:
     certificates = remote.jwks_cluster.tls_certificates if remote.jwks_cluster is not None else None
     ca = certificates.trusted_ca if certificates is not None else None
     if ca is None:
-        return trusting("", "")
+        return tls_context_for("", "")
     pem = _read(Path(ca.filename)) if ca.filename else from_base64(ca.inline_bytes) or ca.inline_string
-    if not pem:  # `trusting` would fall back on the system's CAs
+    if not pem:  # `tls_context_for` would fall back on the system's CAs
         raise Refused("TrustedCA is empty")
-    return trusting(pem, "TrustedCA")
+    return tls_context_for(pem, "TrustedCA")
 
 
 class KeySets:

@@ -7,7 +7,7 @@ import socket
 import time
 from typing import Any
 
-from node.host.service_manager import forget_socket, keep_socket, kept_sockets
+from node.host.service_manager import forget_socket, inherited_sockets, keep_socket
 from raftstate.model.address import host_port, is_ip
 
 BACKLOG = 1024
@@ -39,7 +39,7 @@ class InheritedListeners:
     def _open(self, kind: str, host: str, port: int, type: socket.SocketKind) -> socket.socket:
         name = f"{kind} {host.replace(':', '_')} {port}"
         if self._found is None:
-            self._found = kept_sockets()
+            self._found = inherited_sockets()
         if (kept := self._found.get(name)) is not None:
             sock = kept.dup()  # the original stays open until startup is complete, even if this copy is closed
             sock.setblocking(False)

@@ -50,7 +50,7 @@ def own_kept_sockets() -> None:
             forget_socket(name)
 
 
-def kept_sockets() -> dict[str, socket.socket]:
+def inherited_sockets() -> dict[str, socket.socket]:
     """Return the sockets kept from the previous process, by name. Only the first call gets them; child processes
     never do."""
     count, owner = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_PID", "")

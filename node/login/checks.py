@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from node.errors import BadRequest, Refused
-from node.login.fetch import checked_url, trusting
+from node.login.fetch import checked_url, tls_context_for
 from node.login.verify import SIGNING_ALGORITHMS, pem_key
 from raftstate.model.auth_method import GLOBAL, JWT, LOCAL, OIDC, TYPES, AuthMethod, MethodConfig
 from raftstate.model.durations import format_duration, input_duration_s
@@ -69,7 +69,7 @@ def _check_values(config: MethodConfig) -> None:
     ):
         if url:
             checked_url(url, f"{what}URL")
-            trusting(ca_pem, f"{what}CACert")
+            tls_context_for(ca_pem, f"{what}CACert")
         elif ca_pem:
             raise ValueError(f"'{what}CACert' should not be set unless '{what}URL' is set")
     for address in config.allowed_redirect_uris:

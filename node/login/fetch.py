@@ -55,7 +55,7 @@ def checked_url(text: str, what: str) -> URL:
     return url
 
 
-def trusting(ca_pem: str | bytes, what: str) -> ssl.SSLContext:
+def tls_context_for(ca_pem: str | bytes, what: str) -> ssl.SSLContext:
     """Return a TLS context that trusts these CAs, or the system's CAs if the string is empty. Raises Refused."""
     if not ca_pem:
         return tls_client_context()

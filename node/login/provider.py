@@ -14,7 +14,7 @@ from typing import Any
 from yarl import URL
 
 from node.errors import Refused
-from node.login.fetch import BadStatus, Document, checked_url, fetch_json, trusting
+from node.login.fetch import BadStatus, Document, checked_url, fetch_json, tls_context_for
 from node.login.verify import BadToken, UnknownKey, key_id, keys_of, pem_key, verified
 from proxy.authz.jwks import BadKeySet, signing_keys
 from raftstate.model.auth_method import OIDC, AuthMethod
@@ -33,7 +33,7 @@ class Provider:
         self.method, self._config = method, method.config
         config = self._config
         self._pems = [pem_key(pem) for pem in config.jwt_validation_pub_keys]
-        self._tls = trusting(config.jwks_ca_cert or config.oidc_discovery_ca_cert, "the CA certificate")
+        self._tls = tls_context_for(config.jwks_ca_cert or config.oidc_discovery_ca_cert, "the CA certificate")
         self._discovery: Document | None = None
         self._keys: Document | None = None
         if config.jwks_url:

@@ -92,7 +92,7 @@ def _problems(store: Store, changes: list[Any]) -> Iterator[str]:
 def _intention_problem(store: Store, command: c.UpsertIntention) -> str:
     held = None
     with suppress(Refused):  # the state machine reports a name that it cannot resolve
-        held = intentions.held_by_pair(store, command)
+        held = intentions.stored_for_pair(store, command)
     name = command.intention.destination_name
     stored = intention_entry(held) if held is not None else None
     return limit_problem(INTENTIONS, name, intention_entry(command.intention), stored)

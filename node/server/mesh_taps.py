@@ -21,7 +21,7 @@ TAPS_MAX = 100
 
 
 @dataclass(slots=True)
-class _Held:
+class _ActiveTap:
     """A tap and its buffered calls, numbered consecutively."""
 
     tap: Tap
@@ -35,7 +35,7 @@ class Taps:
 
     def __init__(self, changed: Callable[[], None]) -> None:
         self._changed = changed
-        self._open_taps: dict[str, _Held] = {}
+        self._open_taps: dict[str, _ActiveTap] = {}
 
     def wanted(self) -> tuple[Tap, ...]:
         """Return all taps."""
@@ -57,7 +57,7 @@ class Taps:
             if len(self._open_taps) >= TAPS_MAX:
                 expiry.cancel()
                 raise Busy(f"{TAPS_MAX} taps are already active: stop one of them")
-            self._open_taps[tap.id] = _Held(tap, expiry)
+            self._open_taps[tap.id] = _ActiveTap(tap, expiry)
             self._changed()
             return (), 0
         existing.expiry.cancel()

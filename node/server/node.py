@@ -86,7 +86,7 @@ from node.verbs import (
     WriteBatch,
 )
 from raftstate.errors import RaftError
-from raftstate.model.levels import RAFT_PROTOCOLS, level_spoken
+from raftstate.model.levels import RAFT_PROTOCOLS, negotiated_level
 from raftstate.raft.config import RaftConfig
 from raftstate.raft.membership import Members, Recovery
 from raftstate.replica.replica import Replica
@@ -243,7 +243,7 @@ class ServerNode:
             on_read=self._delivered,
             on_connected=self._peer_lost,  # messages sent before the link was up are lost too
             on_disconnected=self._peer_lost,
-            refuses=lambda peer, protocol: self.level.refusal(peer, level_spoken(protocol)),
+            refuses=lambda peer, protocol: self.level.refusal(peer, negotiated_level(protocol)),
             fault_filter=self.faults.blocks if config.fault_injection else None,
             configured={server.name: server.rpc_endpoint for server in cluster.servers()},
         )
@@ -415,7 +415,7 @@ class ServerNode:
         return peer.node if peer.role == SERVER else None
 
     def _accept_raft(self, peer: Peer, protocol: str) -> Receiver:
-        if reason := self.level.refusal(peer.node, level_spoken(protocol)):
+        if reason := self.level.refusal(peer.node, negotiated_level(protocol)):
             raise OlderRelease(reason)
         return self.transport.incoming(peer.node, protocol)
 

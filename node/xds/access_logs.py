@@ -73,8 +73,8 @@ def _log(me: SidecarSelf, more: Rule) -> list[Rule]:
     if text := settings.get("TextFormat"):
         form: Rule = {"text_format_source": {"inline_string": f"{text}".rstrip("\n") + "\n"}}
     else:
-        given = settings.get("JSONFormat")
-        form = {"json_format": json.loads(given) if given else _FIELDS}
+        provided = settings.get("JSONFormat")
+        form = {"json_format": json.loads(provided) if provided else _FIELDS}
     config = typed(_KINDS.get(kind, _STDOUT), log_format=form)
     if kind == "file":
         config["path"] = str(settings.get("Path") or "")

@@ -58,9 +58,12 @@ class CallerAccess:
         self._rules: dict[rbac.Source, tuple[int, frozenset[str]]] = {}
         self._named: dict[str, set[str]] = {}
         """Instances named by intentions or revocations, by service."""
-        for rank, one in enumerate(rbac.decisions(snapshot)):
-            self._rules[one.source] = rank, frozenset(json.dumps(rule, sort_keys=True) for rule in one.allowed)
-            self._named.setdefault(one.source[0], set()).add(one.source[1])
+        for rank, decision in enumerate(rbac.decisions(snapshot)):
+            self._rules[decision.source] = (
+                rank,
+                frozenset(json.dumps(rule, sort_keys=True) for rule in decision.allowed),
+            )
+            self._named.setdefault(decision.source[0], set()).add(decision.source[1])
         self._revoked = {(row.service, row.value) for row in snapshot.revocations if row.kind == "instance"}
         for service, instance in self._revoked:
             self._named.setdefault(service, set()).add(instance)
@@ -73,8 +76,8 @@ class CallerAccess:
         """Return what an identity may do; ``*`` stands for services that no intention names."""
         if self._revoked and not self._revoked.isdisjoint(((service, ""), (service, instance), ("", instance))):
             return frozenset()
-        sources = ((service, instance), (service, ""), rbac.ANYONE)
-        return min((self._rules[one] for one in sources if one in self._rules), default=(0, frozenset()))[1]
+        sources = ((service, instance), (service, ""), rbac.ANY_CALLER)
+        return min((self._rules[source] for source in sources if source in self._rules), default=(0, frozenset()))[1]
 
     def within(self, caller: Caller, before: CallerAccess | None = None) -> Iterable[rbac.Source]:
         """Return a caller's identities that intentions or revocations may treat differently, now or in ``before``.
@@ -86,19 +89,19 @@ class CallerAccess:
         both = [self] if before is None else [self, before]
 
         def named(service: str) -> set[str]:
-            return {""}.union(*(one._named.get(service, ()) for one in both))
+            return {""}.union(*(item._named.get(service, ()) for item in both))
 
         anywhere = named("")
         if caller.service:
-            return [(caller.service, one) for one in anywhere | named(caller.service)]
-        services = {WILDCARD}.union(*(one._named for one in both))
-        services.update(service for each in both for service, _ in each._revoked)
-        return [(name, one) for name in services - {""} for one in anywhere | named(name)]
+            return [(caller.service, item) for item in anywhere | named(caller.service)]
+        services = {WILDCARD}.union(*(item._named for item in both))
+        services.update(service for item in both for service, _ in item._revoked)
+        return [(name, item) for name in services - {""} for item in anywhere | named(name)]
 
     def services(self) -> list[str]:
         """Return the services that an intention allows by name, in full or for some instances."""
         named = {service for (service, _), (_, allowed) in self._rules.items() if allowed}
-        return sorted(one for one in named - {WILDCARD} if self.admits(one))
+        return sorted(item for item in named - {WILDCARD} if self.admits(item))
 
     @property
     def anyone(self) -> bool:
@@ -107,17 +110,17 @@ class CallerAccess:
 
     def admits(self, service: str) -> bool:
         """Whether some instance of a service is allowed."""
-        return any(self.may(*one) for one in self.within(Caller(service, "")))
+        return any(self.may(*item) for item in self.within(Caller(service, "")))
 
     def revokes_from(self, before: CallerAccess, caller: Caller) -> bool:
         """Whether the caller has lost any access since ``before``. If in doubt, return True."""
         if not self.serials <= before.serials or not before.roots <= self.roots:
             return True  # a serial number cannot be mapped to a caller here
-        return any(_is_less(self.may(*one), before.may(*one)) for one in self.within(caller, before))
+        return any(_is_less(self.may(*item), before.may(*item)) for item in self.within(caller, before))
 
     def digest(self, caller: Caller) -> str:
         """Return a short hash of the caller's permissions."""
-        allowed = [[*one, *sorted(self.may(*one))] for one in sorted(self.within(caller))]
+        allowed = [[*item, *sorted(self.may(*item))] for item in sorted(self.within(caller))]
         return hashlib.sha256((json.dumps(allowed) + self._common).encode()).hexdigest()[:12]
 
 
@@ -151,17 +154,17 @@ class Chains:
         """
         before, self._access = self._access, access
         if before is not None:
-            self._drain(one for one in self._chains if access.revokes_from(before, one))
+            self._drain(chain for chain in self._chains if access.revokes_from(before, chain))
         self._compare()
-        wanted = self._wanted(access, instances, services)
+        wanted = self._callers_with_chains(access, instances, services)
         if gone := self._chains.keys() - wanted:
-            for one in gone:
-                del self._chains[one]
+            for item in gone:
+                del self._chains[item]
             self._counter += 1  # a caller that comes back must not reuse the chain that is draining
-        for one in wanted:
-            self._chains.setdefault(one, self._counter)
+        for item in wanted:
+            self._chains.setdefault(item, self._counter)
 
-    def _wanted(
+    def _callers_with_chains(
         self, access: CallerAccess, instances: Mapping[str, Sequence[str]], services: Iterable[str]
     ) -> dict[Caller, None]:
         """Return the callers that get a chain.
@@ -170,15 +173,15 @@ class Chains:
         longer known: their agent may be down while their calls continue.
         """
         everyone = sorted(services) if access.anyone else ()
-        admitted = dict.fromkeys([*access.services(), *(one for one in everyone if access.admits(one))])
-        here = dict.fromkeys(Caller(one, "") for one in admitted)
-        here |= dict.fromkeys(Caller(one, name) for one in admitted for name in sorted(instances.get(one, ())))
+        admitted = dict.fromkeys([*access.services(), *(item for item in everyone if access.admits(item))])
+        here = dict.fromkeys(Caller(item, "") for item in admitted)
+        here |= dict.fromkeys(Caller(item, name) for item in admitted for name in sorted(instances.get(item, ())))
         kept, gone = [], []
-        for one in self._chains:
-            if one in here or (one.service and one.service not in instances and access.admits(one.service)):
-                kept.append(one)
-            elif one.service and access.admits(one.service):
-                gone.append(one)
+        for chain in self._chains:
+            if chain in here or (chain.service and chain.service not in instances and access.admits(chain.service)):
+                kept.append(chain)
+            elif chain.service and access.admits(chain.service):
+                gone.append(chain)
         found = dict.fromkeys([EVERYONE_ELSE, *kept, *here, *gone[-GONE_MAX:]])
         return dict.fromkeys(list(found)[:CHAINS_MAX])
 
@@ -186,13 +189,13 @@ class Chains:
         drained = list(callers)
         if drained:
             self._counter += 1
-        for one in drained:
-            self._chains[one] = self._counter
+        for item in drained:
+            self._chains[item] = self._counter
 
     def state(self) -> str:
         """Return the state that a later stream of this Envoy resumes from, as text."""
         access = self._access
-        rows = [] if access is None else [[*one, n, access.digest(one)] for one, n in self._chains.items()]
+        rows = [] if access is None else [[*item, n, access.digest(item)] for item, n in self._chains.items()]
         packed = zlib.compress(json.dumps([self._counter, rows], separators=(",", ":")).encode(), 9)
         return base64.urlsafe_b64encode(packed).decode()
 
@@ -210,8 +213,8 @@ class Chains:
         self._counter = max(counter, self._counter)
         self._chains = {Caller(service, instance): generation for service, instance, generation, _ in rows}
         self._digests = {Caller(service, instance): digest for service, instance, _, digest in rows}
-        for one in mine:
-            self._chains.setdefault(one, self._counter)
+        for item in mine:
+            self._chains.setdefault(item, self._counter)
         self._compare()
         return True
 
@@ -219,7 +222,7 @@ class Chains:
         access = self._access
         if access is None or not self._digests:
             return
-        changed = [one for one, digest in self._digests.items() if access.digest(one) != digest]
+        changed = [item for item, digest in self._digests.items() if access.digest(item) != digest]
         self._drain(changed)
         self.access_unchanged, self._digests = not changed, {}
 

@@ -43,14 +43,16 @@ end
 """
 
 
-def verified_here(snapshot: Snapshot) -> set[str]:
+def locally_verified_headers(snapshot: Snapshot) -> set[str]:
     """Return the claim headers of the providers that the service's intentions require."""
-    return {name for one in snapshot.jwt_providers for name in one.forwarding.header_names}
+    return {name for provider in snapshot.jwt_providers for name in provider.forwarding.header_names}
 
 
 def protected(snapshot: Snapshot) -> set[str]:
     """Return the claim headers of all providers that protect the service."""
-    return verified_here(snapshot).union(snapshot.trust.claim_headers if snapshot.trust is not None else ())
+    return locally_verified_headers(snapshot).union(
+        snapshot.trust.claim_headers if snapshot.trust is not None else ()
+    )
 
 
 def removes_headers(snapshot: Snapshot) -> bool:
@@ -60,7 +62,9 @@ def removes_headers(snapshot: Snapshot) -> bool:
 
 def edits_after_verification(snapshot: Snapshot) -> bool:
     """Whether a filter has to follow ``jwt_authn``."""
-    return bool(verified_here(snapshot)) or any(map(jwt_forwarding.removed_cookies, snapshot.jwt_providers))
+    return bool(locally_verified_headers(snapshot)) or any(
+        map(jwt_forwarding.removed_cookies, snapshot.jwt_providers)
+    )
 
 
 def filters(snapshot: Snapshot) -> dict[str, Rule]:
@@ -69,7 +73,11 @@ def filters(snapshot: Snapshot) -> dict[str, Rule]:
     if removes_headers(snapshot):
         names, matched = protected(snapshot), lua.set_of(rbac.matched_headers(snapshot))
         gateways = snapshot.trust.gateways if snapshot.trust is not None else ()
-        allowed = [(one.name.lower(), lua.set_of(own)) for one in gateways if (own := names & set(one.claim_headers))]
+        allowed = [
+            (gateway.name.lower(), lua.set_of(own))
+            for gateway in gateways
+            if (own := names & set(gateway.claim_headers))
+        ]
         found[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % (lua.set_of(names), lua.table(allowed), matched))
     if edits_after_verification(snapshot):
         found[types.RESTORE_CLAIMS] = lua.filter_config(jwt_forwarding.code(snapshot.jwt_providers) + _RESTORE)

@@ -16,7 +16,7 @@ from raftstate.model.expose import ExposedPath
 from raftstate.model.plan import CONNECT_TIMEOUT_S
 from raftstate.model.sidecar import Endpoint, Key, SidecarSelf, SidecarUpstream, key_of
 
-NOBODY = ""
+UNMATCHABLE_SERVICE = ""
 """A placeholder service that no certificate matches."""
 WEIGHT_MAX = 1_000_000
 """Maximum endpoint weight. Envoy rejects endpoints whose total weight exceeds 32 bits."""
@@ -30,8 +30,8 @@ def local_app(snapshot: Snapshot) -> Rule:
     """Return the local app's cluster. It has no endpoints if the app has no port."""
     own = snapshot.self
     timeout = {"connect_timeout": own_timeout(own, "local_connect_timeout_ms", CONNECT_TIMEOUT_S)}
-    if (given := own_json(own, "envoy_local_cluster_json")) is not None:
-        return {**timeout, **given, "name": types.LOCAL_APP}
+    if (provided := own_json(own, "envoy_local_cluster_json")) is not None:
+        return {**timeout, **provided, "name": types.LOCAL_APP}
     cluster = _static(types.LOCAL_APP, own.local_address, own.local_port, http=True)
     return {**cluster, **timeout, "circuit_breakers": own_bounds(own)}
 
@@ -44,7 +44,7 @@ def exposed_cluster(own: SidecarSelf, path: ExposedPath) -> str:
 def exposed_clusters(snapshot: Snapshot) -> dict[str, Rule]:
     """Return the clusters for exposed paths on ports other than the app's service port."""
     own = snapshot.self
-    ports = {exposed_cluster(own, one): one.local_path_port for one in own.exposed}
+    ports = {exposed_cluster(own, item): item.local_path_port for item in own.exposed}
     return {
         name: _static(name, own.local_address, port, http=True)
         for name, port in ports.items()
@@ -65,13 +65,15 @@ def upstream_clusters(
         return {name: _static(name, snapshot.self.local_address, upstream.loopback_port, http=http)}
     if upstream.plan is None:
         settings = ClusterSettings(upstream, snapshot.self)
-        return {name: _cluster(name, [upstream.service or NOBODY], upstream, snapshot, settings, checked)}
+        return {
+            name: _cluster(name, [upstream.service or UNMATCHABLE_SERVICE], upstream, snapshot, settings, checked)
+        }
     found = {}
     for node_name, node in plan.resolvers(upstream.plan).items():
-        one = plan.node_cluster(name, node_name)
-        services = plan.services(upstream.plan, node) or [NOBODY]
+        item = plan.node_cluster(name, node_name)
+        services = plan.services(upstream.plan, node) or [UNMATCHABLE_SERVICE]
         settings = ClusterSettings(upstream, snapshot.self, node)
-        found[one] = _cluster(one, services, upstream, snapshot, settings, checked)
+        found[item] = _cluster(item, services, upstream, snapshot, settings, checked)
     return found
 
 
@@ -94,13 +96,18 @@ def _cluster(
     matches: list[Rule] = []
     if len(services) > 1:
         matches = [
-            {"name": one, "match": {"service": one}, "transport_socket": _tls_to(one, snapshot)} for one in services
+            {"name": service, "match": {"service": service}, "transport_socket": _tls_to(service, snapshot)}
+            for service in services
         ]
     if checked is not None:
         cluster |= _checks(checked, cluster["outlier_detection"])
         matches = [
             {"name": "check", "match": {"check": True}, "transport_socket": _PLAIN},
-            {"name": "withdrawn", "match": {"withdrawn": True}, "transport_socket": _tls_to(NOBODY, snapshot)},
+            {
+                "name": "withdrawn",
+                "match": {"withdrawn": True},
+                "transport_socket": _tls_to(UNMATCHABLE_SERVICE, snapshot),
+            },
             *matches,
         ]
     if matches:
@@ -146,7 +153,7 @@ def upstream_endpoints(
     if upstream.loopback_port:
         return {}
     nodes = {} if upstream.plan is None else plan.resolvers(upstream.plan)
-    by_cluster = {plan.node_cluster(cluster_name(upstream), one): node for one, node in nodes.items()}
+    by_cluster = {plan.node_cluster(cluster_name(upstream), item): node for item, node in nodes.items()}
     return {
         name: _assignment(
             name,
@@ -173,18 +180,18 @@ def _assignment(
     rows: list[Rule] = []
     kept = [
         [
-            one
-            for one in group
-            if key_of(one) not in gone and not rbac.is_revoked(one.service, one.service_id, snapshot.revocations)
+            item
+            for item in group
+            if key_of(item) not in gone and not rbac.is_revoked(item.service, item.service_id, snapshot.revocations)
         ]
         for group in groups
     ]
-    for one in gone.values():
-        kept[min(one.group, len(kept) - 1)].append(one.endpoint)
+    for item in gone.values():
+        kept[min(item.group, len(kept) - 1)].append(item.endpoint)
     parts, factor = settings.nearest_first(kept)
     for part in parts:
         if part:  # Envoy requires consecutive priorities
-            endpoints = [_endpoint(one, name, checked, withdrawn=key_of(one) in gone) for one in part]
+            endpoints = [_endpoint(item, name, checked, withdrawn=key_of(item) in gone) for item in part]
             rows.append({"priority": len(rows), "lb_endpoints": endpoints})
     if rows:
         found["endpoints"] = rows
@@ -221,7 +228,7 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
     names: list[Rule] = [{"prefix": f"spiffe://{own.trust_domain}/"}]
     if not http and access.sources is not None:
         # If no caller is allowed, use a name that no certificate has: an empty list would match every name.
-        names = [{"exact": uri} for uri in access.sources] or [{"exact": _nobody(snapshot)}]
+        names = [{"exact": uri} for uri in access.sources] or [{"exact": _unmatchable_name(snapshot)}]
     return {
         types.LEAF_SECRET: {
             "name": types.LEAF_SECRET,
@@ -252,14 +259,14 @@ def secret(name: str) -> Rule:
     return {"name": name, "sds_config": types.ADS}
 
 
-def _nobody(snapshot: Snapshot) -> str:
+def _unmatchable_name(snapshot: Snapshot) -> str:
     """Return a name that no certificate has."""
     return f"spiffe://{snapshot.self.trust_domain}/nobody"
 
 
 def peer_of(service: str, snapshot: Snapshot) -> Rule:
     """Return the validation context that requires a peer's certificate to be for this service."""
-    uri = rbac.spiffe_uri(service, snapshot) if service else _nobody(snapshot)
+    uri = rbac.spiffe_uri(service, snapshot) if service else _unmatchable_name(snapshot)
     return {
         "combined_validation_context": {
             "default_validation_context": {"match_typed_subject_alt_names": _uris([{"exact": uri}])},

@@ -77,30 +77,30 @@ class Subscriber:
         ``initial`` holds the versions that the subscriber has from an earlier stream.
         """
         subscribe = list(subscribe)
-        one = self._types.get(type_url)
-        if len(self._types) >= TYPES_MAX and one is None:
+        item = self._types.get(type_url)
+        if len(self._types) >= TYPES_MAX and item is None:
             raise SubscriptionLimitError(f"subscribed to more than {TYPES_MAX} resource types")
-        known = 0 if one is None else len(one.names)
+        known = 0 if item is None else len(item.names)
         if max(known + len(subscribe), len(initial)) > NAMES_MAX:
             raise SubscriptionLimitError(f"subscribed to more than {NAMES_MAX} resources of one type")
-        if one is None:
+        if item is None:
             # A first request without names is a wildcard subscription.
-            one = self._types[type_url] = _Type(wildcard=not subscribe, asked=True)
-            one.sent.update(initial)
+            item = self._types[type_url] = _Type(wildcard=not subscribe, asked=True)
+            item.sent.update(initial)
         for name in subscribe:
             if name == "*":
-                one.wildcard = True
+                item.wildcard = True
                 continue
-            one.names.add(name)
-            one.absent.discard(name)
+            item.names.add(name)
+            item.absent.discard(name)
             if name not in initial:
-                one.sent.pop(name, None)  # a new subscription gets the resource even if it was sent before
+                item.sent.pop(name, None)  # a new subscription gets the resource even if it was sent before
         for name in unsubscribe:
             if name == "*":
-                one.wildcard = False
-            one.names.discard(name)
-            one.sent.pop(name, None)
-            one.absent.discard(name)
+                item.wildcard = False
+            item.names.discard(name)
+            item.sent.pop(name, None)
+            item.absent.discard(name)
 
     def answered(self, type_url: str, nonce: str, *, accepted: bool) -> Ack | None:
         """Process an ACK or NACK. Return None for an unknown nonce."""
@@ -114,20 +114,20 @@ class Subscriber:
 
     def again(self, type_url: str, names: Iterable[str]) -> None:
         """Resend resources, because a replaced resource that uses them is waiting for them."""
-        if (one := self._types.get(type_url)) is not None:
+        if (item := self._types.get(type_url)) is not None:
             for name in names:
-                if name in one.sent:
-                    one.sent[name] = RESEND  # the subscriber may have it, so a removal must still be sent
+                if name in item.sent:
+                    item.sent[name] = RESEND  # the subscriber may have it, so a removal must still be sent
 
     def has(self, type_url: str, name: str) -> bool:
         """Whether the subscriber has ACKed or NACKed a resource."""
-        one = self._types.get(type_url)
-        return one is not None and name in one.sent and not self._awaits(type_url, name)
+        item = self._types.get(type_url)
+        return item is not None and name in item.sent and not self._awaits(type_url, name)
 
     def is_settled(self, type_url: str, name: str) -> bool:
         """Whether the subscriber has ACKed or NACKed the latest version of a resource, and no resend is due."""
-        one = self._types.get(type_url)
-        return one is not None and bool(one.sent.get(name)) and not self._awaits(type_url, name)
+        item = self._types.get(type_url)
+        return item is not None and bool(item.sent.get(name)) and not self._awaits(type_url, name)
 
     @property
     def has_all(self) -> bool:
@@ -140,8 +140,8 @@ class Subscriber:
 
     def was_sent(self, type_url: str) -> set[str]:
         """Return the names of the resources that the subscriber has."""
-        one = self._types.get(type_url)
-        return set() if one is None else set(one.sent)
+        item = self._types.get(type_url)
+        return set() if item is None else set(item.sent)
 
     def _awaits(self, type_url: str, name: str) -> bool:
         return any(url == type_url and name in names for (url, _), names in self._pending.items())
@@ -154,23 +154,23 @@ class Subscriber:
         ``hold``: names not to be sent yet. ``removing``: whether resources that no longer exist are removed by this
         push, or by a later one.
         """
-        one = self._types.get(type_url)
-        if one is None:
+        item = self._types.get(type_url)
+        if item is None:
             return None
-        wanted = versions if one.wildcard else {name: versions[name] for name in one.names if name in versions}
-        send = tuple(name for name in wanted if one.sent.get(name) != wanted[name] and name not in hold)
-        missing = {name for name in one.names if name not in versions and name not in one.absent}
-        gone = {name for name in one.sent if name not in versions}
+        wanted = versions if item.wildcard else {name: versions[name] for name in item.names if name in versions}
+        send = tuple(name for name in wanted if item.sent.get(name) != wanted[name] and name not in hold)
+        missing = {name for name in item.names if name not in versions and name not in item.absent}
+        gone = {name for name in item.sent if name not in versions}
         if not removing:
             missing -= gone
         removed = tuple(sorted(gone | missing if removing else missing))
-        if not send and not removed and not (one.asked and one.wildcard):
+        if not send and not removed and not (item.asked and item.wildcard):
             return None
-        one.asked = False
-        one.absent = (one.absent | missing) - set(send)
+        item.asked = False
+        item.absent = (item.absent | missing) - set(send)
         for name in removed:
-            one.sent.pop(name, None)
-        one.sent.update((name, wanted[name]) for name in send)
+            item.sent.pop(name, None)
+        item.sent.update((name, wanted[name]) for name in send)
         return self._pushed(type_url, send, removed)
 
     def _pushed(self, type_url: str, send: tuple[str, ...], removed: tuple[str, ...]) -> Push:

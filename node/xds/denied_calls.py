@@ -56,5 +56,5 @@ def _denied(filter_name: str) -> Rule:
     denied = [
         metadata_matcher(filter_name, [key], {"string_match": {"exact": "denied"}}) for key in (SHADOW, ENFORCED)
     ]
-    filters = [{"metadata_filter": {"matcher": one, "match_if_key_not_found": False}} for one in denied]
+    filters = [{"metadata_filter": {"matcher": item, "match_if_key_not_found": False}} for item in denied]
     return {"or_filter": {"filters": filters}}

@@ -54,7 +54,7 @@ class EnvoyCalls:
         """Return the JWT providers that may have new keys, because an unknown key was seen since the last call."""
         snapshot, found = self._snapshot(), self._unknown_keys
         self._unknown_keys = False
-        return tuple(one.name for one in snapshot.jwt_providers) if found and snapshot is not None else ()
+        return tuple(provider.name for provider in snapshot.jwt_providers) if found and snapshot is not None else ()
 
     def take(self, message: Any) -> None:
         """Process a ``StreamAccessLogsMessage``."""
@@ -116,8 +116,10 @@ class EnvoyCalls:
                 "denied", "", f"The Envoy of {own.service} denied the call under rules that have since changed."
             )
         by_request = request is not None and (decision.permissions or decision.jwt_error)
-        asked = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if by_request and request is not None else ""
-        return refusal_of(decision, asked, caller.service, own.service)
+        requested = (
+            f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if by_request and request is not None else ""
+        )
+        return refusal_of(decision, requested, caller.service, own.service)
 
 
 def _by_rbac(details: str) -> bool:

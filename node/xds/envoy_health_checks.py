@@ -21,7 +21,7 @@ log = logging.getLogger("lictor.xds")
 CHECKS_MAX = 4096
 """Maximum connections from all Envoys on this node. Further ones are closed, and Envoy keeps the last result."""
 HEAD_BYTES_MAX = 4096
-ASK_S = 30.0
+REQUEST_TIMEOUT_S = 30.0
 """Timeout for a complete request, from the start of the connection or the last response.
 
 This keeps idle connections from using up the limit. An Envoy that was paused for longer reconnects.
@@ -65,13 +65,13 @@ class Checks:
         before, now = self._withdrawn.get(envoy, set()), set(labels)
         self._withdrawn[envoy] = now
         self._acknowledged[envoy] = self._acknowledged.get(envoy, set()) & now
-        for one in before - now:
-            self._failed_on.pop((envoy, one), None)
-            self._unacknowledged.pop((envoy, one), None)
-        for one in now - before:
-            held = set(self._held.get((envoy, one), ()))
-            self._failed_on[envoy, one], self._unacknowledged[envoy, one] = set(), set(held)
-            for connection in held:
+        for item in before - now:
+            self._failed_on.pop((envoy, item), None)
+            self._unacknowledged.pop((envoy, item), None)
+        for item in now - before:
+            existing = set(self._held.get((envoy, item), ()))
+            self._failed_on[envoy, item], self._unacknowledged[envoy, item] = set(), set(existing)
+            for connection in existing:
                 connection.end_hold()
 
     def acknowledged(self, envoy: str) -> set[str]:
@@ -88,13 +88,13 @@ class Checks:
 
     def fails(self, name: Name, connection: CheckConnection) -> bool:
         """Record a check that is about to get its response, and return whether it fails."""
-        envoy, one = name
+        envoy, item = name
         unchecked = self._unchecked.get(envoy, set())
-        if one in unchecked:
-            unchecked.discard(one)
+        if item in unchecked:
+            unchecked.discard(item)
             if not unchecked and (changed := self._changed.get(envoy)) is not None:
                 changed()
-        if one not in self._withdrawn.get(envoy, ()):
+        if item not in self._withdrawn.get(envoy, ()):
             return False
         if connection in self._failed_on[name]:
             self._acted(name, connection)
@@ -108,11 +108,11 @@ class Checks:
                 self._acted(name, connection)
 
     def _acted(self, name: Name, connection: CheckConnection) -> None:
-        envoy, one = name
+        envoy, item = name
         self._unacknowledged[name].discard(connection)
-        if self._unacknowledged[name] or one in self._acknowledged[envoy]:
+        if self._unacknowledged[name] or item in self._acknowledged[envoy]:
             return
-        self._acknowledged[envoy].add(one)
+        self._acknowledged[envoy].add(item)
         if (changed := self._changed.get(envoy)) is not None:
             changed()
 
@@ -126,9 +126,9 @@ class Checks:
 
     def release(self, name: Name, connection: CheckConnection) -> None:
         """Stop holding a request."""
-        if (held := self._held.get(name)) is not None:
-            held.discard(connection)
-            if not held:
+        if (existing := self._held.get(name)) is not None:
+            existing.discard(connection)
+            if not existing:
                 del self._held[name]
 
     def take(self, transport: asyncio.Transport, early: bytes) -> None:
@@ -160,7 +160,7 @@ class CheckConnection(asyncio.Protocol):
         self._ready = False
         """Whether the last response was a pass, so that the next request is held."""
         self._name: Name | None = None
-        self._timer = asyncio.get_running_loop().call_later(ASK_S, self.abort)
+        self._timer = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT_S, self.abort)
         """Closes the connection if no request arrives, or responds to the held request."""
         checks.connections.add(self)
 
@@ -214,7 +214,7 @@ class CheckConnection(asyncio.Protocol):
 
     def _respond(self, name: Name) -> None:
         self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(ASK_S, self.abort)
+        self._timer = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT_S, self.abort)
         failed = self._checks.fails(name, self)
         self._ready = not failed
         self._transport.write((FAILED if failed else PASSED) + _NO_BODY)

@@ -23,5 +23,5 @@ def server_options(service: str, *, trailers: bool = True) -> Rule:
         "accept_http_10": True,
         "default_host_for_http_10": service,
         "enable_trailers": trailers,
-        "ignore_http_11_upgrade": [{"prefix": one, "ignore_case": True} for one in _IGNORED],
+        "ignore_http_11_upgrade": [{"prefix": item, "ignore_case": True} for item in _IGNORED],
     }

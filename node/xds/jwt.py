@@ -38,13 +38,13 @@ provider it would treat a JWT as missing, which ``AllowMissing`` lets through.""
 
 def verification(providers: Iterable[SidecarJwtProvider]) -> Rule:
     """Return the ``jwt_authn`` filter's configuration."""
-    known = {one.name: _provider(one) for one in providers}
-    each = [
+    known = {provider.name: _provider(provider) for provider in providers}
+    item = [
         {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
         for name in known
     ]
-    wanted = each[0] if len(each) == 1 else {"requires_all": {"requirements": each}}
-    rules = [{"match": {"prefix": "/"}, "requires": wanted}] if each else []
+    wanted = item[0] if len(item) == 1 else {"requires_all": {"requirements": item}}
+    rules = [{"match": {"prefix": "/"}, "requires": wanted}] if item else []
     return {"@type": TOKENS_TYPE, "providers": known, "rules": rules}
 
 
@@ -61,8 +61,8 @@ def _provider(one: SidecarJwtProvider) -> Rule:
             for header in headers
             for prefix in _spellings(header.value_prefix)
         ],
-        "from_params": [each.query_param.name for each in one.locations if each.query_param is not None],
-        "from_cookies": [each.cookie.name for each in one.locations if each.cookie is not None],
+        "from_params": [item.query_param.name for item in one.locations if item.query_param is not None],
+        "from_cookies": [item.cookie.name for item in one.locations if item.cookie is not None],
         "forward": any(header.forward for header in headers),
         "payload_in_metadata": claims_key(one.name),
         "header_in_metadata": header_key(one.name),
@@ -102,17 +102,17 @@ def header_key(provider: str) -> str:
 def has_token(required: JwtRequirement) -> Rule:
     """Return the permission for requests whose JWT meets the requirement."""
     verified = [_is([header_key(use.name), "alg"], PRESENT) for use in required.providers]
-    found = [all_of([one, *_claim_rules(use)]) for one, use in zip(verified, required.providers, strict=True)]
+    found = [all_of([item, *_claim_rules(use)]) for item, use in zip(verified, required.providers, strict=True)]
     if required.allow_missing:
         invalid = all_of([_is(FAILURE, PRESENT), negated(_is(FAILURE, MISSING))])
-        found.append(all_of([negated(one) for one in (invalid, *verified)]))
+        found.append(all_of([negated(item) for item in (invalid, *verified)]))
     return any_of(found)
 
 
 def _claim_rules(use: ProviderUse) -> Iterator[Rule]:
     for claim in use.verify_claims:
         values = _values(claim)
-        in_list = [{"list_match": {"one_of": one}} for one in values]
+        in_list = [{"list_match": {"one_of": value}} for value in values]
         yield _is([claims_key(use.name), *claim.path], {"or_match": {"value_matchers": [*values, *in_list]}})
 
 

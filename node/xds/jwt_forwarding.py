@@ -78,7 +78,11 @@ end
 
 def removed_cookies(provider: SidecarJwtProvider) -> list[str]:
     """Return the names of the cookies that are removed once the provider has verified a JWT."""
-    return [one.cookie.name for one in provider.locations if one.cookie is not None and not one.cookie.forward]
+    return [
+        location.cookie.name
+        for location in provider.locations
+        if location.cookie is not None and not location.cookie.forward
+    ]
 
 
 def code(providers: Iterable[SidecarJwtProvider]) -> str:
@@ -88,7 +92,9 @@ def code(providers: Iterable[SidecarJwtProvider]) -> str:
 
 
 def _provider(one: SidecarJwtProvider) -> str:
-    paths = [(each.name.lower(), lua.array(map(lua.string, each.path))) for each in one.forwarding.claim_headers]
+    paths = [
+        (header.name.lower(), lua.array(map(lua.string, header.path))) for header in one.forwarding.claim_headers
+    ]
     fields = {
         "header": lua.string(jwt.header_key(one.name)),
         "claims": lua.string(jwt.claims_key(one.name)),

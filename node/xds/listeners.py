@@ -49,9 +49,9 @@ def mesh_listener(
     """
     own = snapshot.self
     port = own.config.get("bind_port")
-    given = own_json(own, "envoy_public_listener_json") or {}
+    provided = own_json(own, "envoy_public_listener_json") or {}
     listener = {
-        **{name: value for name, value in given.items() if name not in ("name", "filter_chains")},
+        **{name: value for name, value in provided.items() if name not in ("name", "filter_chains")},
         **exact_balance(own.config.get("balance_inbound_connections")),
         "name": types.MESH_LISTENER,
         "address": address(
@@ -60,7 +60,7 @@ def mesh_listener(
         "traffic_direction": "INBOUND",
         "listener_filters": [_TLS_INSPECTOR],
         **(denied_calls.handshake_log() if logs else {}),
-        "filter_chains": [_chain(one, snapshot, access, http=http, logs=logs) for one in chains],
+        "filter_chains": [_chain(chain, snapshot, access, http=http, logs=logs) for chain in chains],
     }
     return _logged(listener, access_logs.listener_log(own))
 
@@ -68,7 +68,7 @@ def mesh_listener(
 def _chain(chain: Chain, snapshot: Snapshot, access: rbac.Access, *, http: bool, logs: bool) -> Rule:
     """Return a caller's filter chain: matched by server name, and restricted to the caller's certificate."""
     service, instance = chain.caller
-    filters = [_peer_state(), _discovered(_of(types.REVOKED_RBAC, service), types.NETWORK_RBAC_TYPE)]
+    filters = [_peer_state(), _discovered(_qualified(types.REVOKED_RBAC, service), types.NETWORK_RBAC_TYPE)]
     if service:
         validation = peer_of(service, snapshot)
         names = [caller_name(service, instance) if instance else f"*.{service_domain(service)}"]
@@ -78,20 +78,20 @@ def _chain(chain: Chain, snapshot: Snapshot, access: rbac.Access, *, http: bool,
         match = {}
     if instance:
         filters.append(_only(service, instance))
-    given = _given_filters(snapshot)
+    provided = _custom_filters(snapshot)
     if http:
         manager = _inbound_http(snapshot, access, service, shared=not instance)
         if logs:
             manager["typed_config"] |= denied_calls.http_log()
         _logged(manager["typed_config"], access_logs.requests_log(snapshot.self))
-        filters += _with_manager(given, manager) or [manager]
+        filters += _with_manager(provided, manager) or [manager]
     else:
-        filters.append(_discovered(_of(types.NETWORK_RBAC, service), types.NETWORK_RBAC_TYPE))
+        filters.append(_discovered(_qualified(types.NETWORK_RBAC, service), types.NETWORK_RBAC_TYPE))
         proxy = _tcp_proxy(types.LOCAL_APP, _stats(instance))
         if logs:
             proxy["typed_config"] |= denied_calls.tcp_log()
         _logged(proxy["typed_config"], access_logs.connections_log(snapshot.self))
-        filters += given or [proxy]
+        filters += provided or [proxy]
     context = common_tls(validation)
     if http:
         # gRPC clients require ALPN; HTTP/2 is not offered for an app that speaks only HTTP/1.1.
@@ -122,22 +122,22 @@ def _logged(config: Rule, logs: list[Rule]) -> Rule:
     return config
 
 
-def _given_filters(snapshot: Snapshot) -> list[Rule]:
+def _custom_filters(snapshot: Snapshot) -> list[Rule]:
     """Return the filters in ``envoy_public_listener_json``: those of its first filter chain."""
-    given = own_json(snapshot.self, "envoy_public_listener_json") or {}
-    chains = given.get("filter_chains") or [{}]
+    provided = own_json(snapshot.self, "envoy_public_listener_json") or {}
+    chains = provided.get("filter_chains") or [{}]
     return list(chains[0].get("filters") or ()) if isinstance(chains, list) and isinstance(chains[0], dict) else []
 
 
-def _with_manager(given: list[Rule], ours: Rule) -> list[Rule]:
+def _with_manager(provided: list[Rule], ours: Rule) -> list[Rule]:
     """Return the user's filters with our authorization added to their HTTP connection manager; empty if there is
     none.
 
     The user cannot override the settings that authorization depends on.
     """
     config = ours["typed_config"]
-    for number, one in enumerate(given):
-        theirs = one.get("typed_config") or {}
+    for number, item in enumerate(provided):
+        theirs = item.get("typed_config") or {}
         if theirs.get("@type") == config["@type"]:
             overrides = {name: value for name, value in theirs.items() if name not in _PROTECTED}
             *authorization, router = config["http_filters"]
@@ -146,7 +146,7 @@ def _with_manager(given: list[Rule], ours: Rule) -> list[Rule]:
             _logged(merged, config.get("access_log", []) if "access_log" in overrides else [])
             if "rds" in overrides or "scoped_routes" in overrides:
                 merged.pop("route_config", None)
-            return [*given[:number], {**one, "typed_config": merged}, *given[number + 1 :]]
+            return [*provided[:number], {**item, "typed_config": merged}, *provided[number + 1 :]]
     return []
 
 
@@ -175,13 +175,13 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
     """Return a plaintext listener for each port with exposed paths. It serves only those paths."""
     own = snapshot.self
     by_port: dict[int, list[ExposedPath]] = {}
-    for one in own.exposed:
-        by_port.setdefault(one.listener_port, []).append(one)
+    for item in own.exposed:
+        by_port.setdefault(item.listener_port, []).append(item)
     found = {}
     for port, paths in by_port.items():
         name, timeout = f"{types.EXPOSED}{port}", own_timeout(own, "local_request_timeout_ms")
         cluster = exposed_cluster(own, paths[0])
-        routes = [{"match": {"path": one.path}, "route": {"cluster": cluster, "timeout": timeout}} for one in paths]
+        routes = [{"match": {"path": path.path}, "route": {"cluster": cluster, "timeout": timeout}} for path in paths]
         more = {
             "request_headers_timeout": REQUEST_HEADERS_TIMEOUT,
             "common_http_protocol_options": {
@@ -255,11 +255,11 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
             shadow = rbac.shadow(service, snapshot, http=is_http(snapshot.self.protocol))
             allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
         deny = {"action": "DENY", "policies": rbac.revoked(snapshot, service)}
-        found[_of(types.REVOKED_RBAC, service)] = {"@type": network, "stat_prefix": "revoked", "rules": deny}
-        found[_of(_http_rbac(access), service)] = {"@type": http, **allow}
+        found[_qualified(types.REVOKED_RBAC, service)] = {"@type": network, "stat_prefix": "revoked", "rules": deny}
+        found[_qualified(_http_rbac(access), service)] = {"@type": http, **allow}
         if not access.http:
             config = {"@type": network, "stat_prefix": "intentions", **allow}
-            found[_of(types.NETWORK_RBAC, service)] = config
+            found[_qualified(types.NETWORK_RBAC, service)] = config
     if headers := rbac.matched_headers(snapshot):
         found[types.JOINED_HEADERS] = joined_headers(headers)
     if snapshot.jwt_providers:
@@ -268,7 +268,7 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     return {name: {"name": name, "typed_config": config} for name, config in found.items()}
 
 
-def _of(name: str, service: str) -> str:
+def _qualified(name: str, service: str) -> str:
     return f"{name}:{service}" if service else name
 
 
@@ -371,7 +371,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
         options["max_connection_duration"] = SHARED_CONNECTION_LIFETIME
         more["http1_safe_max_connection_duration"] = True
     more["common_http_protocol_options"] = options
-    filters = [_discovered(_of(_http_rbac(access), service), types.HTTP_RBAC_TYPE), OWN_CONNECTION]
+    filters = [_discovered(_qualified(_http_rbac(access), service), types.HTTP_RBAC_TYPE), OWN_CONNECTION]
     if rbac.matched_headers(snapshot):
         filters.insert(0, _discovered(types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE))
     if claim_headers.edits_after_verification(snapshot):
@@ -395,7 +395,7 @@ def _http(prefix: str, routes: Rule, filters: list[Rule], more: Rule | None = No
         delayed_close_timeout=LINGER,
         skip_xff_append=True,
         server_header_transformation="PASS_THROUGH",
-        upgrade_configs=[{"upgrade_type": one} for one in http1.UPGRADES],
+        upgrade_configs=[{"upgrade_type": upgrade} for upgrade in http1.UPGRADES],
         max_request_headers_kb=http1.HEAD_KB_MAX,
         http_filters=[*filters, router],
         **routes,

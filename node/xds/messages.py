@@ -57,7 +57,7 @@ _MESSAGES = {
     types.EXTENSION: extension_pb2.TypedExtensionConfig,
 }
 
-_GIVEN = {
+_CUSTOM_MESSAGES = {
     "envoy_public_listener_json": listener_pb2.Listener,
     "envoy_listener_tracing_json": manager_pb2.HttpConnectionManager.Tracing,
     "envoy_local_cluster_json": cluster_pb2.Cluster,
@@ -77,24 +77,24 @@ class BadResource(Exception):
 
 
 @lru_cache(64)
-def given_message(name: str, text: str) -> dict[str, Any] | None:
+def parse_custom_message(name: str, text: str) -> dict[str, Any] | None:
     """Parse a proxy setting as an Envoy message, normalizing its field names; None if it is not a JSON object.
 
     An invalid message is returned unchanged, so that encoding it reports the error.
     """
     try:
-        given = json.loads(text)
+        provided = json.loads(text)
     except ValueError:
         return None
-    if not isinstance(given, dict):
+    if not isinstance(provided, dict):
         return None
-    given.pop("@type", None)
+    provided.pop("@type", None)
     for package in set(_TYPE.findall(text)):
         _register(package)
     try:
-        message = json_format.ParseDict(given, _GIVEN[name]())
+        message = json_format.ParseDict(provided, _CUSTOM_MESSAGES[name]())
     except json_format.ParseError:
-        return given
+        return provided
     found: dict[str, Any] = json_format.MessageToDict(message, preserving_proto_field_name=True)
     return found
 
@@ -107,7 +107,7 @@ def _register(package: str) -> None:
                 importlib.import_module(f"{package}.{module.name}")
 
 
-CHAINS_KEPT = 512
+CHAIN_CACHE_SIZE = 512
 """Size of the cache of encoded filter chains. A listener may have hundreds, and a change affects only a few."""
 
 
@@ -129,7 +129,7 @@ def _encoded(type_url: str, resource: dict[str, Any]) -> Any:
     return any_pb2.Any(type_url=type_url, value=message.SerializeToString(deterministic=True))
 
 
-@lru_cache(CHAINS_KEPT)
+@lru_cache(CHAIN_CACHE_SIZE)
 def _encoded_chain(text: str) -> bytes:
     encoded: bytes = json_format.Parse(text, components_pb2.FilterChain()).SerializeToString(deterministic=True)
     return encoded
@@ -137,7 +137,7 @@ def _encoded_chain(text: str) -> bytes:
 
 def delta_response(type_url: str, nonce: str, rows: list[tuple[str, str, Any]], removed: list[str]) -> Any:
     """Return a response; each row is (name, version, encoded resource)."""
-    resources = [discovery_pb2.Resource(name=name, version=version, resource=one) for name, version, one in rows]
+    resources = [discovery_pb2.Resource(name=name, version=version, resource=item) for name, version, item in rows]
     return DeltaResponse(type_url=type_url, nonce=nonce, resources=resources, removed_resources=removed)
 
 

@@ -66,9 +66,9 @@ def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement
     ``of_all`` is the JWT requirement for all requests.
     """
     # An invalid permission denies everything that reaches it, so later ones cannot allow.
-    valid = tuple(takewhile(lambda one: not compile_permission(one, of_all).problem, permissions))
+    valid = tuple(takewhile(lambda item: not compile_permission(item, of_all).problem, permissions))
     rules = _first_match(_steps(valid, of_all))
-    methods = {method for one in valid for method in _methods(one)}
+    methods = {method for item in valid for method in _methods(item)}
     if not rules or not methods:
         return rules
     return [all_of([any_of(rules), _unambiguous_method(methods), *_head_as_get(valid)])]
@@ -91,7 +91,7 @@ def _unambiguous_method(methods: set[str]) -> Rule:
 def _other_spellings(name: str) -> list[str]:
     """Return the spellings of a header name in which at least one hyphen is an underscore or a dot."""
     spellings = map("".join, product(*("-_." if character == "-" else character for character in name)))
-    return [one for one in spellings if one != name]
+    return [spelling for spelling in spellings if spelling != name]
 
 
 def _head_as_get(permissions: tuple[Permission, ...]) -> list[Rule]:
@@ -99,8 +99,8 @@ def _head_as_get(permissions: tuple[Permission, ...]) -> list[Rule]:
 
     Most apps run their GET handler for HEAD. A request is exempt if the permission that allows it names HEAD.
     """
-    allows = [one for one in permissions if one.action != DENY]
-    if all(map(_methods, allows)) or not any(one.jwt is not None and "GET" in _methods(one) for one in allows):
+    allows = [item for item in permissions if item.action != DENY]
+    if all(map(_methods, allows)) or not any(allow.jwt is not None and "GET" in _methods(allow) for allow in allows):
         return []
     named: list[_Step] = []
     as_get: list[_Step] = []
@@ -126,10 +126,10 @@ def _steps(permissions: tuple[Permission, ...], of_all: JwtRequirement | None) -
     steps: list[_Step] = []
     escapes_refused = False
     for permission in permissions:
-        tokens = [has_token(one) for one in (of_all, permission.jwt) if one is not None]
+        tokens = [has_token(item) for item in (of_all, permission.jwt) if item is not None]
         if permission.action != DENY:
             parts = [*_conditions(permission.http, deny=False), _path_regex(PLAIN_PATH)]
-            parts += [negated(_path_regex(one)) for one in (NOT_UTF8, DOUBLE_DECODING)]
+            parts += [negated(_path_regex(item)) for item in (NOT_UTF8, DOUBLE_DECODING)]
             if escapes_refused:
                 parts.append(negated({"url_path": {"path": {"contains": "%"}}}))
             steps.append(_Step(True, [*parts, *tokens]))
@@ -151,14 +151,14 @@ def _first_match(steps: list[_Step]) -> list[Rule]:
     the second half excludes the first only once. The size is then O(n log n), and the nesting stays shallow.
     """
     if len(steps) <= FLAT_STEPS_MAX:
-        return [all_of([*one.conditions, *_excluded(steps[:at])]) for at, one in enumerate(steps) if one.allows]
+        return [all_of([*step.conditions, *_excluded(steps[:at])]) for at, step in enumerate(steps) if step.allows]
     first, second = steps[: len(steps) // 2], steps[len(steps) // 2 :]
     later, excluded = _first_match(second), _excluded(first)
     return _first_match(first) + ([all_of([any_of(later), *excluded])] if later and excluded else later)
 
 
 def _excluded(steps: list[_Step]) -> list[Rule]:
-    return [negated(all_of(one.conditions)) for one in steps if not one.allows]
+    return [negated(all_of(step.conditions)) for step in steps if not step.allows]
 
 
 def headers_used(permissions: Iterable[Permission]) -> set[str]:
@@ -234,7 +234,7 @@ def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:
     if ";" in http.path_regex:
         return rule
     # A regex cannot be adapted to ignore parameters, so a path that has any matches a deny and never an allow.
-    parameters = [{"url_path": {"path": {"contains": one}}} for one in (";", "%3b", "%3B")]
+    parameters = [{"url_path": {"path": {"contains": item}}} for item in (";", "%3b", "%3B")]
     return any_of([rule, *parameters]) if deny else all_of([rule, *map(negated, parameters)])
 
 
@@ -246,7 +246,7 @@ _EMPTY = "(?:/;[^/]*)*"
 def _or_without_parameters(rule: Rule, path: str, rest: str) -> Rule:
     """Extend a rule to also match the path without its parameters. After a ``deny``, encoded paths are rejected."""
     first, *segments = path.split("/")
-    bare = re.escape(first) + "".join(f"{_EMPTY}/{re.escape(one)}{_PARAMETER}" for one in segments if one)
+    bare = re.escape(first) + "".join(f"{_EMPTY}/{re.escape(segment)}{_PARAMETER}" for segment in segments if segment)
     if path.endswith("/"):
         bare += f"{_EMPTY}/{_PARAMETER}"
     return any_of([rule, all_of([{"url_path": {"path": {"contains": ";"}}}, _path_regex(bare + rest)])])
@@ -263,8 +263,8 @@ def _header(match: HeaderMatch, *, deny: bool) -> Rule:
     if deny is not match.invert:
         some = _some_value(match)
         return all_of([present, negated(some)]) if match.invert else some
-    each = _each_value(match)
-    return negated(each) if match.invert else each
+    item = _each_value(match)
+    return negated(item) if match.invert else item
 
 
 def _name(match: HeaderMatch) -> str:
@@ -279,10 +279,10 @@ def _some_value(match: HeaderMatch) -> Rule:
 
 def _each_value(match: HeaderMatch) -> Rule:
     """Return the condition that the header is present and all of its values match."""
-    one, name = _element(match), _name(match)
-    if match.regex or "," in _wanted(match):
-        return all_of([_value(name, one), _occurs_once(name)])
-    found = _joined(name, {"safe_regex": {"regex": rf"(?:{one})(?:\s*,\s*(?:{one}))*"}})
+    item, name = _element(match), _name(match)
+    if match.regex or "," in _expected_value(match):
+        return all_of([_value(name, item), _occurs_once(name)])
+    found = _joined(name, {"safe_regex": {"regex": rf"(?:{item})(?:\s*,\s*(?:{item}))*"}})
     return all_of([found, negated(_value(name, ".*,.*"))]) if match.exact else found
 
 
@@ -310,7 +310,7 @@ def _joined(name: str, match: Rule) -> Rule:
 
 def _element(match: HeaderMatch) -> str:
     """Return the regex for one value. It matches no comma unless the condition contains one."""
-    wanted = _wanted(match)
+    wanted = _expected_value(match)
     text = f"(?i:{re.escape(wanted)})" if match.ignore_case else re.escape(wanted)
     rest = ".*" if "," in wanted else "[^,]*"
     if match.exact:
@@ -324,7 +324,7 @@ def _element(match: HeaderMatch) -> str:
     return match.regex
 
 
-def _wanted(match: HeaderMatch) -> str:
+def _expected_value(match: HeaderMatch) -> str:
     return match.exact or match.prefix or match.suffix or match.contains
 
 

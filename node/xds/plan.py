@@ -41,7 +41,7 @@ def node_cluster(upstream: str, node: str) -> str:
 def services(plan: Plan, node: ResolverNode) -> list[str]:
     """Return the services that a resolver may route to, in order of preference."""
     ids = [node.target, *node.failover]
-    return list(dict.fromkeys(plan.targets[one].service for one in ids if one in plan.targets))
+    return list(dict.fromkeys(plan.targets[item].service for item in ids if item in plan.targets))
 
 
 def tcp_destination(plan: Plan, upstream: str) -> Rule:
@@ -54,7 +54,9 @@ def tcp_destination(plan: Plan, upstream: str) -> Rule:
         if any(part.source_ip for part in node.balancing.hash_policies):
             rule["hash_policy"] = [{"source_ip": {}}]
         return rule
-    shares = [{"name": node_cluster(upstream, one.next_node), "weight": _weight(one.weight)} for one in node.splits]
+    shares = [
+        {"name": node_cluster(upstream, split.next_node), "weight": _weight(split.weight)} for split in node.splits
+    ]
     return {"weighted_clusters": {"clusters": [share for share in shares if share["weight"]]}}
 
 
@@ -65,7 +67,7 @@ def http_routes(plan: Plan, upstream: str) -> list[Rule]:
         text = f"no route to {plan.service}: {plan.error or 'its discovery chain is empty'}"
         return [{"match": {"prefix": "/"}, "direct_response": {"status": 503, "body": {"inline_string": text}}}]
     if isinstance(node, RouterNode):
-        return [_route(plan, upstream, one) for one in node.routes]
+        return [_route(plan, upstream, route) for route in node.routes]
     return [_route(plan, upstream, Route(match=Match(), next_node=plan.start))]
 
 
@@ -88,18 +90,18 @@ def _destination(plan: Plan, upstream: str, route: Route) -> Rule:
     if isinstance(node, SplitterNode):
         shares = [
             {
-                "name": node_cluster(upstream, one.next_node),
-                "weight": _weight(one.weight),
-                **_headers(one.request_headers, one.response_headers),
+                "name": node_cluster(upstream, split.next_node),
+                "weight": _weight(split.weight),
+                **_headers(split.request_headers, split.response_headers),
             }
-            for one in node.splits
+            for split in node.splits
         ]
-        first = next((plan.nodes[one.next_node] for one in node.splits if one.next_node in plan.nodes), None)
-        return {"weighted_clusters": {"clusters": [s for s in shares if s["weight"]]}, **_of_resolver(first, route)}
-    return {"cluster": node_cluster(upstream, route.next_node), **_of_resolver(node, route)}
+        first = next((plan.nodes[split.next_node] for split in node.splits if split.next_node in plan.nodes), None)
+        return {"weighted_clusters": {"clusters": [s for s in shares if s["weight"]]}, **_resolver_rule(first, route)}
+    return {"cluster": node_cluster(upstream, route.next_node), **_resolver_rule(node, route)}
 
 
-def _of_resolver(node: object, route: Route) -> Rule:
+def _resolver_rule(node: object, route: Route) -> Rule:
     if not isinstance(node, ResolverNode):
         return {}
     rule: Rule = {}
@@ -108,16 +110,16 @@ def _of_resolver(node: object, route: Route) -> Rule:
     policies = []
     for part in node.balancing.hash_policies:
         if part.source_ip:
-            one: Rule = {"connection_properties": {"source_ip": True}}
+            item: Rule = {"connection_properties": {"source_ip": True}}
         elif part.field == "header":
-            one = {"header": {"header_name": part.field_value}}
+            item = {"header": {"header_name": part.field_value}}
         elif part.field == "cookie":
-            one = {"cookie": {"name": part.field_value}}
+            item = {"cookie": {"name": part.field_value}}
             if part.cookie_session or part.cookie_ttl_s:
-                one["cookie"] |= {"ttl": seconds(part.cookie_ttl_s), "path": part.cookie_path}
+                item["cookie"] |= {"ttl": seconds(part.cookie_ttl_s), "path": part.cookie_path}
         else:
-            one = {"query_parameter": {"name": part.field_value}}
-        policies.append({**one, "terminal": part.terminal})
+            item = {"query_parameter": {"name": part.field_value}}
+        policies.append({**item, "terminal": part.terminal})
     if policies:
         rule["hash_policy"] = policies
     return rule
@@ -133,14 +135,14 @@ def http_match(match: Match) -> Rule:
         rule = {"safe_regex": {"regex": flag + match.path_regex}}
     else:
         rule["prefix"] = match.path_prefix or "/"
-    headers = [_header(one) for one in match.header]
+    headers = [_header(item) for item in match.header]
     if match.methods:
         regex = "|".join(sorted({method.upper() for method in match.methods}))
         headers.append({"name": ":method", "string_match": {"safe_regex": {"regex": regex}}})
     if headers:
         rule["headers"] = headers
     if match.query_param:
-        rule["query_parameters"] = [_query(one) for one in match.query_param]
+        rule["query_parameters"] = [_query(item) for item in match.query_param]
     return rule
 
 

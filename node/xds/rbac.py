@@ -32,7 +32,7 @@ Source = tuple[str, str]
 """(service, instance id); the instance is empty for a whole service, and the service is ``*`` for anyone."""
 
 SUBJECT_KEY, SERIAL_KEY = "lictor.peer_subject", "lictor.peer_serial"
-ANYONE: Source = (WILDCARD, "")
+ANY_CALLER: Source = (WILDCARD, "")
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -67,14 +67,14 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
     found: list[Decision] = []
     decided: dict[Source, None] = {}
     by_service: dict[str, list[Source]] = {}
-    rules = [(_source(one), _action(one), one.permissions, one.jwt) for one in _applying(snapshot)]
+    rules = [(_source(item), _action(item), item.permissions, item.jwt) for item in _applying(snapshot)]
     if snapshot.default_allow:
-        rules.append((ANYONE, ALLOW, (), None))
+        rules.append((ANY_CALLER, ALLOW, (), None))
     for source, action, permissions, jwt in rules:
         service, instance = source
-        if source in decided or (service, "") in decided or ANYONE in decided:
+        if source in decided or (service, "") in decided or ANY_CALLER in decided:
             continue
-        shadows = tuple(decided) if source == ANYONE else () if instance else tuple(by_service.get(service, ()))
+        shadows = tuple(decided) if source == ANY_CALLER else () if instance else tuple(by_service.get(service, ()))
         decided[source] = None
         by_service.setdefault(service, []).append(source)
         if action == DENY:
@@ -91,17 +91,17 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
 def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, Rule]:
     """Return RBAC policies with action ALLOW. ``service``: only those that concern its instances; empty: all."""
     return {
-        _label(one.source): {
-            "permissions": list(one.allowed),
+        _label(item.source): {
+            "permissions": list(item.allowed),
             "principals": [
                 _except(
-                    principal(one.source, snapshot),
-                    [principal(source, snapshot) for source in one.shadows if service in ("", source[0])],
+                    principal(item.source, snapshot),
+                    [principal(source, snapshot) for source in item.shadows if service in ("", source[0])],
                 )
             ],
         }
-        for one in decided
-        if one.allowed and (not service or one.source[0] in (service, WILDCARD))
+        for item in decided
+        if item.allowed and (not service or item.source[0] in (service, WILDCARD))
     }
 
 
@@ -109,23 +109,23 @@ def access(snapshot: Snapshot) -> Access:
     """Compile the intentions of this instance."""
     sources: set[str] | None = set()
     http = False
-    headers = any(one.forwarding != JwtForwarding() for one in snapshot.jwt_providers)
+    headers = any(provider.forwarding != JwtForwarding() for provider in snapshot.jwt_providers)
     decided = decisions(snapshot)
-    for one in decided:
-        http, headers = http or one.by_request, headers or bool(headers_used(one.permissions))
-        if not one.allowed:
+    for item in decided:
+        http, headers = http or item.by_request, headers or bool(headers_used(item.permissions))
+        if not item.allowed:
             continue
-        if one.source == ANYONE:
+        if item.source == ANY_CALLER:
             sources = None
         elif sources is not None:
-            sources.add(spiffe_uri(one.source[0], snapshot))
+            sources.add(spiffe_uri(item.source[0], snapshot))
     policies = policies_for("", decided, snapshot)
     return Access(policies, http, headers, None if sources is None else tuple(sorted(sources)), tuple(decided))
 
 
 def matched_headers(snapshot: Snapshot) -> set[str]:
     """Return the names of the headers that this instance's intentions depend on, whether enforced or audited."""
-    return headers_used(permission for one in _applying(snapshot) for permission in one.permissions)
+    return headers_used(permission for item in _applying(snapshot) for permission in item.permissions)
 
 
 def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
@@ -135,7 +135,8 @@ def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
     :func:`policies_for`.
     """
     decided = [
-        one if http or not one.by_request else msgspec.structs.replace(one, allowed=()) for one in decisions(snapshot)
+        decision if http or not decision.by_request else msgspec.structs.replace(decision, allowed=())
+        for decision in decisions(snapshot)
     ]
     return policies_for(service, decided, snapshot)
 
@@ -143,13 +144,20 @@ def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
 def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:
     """Return RBAC policies with action DENY for revoked identities. ``service``: as :func:`policies_for`."""
     policies = {}
-    for one in snapshot.revocations:
-        whose = one.value if one.kind == "service" else one.service if one.kind == "instance" else ""
+    for revocation in snapshot.revocations:
+        whose = (
+            revocation.value
+            if revocation.kind == "service"
+            else revocation.service
+            if revocation.kind == "instance"
+            else ""
+        )
         if service and whose not in ("", service):
             continue
-        principals = _revoked_principals(one, snapshot)
+        principals = _revoked_principals(revocation, snapshot)
         if principals:
-            policies[f"{one.kind} {_label((one.service, one.value) if one.service else (one.value, ''))}"] = {
+            source = (revocation.service, revocation.value) if revocation.service else (revocation.value, "")
+            policies[f"{revocation.kind} {_label(source)}"] = {
                 "permissions": [ANY],
                 "principals": principals,
             }
@@ -159,16 +167,16 @@ def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:
 def is_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -> bool:
     """Whether an instance is revoked."""
     return any(
-        (one.kind == "service" and one.value == service)
-        or (one.kind == "instance" and one.value == instance and one.service in ("", service))
-        for one in revocations
+        (revocation.kind == "service" and revocation.value == service)
+        or (revocation.kind == "instance" and revocation.value == instance and revocation.service in ("", service))
+        for revocation in revocations
     )
 
 
 def principal(source: Source, snapshot: Snapshot) -> Rule:
     """Return the RBAC principal of a source."""
     service, instance = source
-    if source == ANYONE:
+    if source == ANY_CALLER:
         return ANY
     named = _uri_is(spiffe_uri(service, snapshot))
     if not instance:
@@ -192,19 +200,19 @@ def subject(service: str, instance: str) -> str:
 def _printed(*parts: x509.NameAttribute[str]) -> str:
     """Return a subject as Envoy's BoringSSL prints it: non-ASCII characters as hexadecimal bytes of UTF-8."""
     text = x509.Name(parts).rfc4514_string()
-    return "".join(one if one.isascii() else "".join(f"\\{byte:02X}" for byte in one.encode()) for one in text)
+    return "".join(item if item.isascii() else "".join(f"\\{byte:02X}" for byte in item.encode()) for item in text)
 
 
 def _applying(snapshot: Snapshot) -> list[Intention]:
     own = snapshot.self
     mine = [
-        one
-        for one in snapshot.intentions
-        if one.destination_name == WILDCARD
-        or (not one.destination_service and one.destination_name == own.service)
-        or (one.destination_service == own.service and one.destination_name == own.service_id)
+        intention
+        for intention in snapshot.intentions
+        if intention.destination_name == WILDCARD
+        or (not intention.destination_service and intention.destination_name == own.service)
+        or (intention.destination_service == own.service and intention.destination_name == own.service_id)
     ]
-    return sorted(mine, key=lambda one: (-precedence(one), _source(one), _strictness(one)))
+    return sorted(mine, key=lambda item: (-precedence(item), _source(item), _strictness(item)))
 
 
 def _strictness(one: Intention) -> int:
@@ -219,7 +227,7 @@ def _action(one: Intention) -> str:
 
 def _source(one: Intention) -> Source:
     if one.source_name == WILDCARD:
-        return ANYONE
+        return ANY_CALLER
     return (one.source_service, one.source_name) if one.source_service else (one.source_name, "")
 
 

@@ -18,7 +18,7 @@ from node.xds.resources import Resources, version_of
 
 log = logging.getLogger("lictor.xds")
 
-TROUBLE_MAX = 500
+MESSAGE_CHARS_MAX = 500
 """Maximum length of the text about rejected resources in the sidecar's check."""
 MESSAGE_MAX = 2000
 """Maximum length of an Envoy's error message in the log."""
@@ -91,9 +91,9 @@ class Rejections:
                 f"{why}"
             )
         why = why[:MESSAGE_MAX]
-        if all(self.rejected.get((type_url, name)) == why[:TROUBLE_MAX] for name in names):
+        if all(self.rejected.get((type_url, name)) == why[:MESSAGE_CHARS_MAX] for name in names):
             return  # already reported
-        self.rejected.update({(type_url, name): why[:TROUBLE_MAX] for name in names})
+        self.rejected.update({(type_url, name): why[:MESSAGE_CHARS_MAX] for name in names})
         log.error(
             "Envoy of %s rejected %s %s and keeps the previous version: %s",
             self._sidecar_id, type_url.rpartition(".")[2], ", ".join(names), why,
@@ -167,7 +167,7 @@ class Rejections:
         Filter configurations are excluded: when Envoy receives a rejected one again, it ACKs it but keeps using the
         previous version.
         """
-        for key in [one for one in self._closed if one[0] == types.LISTENER]:
+        for key in [item for item in self._closed if item[0] == types.LISTENER]:
             del self._closed[key]
         return [key for key in self.rejected if key[0] != types.EXTENSION]
 
@@ -175,9 +175,9 @@ class Rejections:
     def trouble(self) -> str:
         """The rejected resources with Envoy's error messages; empty if there are none."""
         rows: dict[str, list[str]] = {}
-        for (url, name), why in self.rejected.items():
-            rows.setdefault(why, []).append(f"{url.rpartition('.')[2]} {name}")
-        return "; ".join(f"{', '.join(names)}: {why}" for why, names in rows.items())[:TROUBLE_MAX]
+        for (url, name), reason in self.rejected.items():
+            rows.setdefault(reason, []).append(f"{url.rpartition('.')[2]} {name}")
+        return "; ".join(f"{', '.join(names)}: {reason}" for reason, names in rows.items())[:MESSAGE_CHARS_MAX]
 
 
 def _admits(key: Key) -> bool:

@@ -34,7 +34,7 @@ def resources(
     found[types.CLUSTER][types.LOCAL_APP] = clusters.local_app(snapshot)
     found[types.SECRET] = clusters.secrets(snapshot, access, http=http)
     found[types.EXTENSION] = listeners.rbac_filters(
-        snapshot, access, dict.fromkeys(one.caller.service for one in chains)
+        snapshot, access, dict.fromkeys(chain.caller.service for chain in chains)
     )
     found[types.LISTENER][types.MESH_LISTENER] = listeners.mesh_listener(
         snapshot, access, chains, http=http, logs=checked is not None
@@ -44,7 +44,7 @@ def resources(
     for upstream in snapshot.upstreams:
         name = cluster_name(upstream)
         health_checks = checked if withdrawn is not None and name in withdrawn.checked else None
-        gone = {one: withdrawn.of(one) for one in groups(upstream)} if withdrawn is not None else {}
+        gone = {group: withdrawn.of(group) for group in groups(upstream)} if withdrawn is not None else {}
         found[types.CLUSTER] |= clusters.upstream_clusters(upstream, snapshot, health_checks)
         found[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, health_checks, gone)
         found[types.LISTENER][name] = listeners.upstream_listener(upstream, snapshot.self, generations.get(name, 0))

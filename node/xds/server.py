@@ -23,7 +23,7 @@ from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
 from node.agent.sidecars import ENVOY_HOLDER, SidecarFeed
-from node.agent.streams.manager import StreamHeld
+from node.agent.streams.manager import StreamInUse
 from node.agent.streams.registration import UnknownTarget
 from node.errors import NodeError, Refused
 from node.http.acl.registration_needs import registration_needs
@@ -78,7 +78,7 @@ TokenRejected = Callable[[], Awaitable[str]]
 """Completes with the reason once an Envoy's ACL token is no longer sufficient."""
 
 _CODES: tuple[tuple[type[Exception], str], ...] = (
-    (StreamHeld, "ALREADY_EXISTS"),
+    (StreamInUse, "ALREADY_EXISTS"),
     (UnknownTarget, "NOT_FOUND"),
     (BadDefinition, "INVALID_ARGUMENT"),
     (SubscriptionLimitError, "RESOURCE_EXHAUSTED"),
@@ -151,7 +151,7 @@ class XdsServer:
             async with self._agent.streams.hold(definition, ENVOY_HOLDER) as feed:
                 watch_token()
                 if not first.initial_resource_versions:
-                    feed.start_anew(takes_over=False)
+                    feed.reset_stream(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))
                 session = Session(first.node.id, self._checks, _checked(first))
                 if version_warning := unsupported_envoy(messages.envoy_version(first)):

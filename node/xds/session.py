@@ -21,7 +21,7 @@ from raftstate.model.sidecar import SidecarUpdate
 log = logging.getLogger("lictor.xds")
 
 _UPSTREAM_TYPES = (types.CLUSTER, types.ENDPOINTS)
-AGAIN_S = 5.0
+RESEND_DELAY_S = 5.0
 """Delay before rejected resources are resent."""
 READY_S = 0.5
 """How long routes and listeners wait for a new cluster to warm. Revocations queue behind them."""
@@ -83,7 +83,7 @@ class Session:
         names = ack.names if ack else ("?",) if refused else ()
         message = request.error_detail.message.strip()
         # Envoy may have accepted the rest of the push. Most of its errors name the rejected resource.
-        named = ([one for one in names if one in message] or names) if refused else ()
+        named = ([name for name in names if name in message] or names) if refused else ()
         if self._rejections.accept(url, nonce, set(names).difference(named)):
             self._build_resources()
         if refused:
@@ -94,7 +94,7 @@ class Session:
             # Envoy also rejects a listener that uses a rejected filter.
             self._subscriber.again(types.LISTENER, [types.MESH_LISTENER])
         self._rejections.reject(url, names, why)
-        self._resend_at = self._clock() + AGAIN_S
+        self._resend_at = self._clock() + RESEND_DELAY_S
         last = [name for name in names if self._subscriber.is_settled(url, name)]
         if self._rejections.withdraw(url, last, self._resources, self._access):
             self._replaced = True
@@ -238,7 +238,7 @@ class Session:
         )
         self._rejections.amend(self._resources)
         self._versions = {
-            url: {name: version_of(one) for name, one in rows.items()} for url, rows in self._resources.items()
+            url: {name: version_of(item) for name, item in rows.items()} for url, rows in self._resources.items()
         }
         listeners = self._versions[types.LISTENER]
         for name, version in listeners.items():
@@ -271,7 +271,7 @@ class Session:
                 self._subscriber.again(types.ENDPOINTS, push.send)
         if not self._awaited and not self._subscriber.awaits(*types.USERS):
             pushes = [self._subscriber.push(url, self._versions[url]) for url in types.PUSH_ORDER]
-            found += [one for push in pushes if push is not None for one in self._sent(push)]
+            found += [item for push in pushes if push is not None for item in self._sent(push)]
         return found
 
     def _sent(self, push: Push) -> list[Any]:
@@ -311,7 +311,11 @@ class Session:
         """Return the messages that end all calls to the instance, because it was deregistered."""
         for rows in (self._resources, self._versions):
             listeners = rows.get(types.LISTENER, {})
-            for name in [one for one in listeners if one == types.MESH_LISTENER or one.startswith(types.EXPOSED)]:
+            for name in [
+                listener
+                for listener in listeners
+                if listener == types.MESH_LISTENER or listener.startswith(types.EXPOSED)
+            ]:
                 del listeners[name]
         return self.responses()
 
@@ -327,6 +331,6 @@ class Session:
                 bad[name] = f"cannot encode the resource: {error}"
         if bad:
             self._subscriber.leave_out(push, bad)
-            for name, why in bad.items():
-                self._reject(push.type_url, [name], why)
+            for name, reason in bad.items():
+                self._reject(push.type_url, [name], reason)
         return messages.delta_response(push.type_url, push.nonce, rows, list(push.removed))

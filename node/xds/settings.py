@@ -125,8 +125,8 @@ class ClusterSettings:
 def _split_by_locality(group: Sequence[Endpoint], levels: list[Callable[[Endpoint], bool]]) -> list[list[Endpoint]]:
     parts, left = [], list(group)
     for within in levels:
-        parts.append([one for one in left if within(one)])
-        left = [one for one in left if not within(one)]
+        parts.append([item for item in left if within(item)])
+        left = [item for item in left if not within(item)]
     return [*parts, left]
 
 
@@ -146,8 +146,8 @@ def bounds(
 
 def own_timeout(me: SidecarSelf, name: str, default_s: float = 0.0) -> str:
     """Return a duration that is configured in milliseconds, such as ``local_connect_timeout_ms``."""
-    given = whole(me.config.get(name))
-    return seconds(given / 1000 if given else default_s)
+    provided = whole(me.config.get(name))
+    return seconds(provided / 1000 if provided else default_s)
 
 
 def exact_balance(setting: object) -> Rule:
@@ -166,16 +166,16 @@ def own_tracing(me: SidecarSelf) -> Rule:
     As in Consul, the default is to trace only requests whose headers ask for it. Envoy decides by request ID, so
     every request needs one.
     """
-    given = own_json(me, "envoy_listener_tracing_json")
-    if given is None and not me.config.get("envoy_tracing_json"):
+    provided = own_json(me, "envoy_listener_tracing_json")
+    if provided is None and not me.config.get("envoy_tracing_json"):
         return {}
-    return {"tracing": given or {"random_sampling": {"value": 0.0}}, "generate_request_id": True}
+    return {"tracing": provided or {"random_sampling": {"value": 0.0}}, "generate_request_id": True}
 
 
 def own_json(me: SidecarSelf, name: str) -> Rule | None:
     """Return an Envoy message that is configured as JSON text; None if there is no valid one."""
-    given = messages.given_message(name, str(me.config.get(name) or ""))
-    return None if given is None else dict(given)
+    provided = messages.parse_custom_message(name, str(me.config.get(name) or ""))
+    return None if provided is None else dict(provided)
 
 
 def whole(value: object) -> int | None:

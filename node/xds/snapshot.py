@@ -52,7 +52,7 @@ class Merge:
         for name in Snapshot.__struct_fields__:
             value = getattr(update, name)
             if name == "upstreams" and value is not None:
-                value = tuple(one for one in value if not one.mirror_only)
+                value = tuple(item for item in value if not item.mirror_only)
             if value is not None and self._sections.get(name, msgspec.UNSET) != value:
                 self._sections[name] = value
                 changed = True

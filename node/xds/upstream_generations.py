@@ -29,7 +29,7 @@ def withdrawn(upstream: SidecarUpstream, revocations: Iterable[Revocation]) -> W
     if upstream.plan is not None:
         services |= {target.service for target in upstream.plan.targets.values()}
     groups = (upstream.endpoints, upstream.deregistered, *upstream.targets.values())
-    instances = {one.service_id for group in groups for one in group}
+    instances = {item.service_id for group in groups for item in group}
     return frozenset(
         (row.kind, row.service, row.value)
         for row in revocations

@@ -52,7 +52,7 @@ class Gone(msgspec.Struct, frozen=True):
 
 def label(cluster: str, key: Key) -> str:
     """Return the host name by which a health check identifies an instance."""
-    text = "".join(f"{len(part)}:{part}" for part in (cluster, *(str(one) for one in key)))
+    text = "".join(f"{len(part)}:{part}" for part in (cluster, *(str(item) for item in key)))
     return base64.b32encode(hashlib.sha256(text.encode()).digest()[:20]).decode().lower()
 
 
@@ -72,8 +72,8 @@ def groups(upstream: SidecarUpstream) -> dict[str, list[tuple[Endpoint, ...]]]:
     if upstream.plan is None:
         return {name: [upstream.endpoints]}
     return {
-        plan.node_cluster(name, one): [upstream.targets.get(target, ()) for target in (node.target, *node.failover)]
-        for one, node in plan.resolvers(upstream.plan).items()
+        plan.node_cluster(name, item): [upstream.targets.get(target, ()) for target in (node.target, *node.failover)]
+        for item, node in plan.resolvers(upstream.plan).items()
     }
 
 
@@ -98,18 +98,18 @@ class WithdrawnEndpoints:
         Returns the upstreams that lost an instance that was not withdrawn. Calls to it continue, and can no longer be
         closed separately.
         """
-        found = {name: rows for one in snapshot.upstreams for name, rows in groups(one).items()}
+        found = {name: rows for item in snapshot.upstreams for name, rows in groups(item).items()}
         self._choose(snapshot, found)
         left: set[str] = set()
         for upstream in snapshot.upstreams:
             if cluster_name(upstream) not in self.checked:
                 continue
-            deregistered = {key_of(one) for one in upstream.deregistered}
+            deregistered = {key_of(item) for item in upstream.deregistered}
             for cluster in groups(upstream):
                 if self._follow(cluster, found[cluster], deregistered, snapshot, now):
                     left.add(cluster_name(upstream))
         for table in (self._endpoints, self._gone):
-            for cluster in [one for one in table if one not in found or upstream_of(one) not in self.checked]:
+            for cluster in [item for item in table if item not in found or upstream_of(item) not in self.checked]:
                 del table[cluster]
         return left
 
@@ -119,7 +119,7 @@ class WithdrawnEndpoints:
         total = 0
         for upstream in snapshot.upstreams:
             name = cluster_name(upstream)
-            total += (size := sum(sizes[one] for one in groups(upstream)))
+            total += (size := sum(sizes[group] for group in groups(upstream)))
             if may_be_checked(upstream) and name not in self._too_many:
                 if total > CHECKED_MAX:  # permanent: a flapping cluster is worse than coarse revocation
                     self._too_many.add(name)
@@ -130,21 +130,21 @@ class WithdrawnEndpoints:
 
     def _follow(self, cluster: str, rows: Groups, deregistered: set[Key], snapshot: Snapshot, now: float) -> bool:
         live = {
-            key_of(one): (group, one)
+            key_of(item): (group, item)
             for group, part in reversed(list(enumerate(rows)))
-            for one in part
-            if not rbac.is_revoked(one.service, one.service_id, snapshot.revocations)
+            for item in part
+            if not rbac.is_revoked(item.service, item.service_id, snapshot.revocations)
         }
         before, self._endpoints[cluster] = self._endpoints.get(cluster, {}), live
         # An instance that is registered again stays withdrawn until its earlier calls have ended: a deregistered
         # sidecar registers again within a tenth of a second.
         gone = self._gone.setdefault(cluster, {})
         left = False
-        for key, (group, one) in before.items():
+        for key, (group, item) in before.items():
             if key in live or key in gone:
                 continue
-            if key in deregistered or rbac.is_revoked(one.service, one.service_id, snapshot.revocations):
-                gone[key] = Gone(one, group, now)
+            if key in deregistered or rbac.is_revoked(item.service, item.service_id, snapshot.revocations):
+                gone[key] = Gone(item, group, now)
             else:
                 left = True
         return left
@@ -179,7 +179,7 @@ class WithdrawnEndpoints:
     def next_at(self) -> float | None:
         """Return the deadline for the next call of :meth:`settle`; None while no instance is withdrawn."""
         return min(
-            (one.since + REMOVAL_TIMEOUT_S for rows in self._gone.values() for one in rows.values()), default=None
+            (row.since + REMOVAL_TIMEOUT_S for rows in self._gone.values() for row in rows.values()), default=None
         )
 
     def _each(self) -> Iterator[tuple[str, str, Key]]:

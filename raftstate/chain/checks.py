@@ -13,7 +13,7 @@ from typing import Any
 
 from raftstate.chain.entry_limits import too_costly_to_compile
 from raftstate.chain.form import BadEntry, Problems, converted, shape_of
-from raftstate.chain.given import given_entry
+from raftstate.chain.given import normalized_entry
 from raftstate.chain.key_material import private_key_problems, with_normalized_certificates
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, with_certificate_kinds
@@ -52,7 +52,7 @@ def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str,
     """Like `check_entry`, for user input: coerce values, compile expressions, and reject unsupported settings."""
     if advice := KINDS[kind].refused_names.get(name):
         raise BadEntry(kind, name, "Name", advice)
-    given = with_normalized_certificates(kind, given_entry(entry, shape_of(KINDS[kind].form), kind, name))
+    given = with_normalized_certificates(kind, normalized_entry(entry, shape_of(KINDS[kind].form), kind, name))
     given = with_certificate_kinds(given) if kind == API_GATEWAY.name else given
     _reject(kind, name, private_key_problems(kind, given))  # first, because other errors quote the value
     normalized = check_entry(kind, name, given)

@@ -33,7 +33,7 @@ _NAMES = frozenset(
 """Fields whose values are stripped of surrounding whitespace."""
 
 
-def given_entry(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
+def normalized_entry(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
     """Return an entry with normalized keys, and values coerced to their types where possible. Raises
     :class:`BadEntry`.
     """

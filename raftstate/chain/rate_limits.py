@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftstate.chain.form import BadEntry, Problems, converted, count, shape_of
-from raftstate.chain.given import given_entry
+from raftstate.chain.given import normalized_entry
 from raftstate.chain.http_parts import regex_problem
 from raftstate.model.plan import Match
 from raftstate.model.request_limits import RequestLimit, RequestLimits
@@ -46,7 +46,7 @@ def _read(entry: Mapping[str, Any] | None) -> _InstanceLevel:
     if not entry or not entry.get("RateLimits"):
         return _InstanceLevel()
     kind, name = str(entry.get("Kind") or "service-defaults"), str(entry.get("Name") or "")
-    provided = given_entry({"RateLimits": entry["RateLimits"]}, shape_of(_Limiting), kind, name)
+    provided = normalized_entry({"RateLimits": entry["RateLimits"]}, shape_of(_Limiting), kind, name)
     return converted(provided, _Limiting, kind, name).rate_limits.instance_level
 
 

@@ -46,7 +46,7 @@ highest level that both servers support.
 """
 
 
-def level_spoken(protocol: str) -> int:
+def negotiated_level(protocol: str) -> int:
     """Return the highest level that both servers of a link support."""
     return int(protocol.rpartition("/")[2]) - 1
 
@@ -73,13 +73,13 @@ def _parts(value: Any) -> Iterator[Needed]:
         if (needed_level := getattr(value, "needed_level", None)) is not None:
             yield needed_level()
         for field, level in _fields(type(value)):
-            each = getattr(value, field.name)
-            if level and each != _default(field):
+            item = getattr(value, field.name)
+            if level and item != _default(field):
                 yield Needed(level, field.encode_name)
-            yield from _parts(each)
+            yield from _parts(item)
     elif isinstance(value, list | tuple):
-        for each in value:
-            yield from _parts(each)
+        for item in value:
+            yield from _parts(item)
     elif isinstance(value, dict):
         yield from _parts(tuple(value.values()))
 
@@ -143,8 +143,8 @@ def _structs(form: inspect.Type) -> Iterator[type[msgspec.Struct]]:
         case inspect.StructType():
             yield form.cls
         case inspect.UnionType():
-            for each in form.types:
-                yield from _structs(each)
+            for item in form.types:
+                yield from _structs(item)
         case inspect.VarTupleType() | inspect.ListType():
             yield from _structs(form.item_type)
         case inspect.DictType():

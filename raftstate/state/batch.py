@@ -63,7 +63,7 @@ def _modify_index(store: Store, command: Any) -> int:
     row: Any = None
     match command:
         case c.UpsertIntention():
-            row = intentions.held_by_pair(store, command)
+            row = intentions.stored_for_pair(store, command)
         case c.DeleteIntention():
             row = store.intentions.by_id.get(command.id)
         case c.SetConfigEntry() | c.DeleteConfigEntry():

@@ -157,7 +157,7 @@ def gateway_trust(store: Store, datacenter: str = "") -> Answer:
     return store.answer(rows, *source.watch)
 
 
-def _shown(store: Store, row: ConfigEntry) -> dict[str, Any]:
+def _entry_response(store: Store, row: ConfigEntry) -> dict[str, Any]:
     indexes = {"CreateIndex": row.create_index, "ModifyIndex": row.modify_index}
     return {"Kind": row.kind, "Name": row.name, **store.config_entries.readable(row), **indexes}
 
@@ -167,7 +167,7 @@ def get(store: Store, kind: str, name: str) -> Answer:
     if kind == service_intentions.KIND:
         return service_intentions.get(store, name)
     row = store.config_entries.rows.get((kind, name))
-    return store.answer(None if row is None else _shown(store, row), ("config", kind, name))
+    return store.answer(None if row is None else _entry_response(store, row), ("config", kind, name))
 
 
 def list_kind(store: Store, kind: str = "") -> Answer:
@@ -176,4 +176,4 @@ def list_kind(store: Store, kind: str = "") -> Answer:
         return service_intentions.list_all(store)
     rows = store.config_entries.by_kind.get(kind, {}) if kind else store.config_entries.rows
     watch = ("config-kind", kind) if kind else ("config-all",)
-    return store.answer([_shown(store, row) for row in in_order(rows)], watch)
+    return store.answer([_entry_response(store, row) for row in in_order(rows)], watch)

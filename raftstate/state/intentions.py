@@ -143,7 +143,7 @@ def remove(step: Step, row: Intention) -> None:
         step.mark(watch in intentions.by_watch, *watch)
 
 
-def held_by_pair(store: Store, command: UpsertIntention) -> Intention | None:
+def stored_for_pair(store: Store, command: UpsertIntention) -> Intention | None:
     """Return the stored intention that has the command's source and destination."""
     return store.intentions.rows.get(intention_key(resolved(store, command.intention, resolve=command.resolve)))
 

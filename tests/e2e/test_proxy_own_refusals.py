@@ -10,7 +10,7 @@ import pytest
 
 from raftstate.model.certificates import Revocation
 from raftstate.model.sidecar import Endpoint
-from raftstate.model.traffic import CallerCounts
+from raftstate.model.traffic import CallerCounts, RefusalCause
 from tests.e2e.test_proxy_audit import get
 from tests.support.loops import with_mesh
 from tests.support.sidecars import Member, Mesh, until
@@ -115,5 +115,5 @@ async def test_workers_add_theirs_up(mesh: Mesh) -> None:
     await group.stats()
     (found,) = group.report().traffic
     assert msgspec.structs.replace(found, last_refusal=0, refused_by=type(found.refused_by)()) == CallerCounts(
-        "web", refusals=6, destination="backend"
+        "web", refusals=6, destination="backend", refusal_cause=RefusalCause("service backend has no instance")
     )

@@ -18,7 +18,7 @@ from urllib.parse import unquote, urljoin
 
 from node.agent.check_targets import Target, parse_url
 from node.agent.checks.connections import connected
-from node.agent.checks.resolving import Resolve, as_given
+from node.agent.checks.resolving import Resolve, unresolved
 from node.agent.checks.tail import Tail
 from raftstate.model.address import host_port
 
@@ -52,7 +52,7 @@ async def request(
     server_name: str = "",
     redirects: bool = True,
     body_max: int = 4096,
-    resolve: Resolve = as_given,
+    resolve: Resolve = unresolved,
 ) -> Response:
     """Send a request, follow redirects, and return the final response.
 

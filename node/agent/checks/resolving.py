@@ -21,7 +21,7 @@ Resolve = Callable[[str], Awaitable[list[str]]]
 """Returns the addresses to try for a host, in order. Raises OSError."""
 
 
-async def as_given(host: str) -> list[str]:
+async def unresolved(host: str) -> list[str]:
     """Return the host unchanged, so that it is resolved on connect."""
     return [host]
 

@@ -19,15 +19,15 @@ from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
 from node.agent.streams.traffic import TrafficReports
 from node.errors import NodeError
 from node.tasks import Tasks
-from raftstate.model.reason_codes import STREAM_HELD
+from raftstate.model.reason_codes import STREAM_IN_USE
 from raftstate.model.sidecar import SidecarAck
 
 
-class StreamHeld(NodeError):
+class StreamInUse(NodeError):
     """This sidecar, or another one for the same instance, is already connected. The message names its process."""
 
     http_status = 409
-    reason = STREAM_HELD
+    reason = STREAM_IN_USE
 
 
 class SidecarStreams:
@@ -66,7 +66,7 @@ class SidecarStreams:
         Its check is passing inside the context, and critical as soon as the context exits. With ``acks``, the
         sidecar acknowledges each line (:meth:`on_ack`), and its check is critical while it does not. ``replaces``
         is the process being replaced, whose stream is closed. The stream of a draining process is closed too. Raises
-        StreamHeld, BadDefinition, UnknownTarget, Refused.
+        StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
         sidecar_id = definition.service_id()
         before = self._connected.get(sidecar_id)
@@ -123,21 +123,21 @@ class SidecarStreams:
 
     def _require_free(self, sidecar_id: str, definition: ServiceDefinition) -> None:
         if (existing := self._connected.get(sidecar_id)) is not None:
-            raise StreamHeld(
+            raise StreamInUse(
                 f"sidecar {sidecar_id} is already connected ({existing.holder}); stop that process first"
             )
         instance = definition.proxy.destination_service_id if definition.proxy is not None else ""
         if (other := for_instance(self._connected, instance)) is not None:
-            raise StreamHeld(
+            raise StreamInUse(
                 f"instance {instance} already has a sidecar: {other.id} ({other.holder}); stop that process before "
                 f"starting {sidecar_id}"
             )
 
     def require_ended(self, service_id: str, pid: str) -> None:
-        """Raise StreamHeld if a process other than ``pid`` runs this sidecar, or this instance's sidecar."""
+        """Raise StreamInUse if a process other than ``pid`` runs this sidecar, or this instance's sidecar."""
         for item in self._connected.values():
             if service_id in (item.id, item.instance) and item.holder.pid != pid:
-                raise StreamHeld(f"{service_id} stays registered: another sidecar has taken over ({item.holder})")
+                raise StreamInUse(f"{service_id} stays registered: another sidecar has taken over ({item.holder})")
 
     def on_ack(self, sidecar_id: str, pid: str, ack: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
         """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""

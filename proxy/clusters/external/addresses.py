@@ -84,8 +84,8 @@ class HostAddresses:
 
         Only a later answer counts, because some names resolve differently on every query.
         """
-        answer, address = self.known, connected.address
-        return lambda: self.known is not answer and address not in self.known
+        response, address = self.known, connected.address
+        return lambda: self.known is not response and address not in self.known
 
     def _start_query(self) -> asyncio.Task[OSError | None]:
         if self._query is None or self._query.done():

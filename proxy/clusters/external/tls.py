@@ -65,8 +65,8 @@ def _load_client_certificate(context: ssl.SSLContext, tls: ExternalTls) -> None:
     try:
         context.load_cert_chain(tls.cert_file, tls.key_file, password=no_password)
     except (OSError, ValueError) as error:
-        why = getattr(error, "reason", None) or str(error)
-        raise TlsConfigError(f"cannot load CertFile {tls.cert_file} with KeyFile {tls.key_file}: {why}") from None
+        reason = getattr(error, "reason", None) or str(error)
+        raise TlsConfigError(f"cannot load CertFile {tls.cert_file} with KeyFile {tls.key_file}: {reason}") from None
 
 
 def explain_failure(error: OSError, name: str, tls: ExternalTls | None) -> str:

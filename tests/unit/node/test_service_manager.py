@@ -17,7 +17,7 @@ from node.consul_config.merge import merge
 from node.consul_config.translate import Host, translate
 from node.consul_start import ConsulStart
 from node.errors import NodeError
-from node.host.service_manager import forget_socket, keep_socket, kept_sockets, notify_ready
+from node.host.service_manager import forget_socket, inherited_sockets, keep_socket, notify_ready
 from node.join_port.port import JoinPort
 from tests.support.managed import Managed
 from tests.support.ports import free_ports
@@ -86,7 +86,7 @@ def test_sockets_are_kept_by_the_service_manager(tmp_path: Path, monkeypatch: py
 def test_sockets_for_another_process_are_none_of_ours(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LISTEN_FDS", "1")
     monkeypatch.setenv("LISTEN_PID", "1")
-    assert kept_sockets() == {}
+    assert inherited_sockets() == {}
     assert "LISTEN_FDS" not in os.environ
 
 

@@ -13,7 +13,7 @@ from aiohttp import web
 from yarl import URL
 
 from node.errors import Refused
-from node.login.fetch import checked_url, fetch_json, trusting
+from node.login.fetch import checked_url, fetch_json, tls_context_for
 
 TLS = ssl.create_default_context()
 
@@ -74,7 +74,7 @@ def test_addresses_and_certificates_are_checked() -> None:
         with pytest.raises(Refused, match="JWKSURL"):
             checked_url(text, "JWKSURL")
     with pytest.raises(Refused, match="JWKSCACert"):
-        trusting("no certificate", "JWKSCACert")
+        tls_context_for("no certificate", "JWKSCACert")
 
 
 async def test_a_byte_order_mark_is_ignored() -> None:

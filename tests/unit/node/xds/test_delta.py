@@ -10,8 +10,8 @@ import pytest
 
 from node.xds import messages, types
 from node.xds.delta import NAMES_MAX, PENDING_MAX, TYPES_MAX, Subscriber, SubscriptionLimitError
-from node.xds.rejections import TROUBLE_MAX
-from node.xds.session import AGAIN_S, READY_S, Session
+from node.xds.rejections import MESSAGE_CHARS_MAX
+from node.xds.session import READY_S, RESEND_DELAY_S, Session
 from node.xds.snapshot import Snapshot
 from raftstate.model.certificates import Revocation
 from raftstate.model.intention import HTTPMatch, Intention, Permission
@@ -270,7 +270,7 @@ def test_what_envoy_does_not_take_is_known_until_it_takes_it_or_it_is_no_more() 
     assert session.trouble == ""
     answer("no " + "x" * 10_000)
     assert session.trouble.startswith("Cluster local_app, Cluster upstream:db: no xxx")
-    assert len(session.trouble) <= TROUBLE_MAX
+    assert len(session.trouble) <= MESSAGE_CHARS_MAX
     changed = msgspec.structs.replace(upstream(), config={"connect_timeout_ms": 9})
     session.update(SidecarUpdate(version=2, upstreams=(changed,)))
     answer()
@@ -281,7 +281,7 @@ def test_what_envoy_does_not_take_is_known_until_it_takes_it_or_it_is_no_more() 
     answer()
     assert "again" not in session.trouble
     assert session.responses() == []
-    clock[0] += AGAIN_S
+    clock[0] += RESEND_DELAY_S
     assert session.settle_at == clock[0]
     session.settle()
     answer()

@@ -254,7 +254,7 @@ async def test_what_is_no_check_is_dropped_and_nothing_is_held_for_it() -> None:
 async def test_a_check_that_does_not_come_whole_or_is_not_made_again_frees_its_place(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("node.xds.envoy_health_checks.ASK_S", 0.05)
+    monkeypatch.setattr("node.xds.envoy_health_checks.REQUEST_TIMEOUT_S", 0.05)
     checks = Checks()
     listener = LazyXdsListener(no_grpc, checks)
     port = await listener.start("127.0.0.1", 0)

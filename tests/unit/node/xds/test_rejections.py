@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from node.xds import messages, types
-from node.xds.session import AGAIN_S, Session
+from node.xds.session import RESEND_DELAY_S, Session
 from raftstate.model.expose import ExposedPath
 from raftstate.model.intention import HTTPMatch, Intention, Permission
 from raftstate.model.sidecar import SidecarUpdate
@@ -110,7 +110,7 @@ def test_a_refused_listener_is_taken_away_where_it_withdraws_something(envoy: En
     envoy.change(OTHER)
     assert types.MESH_LISTENER not in envoy.has
     assert types.MESH_LISTENER in envoy.session.trouble
-    clock[0] += AGAIN_S
+    clock[0] += RESEND_DELAY_S
     envoy.refuses = lambda name, resource: False
     envoy.session.settle()
     envoy.follow()
@@ -125,7 +125,7 @@ def test_refused_roots_close_the_listener_until_they_are_accepted(envoy: Envoy, 
     envoy.session.update(SidecarUpdate(version=2, roots=("ANOTHER",)))
     envoy.follow()
     assert types.MESH_LISTENER not in envoy.has
-    clock[0] += AGAIN_S
+    clock[0] += RESEND_DELAY_S
     envoy.refuses = lambda name, resource: False
     envoy.session.settle()
     envoy.follow()
