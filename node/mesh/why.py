@@ -121,6 +121,8 @@ class Facts(Wire, frozen=True):
     """A description of the fault injection and mirroring at the callee's sidecars."""
     request: str = ""
     """``GET /x``; empty: a connection."""
+    uses_envoy: bool = False
+    """Whether all of the caller's sidecars are Envoy."""
 
 
 def explain(facts: Facts) -> Reason:
@@ -169,6 +171,12 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             f"restart it with -upstreams {facts.destination} in addition to its current upstreams (or add the "
             "upstream to its registration), and point the application at the address printed by `lictor connect "
             f"env -service-id {facts.callers[0].id}`",
+        )
+    if facts.uses_envoy and facts.is_outside:
+        yield Reason(
+            "upstream",
+            f"the sidecar of {facts.source} is Envoy, which cannot reach external services",
+            f"replace it with the built-in sidecar: lictor connect proxy -sidecar-for {facts.callers[0].id}",
         )
     if not facts.callees:
         where = f"subset {facts.subset} of {facts.destination}" if facts.subset else " and ".join(facts.routed_to)

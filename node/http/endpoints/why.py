@@ -43,6 +43,7 @@ from raftstate.chain.destination import stored_destination
 from raftstate.chain.ingress_paths import filter_services
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
 from raftstate.model.catalog import (
+    ENVOY_NOTE,
     GATEWAYS,
     KIND_CONNECT_PROXY,
     NODE_WARNING,
@@ -237,6 +238,8 @@ class _FactCollector:
             ),
             verdict=verdict,
             request=" ".join(self._asked or ()),
+            uses_envoy=bool(sidecars)
+            and all(any(check.notes == ENVOY_NOTE for check in row.checks) for row in sidecars),
         )
         return await self._tried(facts, endpoints)
 

@@ -36,6 +36,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "connect",
     ),
     ("sidecar", {"callees": _api(sidecar="it has ended")}, "api-1 on n2 has no running sidecar", "-name api"),
+    ("upstream", {"uses_envoy": True, "is_outside": True}, "Envoy, which cannot reach external", "connect proxy"),
     ("upstream", {"has_upstream": False}, "no upstream for api", "-upstreams api"),
     ("not-registered", {"is_gateway": True, "callers": ()}, "gateway web is not running", "lictor gateway web"),
     ("route", {"is_gateway": True, "has_upstream": False}, "gateway web has no route to api", "http-route"),
