@@ -72,6 +72,8 @@ class _Rule:
     """The JWT requirements for all requests, if the intention has no permissions."""
     by_path: bool = False
     by_method: bool = False
+    by_jwt: bool = False
+    """Whether a permission has JWT requirements."""
 
     @property
     def strictness(self) -> int:
@@ -88,14 +90,26 @@ class _Rule:
 
         Most apps run their GET handler for HEAD, so HEAD also needs what GET needs, unless the permission names it.
         """
+        if not self.by_jwt:
+            return ()
+        requirements = self._requirements_up_to(permission, request, ())
         if not self.by_method or request.method != "HEAD" or permission.methods:
-            return permission.requirements
-        of_get = self.first_covering(request.read_as("GET"))
-        if of_get is None:
-            return permission.requirements
-        return permission.requirements + tuple(
-            [item for item in of_get.requirements if item not in permission.requirements]
-        )
+            return requirements
+        as_get = request.read_as("GET")
+        return self._requirements_up_to(self.first_covering(as_get), as_get, requirements)
+
+    def _requirements_up_to(
+        self, last: CompiledPermission | None, request: Request, requirements: tuple[JwtRequirement, ...]
+    ) -> tuple[JwtRequirement, ...]:
+        """Add the requirements of ``last``, and of the earlier permissions that match only some interpretations of
+        the request. Otherwise ``/;x/admin`` would skip the permission for ``/admin`` and its JWT.
+        """
+        for permission in self.permissions:
+            if permission is last or permission.guards(request):
+                requirements += tuple([item for item in permission.requirements if item not in requirements])
+            if permission is last:
+                break
+        return requirements
 
     def denial_by(self, permission: CompiledPermission | None) -> Decision:
         return self.unmatched if permission is None else self.invalid if permission.problem else self.denied
@@ -283,6 +297,7 @@ def _compile(intention: Intention) -> _Rule:
         invalid=request(False, f"denied: the permission is invalid: {problems}"),
         by_path=by_path,
         by_method=any(match.methods for match in matches),
+        by_jwt=any(permission.requirements for permission in permissions),
     )
 
 

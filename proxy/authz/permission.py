@@ -16,6 +16,7 @@ from dataclasses import dataclass
 
 from proxy.authz.request import AmbiguousPath, Request, normal_path
 from proxy.matching.patterns import full_match, value_test
+from proxy.message.headers import folded
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, HeaderMatch, HTTPMatch, Permission
 from raftstate.model.jwt import JwtRequirement
 
@@ -36,6 +37,17 @@ class CompiledPermission:
     problem: str = ""
     requirements: tuple[JwtRequirement, ...] = ()
     """The JWT requirements for the requests that it allows."""
+    loose_conditions: tuple[Condition, ...] = ()
+    """Set if it has JWT requirements: its conditions, each satisfied by any one interpretation of a request."""
+
+    def guards(self, request: Request) -> bool:
+        """Return whether it has JWT requirements, and an app may read the request as one that it matches."""
+        if not self.requirements or (self.methods and request.method not in self.methods):
+            return False
+        for condition in self.loose_conditions:  # noqa: SIM110  (a generator would cost more)
+            if not condition(request):
+                return False
+        return True
 
     def covers(self, request: Request) -> bool:
         """Return whether the permission matches this request."""
@@ -59,18 +71,25 @@ def compile_permission(permission: Permission, of_all: JwtRequirement | None = N
         if permission.action not in (ALLOW, DENY, ALLOW_JWT) or (permission.action == ALLOW_JWT and not requirements):
             raise InvalidPermission(f"action {permission.action!r} is neither allow nor deny")
         allow = permission.action != DENY
-        path = _path_condition(permission.http, every=allow)
-        headers = tuple(_header_condition(match, every=allow) for match in permission.http.header)
+        conditions = _conditions(permission.http, every=allow, allow=allow)
     except ValueError as error:
         return CompiledPermission(False, frozenset(), (), problem=str(error))
     methods = frozenset(method.upper() for method in permission.http.methods)
-    conditions = ((path,) if path else ()) + headers
-    return CompiledPermission(allow, methods, conditions, requirements=requirements if allow else ())
+    if not (allow and requirements):
+        return CompiledPermission(allow, methods, conditions)
+    loose = _conditions(permission.http, every=False, allow=True)
+    return CompiledPermission(allow, methods, conditions, requirements=requirements, loose_conditions=loose)
 
 
 def check_permission(permission: Permission) -> str:
     """Validate a permission from a user, and return its errors; empty if it is valid."""
     return compile_permission(permission).problem
+
+
+def _conditions(http: HTTPMatch, *, every: bool, allow: bool) -> tuple[Condition, ...]:
+    path = _path_condition(http, every=every)
+    headers = tuple([_header_condition(match, every=every, allow=allow) for match in http.header])
+    return ((path,) if path else ()) + headers
 
 
 def _path_condition(http: HTTPMatch, *, every: bool) -> Condition | None:
@@ -116,7 +135,7 @@ def _rule_path(path: str) -> str:
     return matched
 
 
-def _header_condition(match: HeaderMatch, *, every: bool) -> Condition:
+def _header_condition(match: HeaderMatch, *, every: bool, allow: bool) -> Condition:
     kinds = [kind for kind in ("exact", "prefix", "suffix", "contains", "regex") if getattr(match, kind)]
     if match.present:
         kinds.append("present")
@@ -126,7 +145,7 @@ def _header_condition(match: HeaderMatch, *, every: bool) -> Condition:
         raise InvalidPermission(
             f"header {match.name!r}: exactly one of present, exact, prefix, suffix, contains and regex must be set"
         )
-    name = match.name.lower().replace("_", "-").encode()
+    name = folded(match.name.encode())
     invert = match.invert
     if match.present:
         return lambda request: bool(request.values(name)) is not invert
@@ -140,7 +159,7 @@ def _header_condition(match: HeaderMatch, *, every: bool) -> Condition:
     def condition(request: Request) -> bool:
         values = request.values(name)
         if not values:
-            return invert and not every
+            return invert and not allow
         return combine(test(value) is not invert for value in values)
 
     return condition

@@ -85,9 +85,9 @@ class JwtForwarding(Wire, frozen=True):
 
     @property
     def header_names(self) -> set[str]:
-        """All these header names, normalized as applications may read them: lower case, with ``-`` for ``_``."""
+        """These header names as applications may read them: lower case, with ``-`` for ``_`` and ``.``."""
         names = (self.header_name, *(header.name for header in self.claim_headers))
-        return {name.lower().replace("_", "-") for name in names if name}
+        return {name.lower().replace("_", "-").replace(".", "-") for name in names if name}
 
 
 class SidecarJwtProvider(Wire, frozen=True):

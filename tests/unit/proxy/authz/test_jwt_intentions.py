@@ -7,10 +7,12 @@ import json
 import time
 
 import msgspec
+import pytest
 
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy, refusal_of
+from proxy.message.headers import headers_of
 from raftstate.model.identity import Identity
-from raftstate.model.intention import HTTPMatch, Intention, Permission, with_jwt
+from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
 from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderUse, VerifyClaim
 from raftstate.model.sidecar import SidecarSelf
 from tests.support.http_filter import App, rig
@@ -145,3 +147,34 @@ def test_a_request_allowed_by_its_token_is_forwarded_with_the_authorized_path() 
     policy = compile_policy([with_jwt(Intention("web", "api", permissions=permissions), None)], False, tokens)
     decision = policy.decide_request(WEB, "api", "", Request.of("GET", "/b/../a"))
     assert (decision.allowed, decision.by_path, decision.key_wait) == (True, True, None)
+
+
+ADMIN = HeaderMatch("x-role", exact="admin")
+
+
+@pytest.mark.parametrize(
+    ("match", "method", "target", "roles", "allowed"),
+    [
+        (HTTPMatch(path_prefix="/a"), "GET", "/;x/a/file", (), False),
+        (HTTPMatch(path_exact="/a"), "GET", "/a;x", (), False),
+        (HTTPMatch(path_regex="/a/[a-z]+"), "GET", "/a;x/file", (), False),
+        (HTTPMatch(path_exact="/a", methods=("GET",)), "HEAD", "/a;x", (), False),
+        (HTTPMatch(header=(ADMIN,)), "GET", "/", (b"admin", b"guest"), False),
+        (HTTPMatch(path_prefix="/a"), "GET", "/b;x/a", (), True),
+        (HTTPMatch(header=(ADMIN,)), "GET", "/", (b"guest", b"user"), True),
+        (HTTPMatch(header=(msgspec.structs.replace(ADMIN, invert=True),)), "GET", "/", (), True),
+    ],
+)
+def test_a_jwt_is_needed_if_any_interpretation_matches_its_permission(match, method, target, roles, allowed) -> None:
+    tokens = JwtVerifier(time.time)
+    tokens.use([provider()])
+    permissions = (Permission("allow", match, JWT), Permission("allow", HTTPMatch(path_prefix="/")))
+    policy = compile_policy([with_jwt(Intention("web", "api", permissions=permissions), None)], False, tokens)
+    request = Request(method, target, headers_of([(b"x-role", role) for role in roles]))
+    assert policy.decide_request(WEB, "api", "", request).allowed is allowed
+
+
+def test_a_permission_matches_a_header_whose_own_name_has_a_dot() -> None:
+    denied = Permission("deny", HTTPMatch(header=(HeaderMatch("app.debug", present=True),)))
+    policy = compile_policy([Intention("web", "api", permissions=(denied, Permission("allow")))], False)
+    assert not policy.decide_request(WEB, "api", "", Request.of("GET", "/", {"App.Debug": "1"})).allowed
