@@ -119,6 +119,11 @@ def _without_dot_segments(path: str) -> str:
     return "/" + "/".join(segments)
 
 
+def _without_final_dot_segment(path: str) -> str:
+    """Tomcat, and apps that resolve a path like a file name, read ``/a/.`` as ``/a`` instead of ``/a/``."""
+    return (_without_dot_segments(path).rstrip("/") or "/") if path.endswith(("/.", "/..")) else path
+
+
 def _repaired(decoded: str) -> str:
     """Return a path as lenient decoders read it: with overlong UTF-8 and ``%uXXXX``, and without invalid bytes."""
     decoded = _MICROSOFT_ESCAPE.sub(lambda escape: chr(int(escape[1], 16)), decoded)
@@ -134,6 +139,7 @@ _AT_ANY_TIME: Final[tuple[_Step, ...]] = (
     partial(re.compile(r"/{2,}").sub, "/"),
     lambda path: path.replace("\\", "/"),
     _without_dot_segments,
+    _without_final_dot_segment,
 )
 _BEFORE_DECODING: Final[tuple[_Step, ...]] = (
     *_AT_ANY_TIME,
