@@ -229,12 +229,12 @@ def test_an_upgrade_leaves_running_processes_their_own_code(machines: Machines) 
 def test_an_upgrade_obeys_policy_rc_d_and_survives_a_failed_restart(machines: Machines) -> None:
     machine = machines.by_name["web"]
     machine.shell("""
-        mkdir -p /run/systemd/system /root/failing
-        printf '#!/bin/sh\\necho "$@" >>/root/calls; exit 1\\n' >/root/failing/systemctl
+        mkdir -p /run/systemd/system /srv/failing
+        printf '#!/bin/sh\\necho "$@" >>/srv/calls; exit 1\\n' >/srv/failing/systemctl
         printf '#!/bin/sh\\nexit 101\\n' >/usr/sbin/policy-rc.d
-        chmod +x /root/failing/systemctl /usr/sbin/policy-rc.d
+        chmod +x /srv/failing/systemctl /usr/sbin/policy-rc.d
     """)
-    upgrade = "PATH=/root/failing:$PATH /var/lib/dpkg/info/lictor.postinst configure 0.1.0; cat /root/calls"
+    upgrade = "PATH=/srv/failing:$PATH /var/lib/dpkg/info/lictor.postinst configure 0.1.0; cat /srv/calls"
     assert "restart" not in machine.shell(upgrade).stdout
     done = machine.shell(f"rm /usr/sbin/policy-rc.d; {upgrade}; rmdir /run/systemd/system")
     assert "try-restart lictor-agent.service" in done.stdout
