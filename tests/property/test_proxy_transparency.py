@@ -79,7 +79,8 @@ def add_body(rng: random.Random, message: Message) -> None:
 
 def generate(rng: random.Random) -> tuple[Message, Message]:
     method = rng.choice(METHODS)
-    target = b"/app/" + b"/".join(rng.choices(SEGMENTS, k=rng.randint(0, 3))) + rng.choice(QUERIES)
+    # One level below the route's prefix: some apps read "/app/." as "/app", which selects another route.
+    target = b"/app/v1/" + b"/".join(rng.choices(SEGMENTS, k=rng.randint(0, 3))) + rng.choice(QUERIES)
     request = Message((method, target), [(b"host", b"shop.example"), *rng.sample(REQUEST_HEADERS, rng.randint(0, 5))])
     response = Message((rng.choice(STATUSES),), rng.sample(RESPONSE_HEADERS, rng.randint(0, 4)))
     if method not in (b"HEAD", b"TRACE") and rng.random() < 0.6:
