@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from proxy.message.headers import Headers, folded
+from proxy.message.headers import HeaderNames, Headers, folded
 
 OVERRIDE_HEADERS: Final = (b"x-http-method-override", b"x-http-method", b"x-method-override")
 OVERRIDES_MAX: Final = 4
 """If a rule depends on the method, a request with more override methods than this is denied."""
+_OVERRIDE_NAMES: Final = HeaderNames(OVERRIDE_HEADERS)
 
 
 def is_override_header(name: bytes) -> bool:
@@ -18,10 +19,10 @@ def is_override_header(name: bytes) -> bool:
 
 def overriding_methods(method: str, headers: Headers) -> list[str]:
     """Return the methods other than ``method`` that an app may execute. Apps ignore their case."""
+    if not headers.has_any(_OVERRIDE_NAMES):
+        return []
     named: set[bytes] = set()
     for name in OVERRIDE_HEADERS:
         for value in headers.values_folded(name):
             named.update(value.split(b","))
-    if not named:
-        return []
     return sorted({item.decode("latin-1").strip().upper() for item in named} - {method, ""})

@@ -97,6 +97,22 @@ class Headers:
         values = self._find(name, exact=True)
         return values[0] if values else None
 
+    def has_any(self, names: HeaderNames) -> bool:
+        """Whether ``names`` includes any of the headers."""
+        block = self._block
+        if block is None:
+            fields: list[Any] = self.fields()  # typed as tuples, the compiled loop would copy each of them
+            for field in fields:  # noqa: SIM110  (a generator would cost more)
+                if names.includes(field[0]):
+                    return True
+            return False
+        at: i64 = 0
+        while at < len(block):
+            if names.includes(block, at + 2):
+                return True
+            at = line_end(block, at + 2)
+        return False
+
     def plus(self, extra: Headers) -> Headers:
         """Return these headers followed by ``extra``."""
         if self._block is not None:
@@ -111,7 +127,7 @@ class Headers:
         """Return the headers that ``names`` does not include; this object if there is nothing to remove."""
         block = self._block
         if block is None:
-            fields: list[Any] = self.fields()  # typed as tuples, the compiled loop would copy each of them
+            fields: list[Any] = self.fields()  # as above
             kept = [field for field in fields if not names.includes(field[0])]
             return self if len(kept) == len(fields) else Headers(kept)
         pieces: list[bytes] = []

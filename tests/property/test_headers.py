@@ -47,6 +47,7 @@ def test_removing(fields: list[Field], removed: list[bytes], prefixes: list[byte
     for headers in forms:
         result = headers.without(HeaderNames(removed, prefixes))
         assert (result is headers) == (kept == lower)
+        assert headers.has_any(HeaderNames(removed, prefixes)) == (kept != lower)
         assert_is(result, kept)
 
 
