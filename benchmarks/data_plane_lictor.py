@@ -41,6 +41,8 @@ class Settings(msgspec.Struct, frozen=True):
     access_log: bool = False
     method: str = "GET"
     """Of the requests that the called sidecar admits."""
+    launcher: tuple[str, ...] = ()
+    """A command that runs each sidecar, such as a profiler."""
 
 
 class Spec(msgspec.Struct, frozen=True):
@@ -89,7 +91,7 @@ def start(
         log = f"{directory}/{name}-{side}.log" if settings.access_log else ""
         path.write_bytes(msgspec.json.encode(msgspec.structs.replace(spec, workers=settings.workers, access_log=log)))
         command = [sys.executable, "-m", "benchmarks.data_plane_lictor", str(path), "--loop", settings.loop]
-        processes.append(subprocess.Popen(command, cwd=root))
+        processes.append(subprocess.Popen([*settings.launcher, *command], cwd=root))
     return processes
 
 

@@ -9,7 +9,7 @@ on the other in turn, for a second or less. Printed are the medians, and the med
 uncertainty. Ends with 1 if a figure is worse by more than 3 % and by more than that uncertainty; before that, all
 that was measured with it is measured once more. On a busy machine go by the CPU for each piece of work, not by rates.
 
-Needs what ``benchmarks.data_plane`` needs, and dnsperf.
+Needs what ``benchmarks.data_plane`` needs, and dnsperf; ``--only instructions`` needs Valgrind.
 """
 
 from __future__ import annotations
@@ -30,9 +30,10 @@ from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from benchmarks import data_plane, dns, grpc_pair, http_api
+from benchmarks import data_plane, dns, grpc_pair, http_api, traffic
 from benchmarks.cpu_time import cpu_s
 from benchmarks.http_load import put_request, run_load
+from benchmarks.instructions import Callgrind
 from benchmarks.release_report import WORSE, Comparison, line, title
 from cli.cluster.layout import Layout
 from cli.cluster.ports import free_offset
@@ -85,7 +86,9 @@ def checked_out(commit: str, folder: Path) -> Release:
 
 
 @contextlib.contextmanager
-def _pairs(releases: Releases, *protocols: str) -> Iterator[dict[tuple[Release, str], data_plane.Target]]:
+def _pairs(
+    releases: Releases, *protocols: str, **settings: Any
+) -> Iterator[dict[tuple[Release, str], data_plane.Target]]:
     """Run pairs of sidecars of each release, with half of the cores to themselves."""
     named = {
         f"{number}-{protocol}": (release, protocol)
@@ -93,7 +96,7 @@ def _pairs(releases: Releases, *protocols: str) -> Iterator[dict[tuple[Release, 
         for protocol in protocols
     }
     makers = {
-        name: partial(data_plane.lictor, name=name, protocol=protocol, root=release.tree)
+        name: partial(data_plane.lictor, name=name, protocol=protocol, root=release.tree, **settings)
         for name, (release, protocol) in named.items()
     }  # fmt: skip
     with (
@@ -136,39 +139,70 @@ def idle(releases: Releases) -> Iterator[Sequence[Load]]:
 
 
 @contextlib.contextmanager
-def grpc(releases: Releases) -> Iterator[Sequence[Load]]:
-    """Unary gRPC calls through pairs of sidecars."""
-    count, at_once = 1500, 16
+def _grpc_pairs(
+    releases: Releases, **settings: Any
+) -> Iterator[tuple[dict[Release, data_plane.Target], Callable[[Release, int, int], int]]]:
+    """Run a gRPC pair of each release. Also yields a function that makes a number of calls, with a concurrency."""
     with contextlib.ExitStack() as stack:
         directory, ca = Path(stack.enter_context(tempfile.TemporaryDirectory())), TestCA()
         runner = stack.enter_context(asyncio.Runner())
+        targets: dict[Release, data_plane.Target] = {}
 
         async def start() -> GrpcEcho:
             return await GrpcEcho().__aenter__()
 
+        def call(release: Release, count: int, concurrency: int) -> int:
+            runner.run(grpc_pair.load(targets[release].port, count, concurrency))
+            return count
+
         app = runner.run(start())
-        targets = {}
+        settings |= {"protocol": "grpc", "method": "POST"}
         for number, release in enumerate(releases):
-            settings: dict[str, Any] = {
-                "name": f"{number}-grpc",
-                "protocol": "grpc",
-                "method": "POST",
-                "root": release.tree,
-            }
-            target = targets[release] = data_plane.lictor(directory, ca, app.port, **settings)
-            for process in target.processes:
+            targets[release] = data_plane.lictor(
+                directory, ca, app.port, name=f"{number}-grpc", root=release.tree, **settings
+            )
+            for process in targets[release].processes:
                 stack.callback(process.wait)
                 stack.callback(process.terminate)
-            runner.run(grpc_pair.load(target.port, 10 * at_once, at_once))
+            call(release, 160, 16)
+        yield targets, call
+        runner.run(app.__aexit__(None, None, None))
+
+
+@contextlib.contextmanager
+def grpc(releases: Releases) -> Iterator[Sequence[Load]]:
+    """Unary gRPC calls through pairs of sidecars."""
+    with _grpc_pairs(releases) as (targets, call):
 
         def measure(release: Release) -> Figures:
-            target = targets[release]
-            before = target.cpu_s()
-            runner.run(grpc_pair.load(target.port, count, at_once))
-            return {"CPU-µs for a gRPC call": (target.cpu_s() - before) / count * 1e6}
+            before = targets[release].cpu_s()
+            count = call(release, 1504, 16)
+            return {"CPU-µs for a gRPC call": (targets[release].cpu_s() - before) / count * 1e6}
 
         yield [measure]
-        runner.run(app.__aexit__(None, None, None))
+
+
+@contextlib.contextmanager
+def instructions(releases: Releases) -> Iterator[Sequence[Load]]:
+    """Instructions of pairs of sidecars. Calls are made one at a time, so that no two share a system call."""
+    with contextlib.ExitStack() as stack:
+        counter = Callgrind(Path(stack.enter_context(tempfile.TemporaryDirectory())))
+        tcp_targets = stack.enter_context(_pairs(releases, "tcp", launcher=counter.launcher))
+        grpc_targets, call = stack.enter_context(_grpc_pairs(releases, launcher=counter.launcher))
+
+        def count(what: str, target: data_plane.Target, load: Callable[[], int]) -> Figures:
+            return {f"instructions per {what}": counter.per_call([process.pid for process in target.processes], load)}
+
+        def over_tcp(what: str, close: bool, release: Release) -> Figures:
+            target = tcp_targets[release, "tcp"]
+            url = f"http://127.0.0.1:{target.port}/"
+            data_plane.wait_for_response(url)
+            return count(what, target, lambda: traffic.wrk(url, 5, connections=1, close=close).requests)
+
+        def over_grpc(release: Release) -> Figures:
+            return count("gRPC call", grpc_targets[release], partial(call, release, 500, 1))
+
+        yield [partial(over_tcp, "TCP request", False), partial(over_tcp, "TCP connection", True), over_grpc]
 
 
 class Agents:
@@ -295,6 +329,7 @@ PARTS = {
     "calls": Part(calls, turns=2),
     "grpc": Part(grpc, turns=3),
     "idle": Part(idle, 0.2),
+    "instructions": Part(instructions, 0.05),
     "agents": Part(agents, turns=4),
     "raft": Part(
         partial(program, "raft_write --calls --writes 300 --rounds 1", r"(?=\d+ (calls a write))(\d+)"),
