@@ -74,7 +74,7 @@ class Follower:
         self.sidecar = Proxy(SidecarOptions(public_port=0))
         self.stream = UpdateStream(Api(), "web-1-proxy", {}, Mock(), Mock(), say=print, applied=lambda: None)
 
-    async def take(self, line: bytes) -> None:
+    async def apply(self, line: bytes) -> None:
         update = self.stream.read(line)
         await self.sidecar.apply(update)
 
@@ -107,7 +107,7 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
             backend.passed.put_nowait((await anext(seen)).packed)
             while (first := await anext(updates)).upstreams is None:
                 pass
-            await follower.take(to_json(first))
+            await follower.apply(to_json(first))
             gc.collect()
             gc.freeze()  # as agents do, whose rows live for long
             for change in range(changes):
@@ -118,7 +118,7 @@ async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs
                 backend.passed.put_nowait(packed)
                 line = to_json(await anext(updates))
                 marks.append(time.process_time())
-                await follower.take(line)
+                await follower.apply(line)
                 marks.append(time.process_time())
                 size += len(line)
                 spent = [all_ + after - before for all_, before, after in zip(spent, marks, marks[1:], strict=False)]

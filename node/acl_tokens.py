@@ -55,13 +55,13 @@ caller_token: ContextVar[str] = ContextVar("caller_token", default="")
 
 SECRET_CHARS_MIN = 32
 SECRET_CHARS_MAX = 512
-KNOWN_MAX = 2048
+CACHE_SIZE = 2048
 """Size of the LRU cache of bearers."""
-KNOWN_WAIT_S = 1.0
+CACHED_TIMEOUT_S = 1.0
 """How long to wait for the servers when the bearer is cached."""
-UNKNOWN_WAIT_S = 2.0
+UNCACHED_TIMEOUT_S = 2.0
 """How long to wait for an unknown secret: longer than most elections take."""
-FOLLOW_WAIT_S = 300.0
+WATCH_WAIT_S = 300.0
 RETRY_S = 1.0
 OUTAGE_S = 5.0
 """For this long after a failed lookup, and while there is no leader, cached bearers do not wait for a server."""
@@ -87,19 +87,19 @@ def load_secret(path: str, *, chars_min: int = SECRET_CHARS_MIN) -> str:
     return secret
 
 
-def _secret_of(config: ClusterConfig) -> str:
+def _management_secret(config: ClusterConfig) -> str:
     """Return the initial management token. It may be short in a loopback-only cluster, as in tests."""
     return load_secret(config.acl_token_file, chars_min=1 if config.is_local else SECRET_CHARS_MIN)
 
 
-def hash_of(secret: str) -> str:
+def hash_secret(secret: str) -> str:
     """Return the hash under which a secret is stored. Secrets are random, so the hash needs no salt."""
     return hashlib.sha256(secret.encode()).hexdigest()
 
 
-def key_of(secret: str) -> str:
+def lookup_key(secret: str) -> str:
     """Return the lookup key of a secret: its hash, or "" for the anonymous token, even if it is given by name."""
-    return "" if secret in ("", ANONYMOUS_NAME) else hash_of(secret)
+    return "" if secret in ("", ANONYMOUS_NAME) else hash_secret(secret)
 
 
 @contextmanager
@@ -128,11 +128,11 @@ class Bearer:
 
     accessor_id: str
     authorizer: Authorizer
-    until: float | None = None
+    expires_at: float | None = None
     """Seconds since the epoch at which the token expires; None: never."""
 
 
-class Tokens:
+class TokenResolver:
     """Resolves secrets to bearers."""
 
     def __init__(
@@ -148,9 +148,9 @@ class Tokens:
         operator is never locked out."""
         self._backend, self._datacenter, self._clock = backend, datacenter, clock
         self.default = WRITE if default_allow else DENY
-        self._own_hash = hash_of(management_secret) if management_secret else ""
+        self._management_hash = hash_secret(management_secret) if management_secret else ""
         self._own_bearer = Bearer("", ALLOW_ALL)
-        self._known: OrderedDict[str, tuple[Any, Bearer | None]] = OrderedDict()
+        self._cache: OrderedDict[str, tuple[Any, Bearer | None]] = OrderedDict()
         """By hash: the query result, and the bearer compiled from it."""
         self.saved_grants: Callable[[str], Grants | None] = lambda hashed: None
         """Returns what is cached on disk for a hash; used only while no server responds."""
@@ -161,20 +161,20 @@ class Tokens:
         if len(secret) > SECRET_CHARS_MAX:
             raise Refused(NOT_FOUND, http_status=403)
         with _RESOLVE.labels().measure():
-            return await self.resolve_hash(key_of(secret))
+            return await self.resolve_hash(lookup_key(secret))
 
     async def resolve_hash(self, hashed: str) -> Bearer:
         """Like `resolve`, by the secret's hash; an empty hash is the anonymous bearer."""
-        if hashed and self._own_hash and hmac.compare_digest(hashed, self._own_hash):
+        if hashed and self._management_hash and hmac.compare_digest(hashed, self._management_hash):
             return self._own_bearer
         bearer = await self._look_up(hashed)
         if bearer is None or self._has_expired(bearer):
             raise Refused(NOT_FOUND, http_status=403)
         return bearer
 
-    def known_now(self, hashed: str) -> Bearer | None:
+    def resolve_nowait(self, hashed: str) -> Bearer | None:
         """Return the bearer if it is available without waiting: the same object until its permissions change."""
-        if hashed and hashed == self._own_hash:
+        if hashed and hashed == self._management_hash:
             return self._own_bearer
         found = self._backend.query_now("acl.resolve", self._params(hashed))
         bearer = None if found is None else self._bearer(hashed, found)
@@ -184,21 +184,21 @@ class Tokens:
         return {"secret_hash": hashed, "datacenter": self._datacenter}
 
     def _has_expired(self, bearer: Bearer) -> bool:
-        return bearer.until is not None and bearer.until <= self._clock()
+        return bearer.expires_at is not None and bearer.expires_at <= self._clock()
 
     async def _look_up(self, hashed: str) -> Bearer | None:
         params = self._params(hashed)
         found = self._backend.query_now("acl.resolve", params)
         if found is not None and found.raw is not None:
             return self._bearer(hashed, found)
-        known = self._known.get(hashed)
+        cached = self._cache.get(hashed)
         in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
         if in_outage and (last := self._last_known(hashed)) is not None:
             return last
         try:
-            async with asyncio.timeout(KNOWN_WAIT_S if known is not None else UNKNOWN_WAIT_S):
+            async with asyncio.timeout(CACHED_TIMEOUT_S if cached is not None else UNCACHED_TIMEOUT_S):
                 found = await self._backend.query("acl.resolve", params, mode="stale")
-                if found.raw is None and known is None:
+                if found.raw is None and cached is None:
                     # The token may be new, and not known on this node yet: ask the leader.
                     found = await self._backend.query("acl.resolve", params)
         except (NodeError, TimeoutError) as error:
@@ -211,31 +211,31 @@ class Tokens:
         return self._bearer(hashed, found)
 
     def _last_known(self, hashed: str) -> Bearer | None:
-        if (known := self._known.get(hashed)) is not None:
-            return known[1]
+        if (cached := self._cache.get(hashed)) is not None:
+            return cached[1]
         grants = self.saved_grants(hashed)
         return bearer_of(grants, self.default) if grants is not None else None
 
     def _bearer(self, hashed: str, found: QueryResult) -> Bearer | None:
-        known = self._known.get(hashed)
-        if known is not None and (known[0] is found.raw or known[0] == found.raw):
-            self._known.move_to_end(hashed)
-            return known[1]
+        cached = self._cache.get(hashed)
+        if cached is not None and (cached[0] is found.raw or cached[0] == found.raw):
+            self._cache.move_to_end(hashed)
+            return cached[1]
         if found.raw is None:
-            self._known.pop(hashed, None)
+            self._cache.pop(hashed, None)
             return None
         bearer = bearer_of(found.decode(Grants), self.default)
-        self._known[hashed] = found.raw, bearer
-        if len(self._known) > KNOWN_MAX:
-            self._known.popitem(last=False)
+        self._cache[hashed] = found.raw, bearer
+        if len(self._cache) > CACHE_SIZE:
+            self._cache.popitem(last=False)
         return bearer
 
     async def until_revoked(
-        self, hashed: str, still: Callable[[Bearer], bool], on_grants: Callable[[Grants], None] | None = None
+        self, hashed: str, is_authorized: Callable[[Bearer], bool], on_grants: Callable[[Grants], None] | None = None
     ) -> str:
-        """Wait until the token is deleted or expires, or ``still(bearer)`` is false. Return which, as a phrase such
-        as "has expired". Until then ``on_grants`` is called with each version of its permissions."""
-        if hashed and hashed == self._own_hash:
+        """Wait until the token is deleted or expires, or ``is_authorized(bearer)`` is false. Return which, as a
+        phrase such as "has expired". Until then ``on_grants`` is called with each version of its permissions."""
+        if hashed and hashed == self._management_hash:
             await asyncio.get_running_loop().create_future()  # it is never revoked: wait until cancelled
         params = self._params(hashed)
         index, wait_s = 0, 0.0
@@ -248,38 +248,38 @@ class Tokens:
                 log.debug("cannot watch an ACL token for changes: %s", error)
                 await asyncio.sleep(RETRY_S)
                 continue
-            index, wait_s = found.index, FOLLOW_WAIT_S
+            index, wait_s = found.index, WATCH_WAIT_S
             bearer = self._bearer(hashed, found)
             if bearer is None:
                 return "was deleted"
-            if bearer.until is not None:
-                wait_s = min(wait_s, bearer.until - self._clock())
+            if bearer.expires_at is not None:
+                wait_s = min(wait_s, bearer.expires_at - self._clock())
                 if wait_s <= 0:
                     return "has expired"
-            if not still(bearer):
+            if not is_authorized(bearer):
                 return "no longer has the required permissions"
             if on_grants is not None:
                 on_grants(found.decode(Grants))
 
 
-def tokens_of(config: ClusterConfig, backend: Backend) -> Tokens:
+def create_token_resolver(config: ClusterConfig, backend: Backend) -> TokenResolver:
     """Return the resolver for a node's configuration. Raises PkiError."""
-    return Tokens(
+    return TokenResolver(
         backend,
         datacenter=config.datacenter,
         default_allow=config.acl_default_policy == "allow",
-        management_secret=_secret_of(config) if config.acl_token_file else "",
+        management_secret=_management_secret(config) if config.acl_token_file else "",
     )
 
 
-def first_token_of(config: ClusterConfig, seal: Callable[[str, str], bytes]) -> Token | None:
+def initial_management_token(config: ClusterConfig, seal: Callable[[str, str], bytes]) -> Token | None:
     """Return the initial management token if the configuration specifies its file. Raises PkiError."""
     if not (config.acl_enabled and config.acl_token_file):
         return None
-    secret, accessor_id = _secret_of(config), str(uuid.uuid4())
+    secret, accessor_id = _management_secret(config), str(uuid.uuid4())
     return Token(
         accessor_id,
-        hash_of(secret),
+        hash_secret(secret),
         description="Initial Management Token",
         policies=(MANAGEMENT_ID,),
         sealed_secret=seal(accessor_id, secret),
@@ -298,14 +298,14 @@ def bearer_of(grants: Grants, default: int) -> Bearer:
             "token %s has no permissions: one of its policies cannot be parsed: %s", grants.accessor_id, error
         )
         authorizer = compile_rules((), DENY)
-    until = None
+    expires_at = None
     if grants.expiration_time:
         try:
             moment = datetime.datetime.fromisoformat(grants.expiration_time)
-            until = moment.timestamp() if moment.tzinfo is not None else 0.0
+            expires_at = moment.timestamp() if moment.tzinfo is not None else 0.0
         except ValueError:
-            until = 0.0
-    return Bearer(grants.accessor_id, authorizer, until)
+            expires_at = 0.0
+    return Bearer(grants.accessor_id, authorizer, expires_at)
 
 
 def is_anonymous(bearer: Bearer) -> bool:
@@ -365,7 +365,7 @@ class AgentTokens:
     def hash_for(self, kind: str) -> str:
         """Return the hash of the secret to use, empty for none."""
         if secret := self.secret_for(kind):
-            return hash_of(secret)
+            return hash_secret(secret)
         return self._by_kind.get(kind) or self._by_kind.get("default", "")
 
     def set(self, kind: str, secret: str) -> None:
@@ -385,7 +385,7 @@ class AgentTokens:
 class AccessControl:
     """A node's token resolver and agent tokens. Exists only if ACLs are enabled."""
 
-    tokens: Tokens
+    tokens: TokenResolver
     agent_tokens: AgentTokens
     _accessors: dict[str, str] = field(default_factory=dict)
     """By hash: the accessor IDs of the agent's tokens, to identify them after they are deleted."""
@@ -393,7 +393,7 @@ class AccessControl:
     def hash_for(self, secret: str, kind: str = "default") -> str:
         """Return the hash of a request's secret, or of the agent's own token for requests without one; empty:
         anonymous."""
-        return key_of(secret) if secret else self.agent_tokens.hash_for(kind)
+        return lookup_key(secret) if secret else self.agent_tokens.hash_for(kind)
 
     def secret_for(self, secret: str) -> str:
         """Return the secret that a request's calls to the servers carry: its own, or the agent's default one."""
@@ -403,7 +403,7 @@ class AccessControl:
         """Whether a request with this secret still has the same bearer. ``hashed``: the hash that was used before."""
         if not secret and self.agent_tokens.hash_for("default") != hashed:
             return False
-        return self.tokens.known_now(hashed) is bearer
+        return self.tokens.resolve_nowait(hashed) is bearer
 
     async def bearer(self, secret: str, kind: str = "default") -> Bearer:
         """Return the bearer of a request's secret; without one, of the agent's own token. Raises Refused (403)."""

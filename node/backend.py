@@ -33,7 +33,7 @@ WAIT_S_MAX = 660.0
 T = TypeVar("T")
 
 
-class RefusalInfo(msgspec.Struct, frozen=True):
+class Rejection(msgspec.Struct, frozen=True):
     """Why the state machine rejected a command."""
 
     code: str
@@ -46,7 +46,7 @@ class Applied(msgspec.Struct, frozen=True):
 
     index: int
     value: Any = None
-    refusal: RefusalInfo | None = None
+    refusal: Rejection | None = None
 
     def unwrap(self) -> Any:
         """Return the value. Raises Refused (with Consul's HTTP status) if the command was rejected."""
@@ -75,7 +75,7 @@ class QueryResult:
     """The responding server's applied log index. It keeps growing even if a restore moves `index` back."""
     filtered: bool = False
     """Whether rows were removed because the caller's token may not read them."""
-    found: Any = msgspec.UNSET
+    unfiltered: Any = msgspec.UNSET
     """The value of `raw` before ACL filtering, if it was filtered on this node."""
     _builtins: Any = field(default=msgspec.UNSET, repr=False)
 
@@ -86,9 +86,11 @@ class QueryResult:
             self._builtins = msgspec.to_builtins(self.raw, builtin_types=(bytes,))
         return self._builtins
 
-    def cut_to(self, raw: Any, *, filtered: bool) -> QueryResult:
+    def with_value(self, raw: Any, *, filtered: bool) -> QueryResult:
         """Return the result with its value replaced by the part that a token may read."""
-        return replace(self, raw=raw, found=self.raw, filtered=filtered or self.filtered, _builtins=msgspec.UNSET)
+        return replace(
+            self, raw=raw, unfiltered=self.raw, filtered=filtered or self.filtered, _builtins=msgspec.UNSET
+        )
 
     def ends_wait(self, min_index: int) -> bool:
         """Whether this result ends a blocking query at `min_index`: the index has advanced, or a restore moved it

@@ -14,7 +14,7 @@ from node.acl_tokens import AgentTokens, using_token
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition
 from node.agent.local import Item
-from node.agent.registrations import Unknown
+from node.agent.registrations import NotRegistered
 from node.backend import Backend
 from node.certificate_keys import with_sealed_keys
 from node.consul_config.agent import ConsulAgent
@@ -144,7 +144,7 @@ class ConfiguredAgent:
         try:
             with lenient(), WarningsTo(log.debug):  # the warnings were logged when the files were read
                 await work
-        except Unknown:
+        except NotRegistered:
             pass  # it was already deregistered manually
         except (NodeError, BadDefinition, HttpError) as error:
             log.error("%s in the configuration was rejected: %s", what, error)  # noqa: TRY400 - the text says it all

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from node.acl_tokens import AccessControl, AgentTokens, tokens_of
+from node.acl_tokens import AccessControl, AgentTokens, create_token_resolver
 from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.agent.renaming import Certificate
@@ -104,7 +104,7 @@ class HostServices:
         await agent.start()
         if config.acl_enabled:
             own = await asyncio.to_thread(AgentTokens, node.data_dir / "agent" / "acl-tokens.json")
-            self.access = AccessControl(tokens_of(config, backend), own)
+            self.access = AccessControl(create_token_resolver(config, backend), own)
             agent.sync.default_token = partial(own.secret_for, "config_file_service_registration")
             agent.renaming.token = agent.sync.default_token
             await agent.sidecar_tokens.start(self.access, agent.cache)

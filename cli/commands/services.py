@@ -105,11 +105,11 @@ def register(args: Args) -> None:
         raise UsageError("lictor services register: give either -name NAME or definition files")
     if args.words:
         args.refuse(_DEFINITION_FLAGS, f"set this in {args.words[0]}, or use -name without a file")
-    from node.agent.definition_files import from_file, repeated
+    from node.agent.definition_files import duplicate_warnings, from_file
     from node.agent.definitions import ServiceDefinition
 
     written = [from_file(item, ServiceDefinition) for path in args.words for item in read_definitions(path)]
-    for warning in repeated((f"service {service_id(item)!r}", item) for item, _ in written):
+    for warning in duplicate_warnings((f"service {service_id(item)!r}", item) for item, _ in written):
         note(f"Warning: {warning}")
     api = Api.of(args)
     for definition, token in written or [(definition_of(args), "")]:

@@ -17,7 +17,7 @@ from node import verbs as v
 from node.access.commands import RunQuery, needs_of
 from node.access.needs import ANY, Need, first_unmet, lacks
 from node.access.readable import visible_keys
-from node.acl_tokens import Tokens, key_of
+from node.acl_tokens import TokenResolver, lookup_key
 from node.errors import Refused
 from node.external.verbs import AGENT_VERBS, ListExternal
 from node.mesh import reports as mesh
@@ -30,7 +30,7 @@ EVENTS = "_lictor/events/"
 """The key prefix of user events."""
 COORDINATES = "_lictor/coordinates/"
 """The key prefix of node coordinates."""
-_SHARED = (EVENTS, COORDINATES)
+_SHARED_PREFIXES = (EVENTS, COORDINATES)
 """Key prefixes that every agent may read."""
 _OPEN_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskStatus.verb, v.AskServers.verb, v.ReachLevel.verb,
@@ -40,18 +40,18 @@ _OPEN_VERBS = frozenset({
 })  # fmt: skip
 """RPC verbs that need no permission, or check a token themselves."""
 _READING_VERBS = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb, mesh.SEEN})
-_KEYS = frozenset({"kv.list", "kv.keys", "kv.locked"})
+_KV_PREFIX_QUERIES = frozenset({"kv.list", "kv.keys", "kv.locked"})
 
-Keep = Callable[[Any], Any]
+ResultFilter = Callable[[Any], Any]
 """Returns the part of a query's value that the caller may read."""
 
 
-class AgentCalls:
-    """Authorizes the calls of client agents. `ask` reads this server's state."""
+class RpcAuthorizer:
+    """Authorizes the calls of client agents. `run_query` reads this server's state."""
 
-    def __init__(self, tokens: Tokens, ask: RunQuery, *, tokens_required: Callable[[], bool]) -> None:
+    def __init__(self, tokens: TokenResolver, run_query: RunQuery, *, tokens_required: Callable[[], bool]) -> None:
         """``tokens_required``: whether to check calls that have no token field, as sent by older agents."""
-        self._tokens, self._run_query, self._required = tokens, ask, tokens_required
+        self._tokens, self._run_query, self._required = tokens, run_query, tokens_required
 
     def checked(self, token: str | None) -> bool:
         """Whether a call is checked at all."""
@@ -59,7 +59,7 @@ class AgentCalls:
 
     def knows(self, token: str | None) -> bool:
         """Whether a call with this token can be checked without waiting."""
-        return self._tokens.known_now(key_of(token or "")) is not None
+        return self._tokens.resolve_nowait(lookup_key(token or "")) is not None
 
     async def write(self, node: str, token: str | None, command: Any) -> None:
         """Authorize a command. Raises Refused (403)."""
@@ -72,7 +72,7 @@ class AgentCalls:
             needs = await _needs(command, self._run_query)
         else:
             needs = await _needs(command, self._query_own_registration)
-            own = _registered(await self._run_query("catalog.node", {"node": node}), command)
+            own = _registered_names(await self._run_query("catalog.node", {"node": node}), command)
             needs = [need for need in needs if not (need.resource == "service" and need.name in own)]
         await self._require(node, token, needs)
 
@@ -80,16 +80,16 @@ class AgentCalls:
         """Run a query for a node's own registration, which may replace whatever checks the node has."""
         return [] if query == "health.node" else await self._run_query(query, params)
 
-    async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> Keep | None:
+    async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> ResultFilter | None:
         """Authorize a query; return a filter for its value, if parts of it may be hidden. Raises Refused (403)."""
         if not self.checked(token):
             return None
-        if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED):
+        if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
             await self._require(node, token, [Need("key", READ, str(params.get("key", "")))])
-        elif name in _KEYS and not str(params.get("prefix", "")).startswith(_SHARED):
+        elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
             authorizer = (await self._tokens.resolve(token or "")).authorizer
-            seen = visible_keys(authorizer, params)
-            return None if authorizer.everything else lambda value: [row for row in value or () if seen(row)]
+            is_visible = visible_keys(authorizer, params)
+            return None if authorizer.everything else lambda value: [row for row in value or () if is_visible(row)]
         elif name in ("acl.list", "acl.token"):
             bearer = await self._tokens.resolve(token or "")
             if name == "acl.list" or params.get("accessor_id") != bearer.accessor_id:
@@ -143,7 +143,7 @@ def _node_authorizer(node: str) -> Authorizer:
     return compile_rules(parse_rules(node_rules(node)), DENY)
 
 
-async def _needs(command: Any, ask: RunQuery) -> list[Need]:
+async def _needs(command: Any, run_query: RunQuery) -> list[Need]:
     """Like `needs_of`, except for commands whose HTTP endpoints require different permissions."""
     match command:
         case c.KVSet() if command.key.startswith(EVENTS):
@@ -158,7 +158,7 @@ async def _needs(command: Any, ask: RunQuery) -> list[Need]:
         case c.DeregisterNode():  # `force-leave`
             return [Need("node", WRITE, command.node, otherwise=Need("operator", WRITE))]
         case _:
-            return list(await needs_of(command, ask))
+            return list(await needs_of(command, run_query))
 
 
 def _event_name(value: bytes) -> str:
@@ -182,12 +182,12 @@ def _is_own_registration(command: Any, node: str) -> bool:
             return False
 
 
-def _registered(held: Any, command: Any) -> set[str]:
+def _registered_names(stored: Any, command: Any) -> set[str]:
     """Return the service names that count as registered on a node: its services, the service that the command's
     proxy already fronts, and the proxy's own name if it serves a gateway on that node."""
-    if not held:
+    if not stored:
         return set()
-    services, service = held["Services"], getattr(command, "service", None)
+    services, service = stored["Services"], getattr(command, "service", None)
     names = {row["Service"] for row in services.values()}
     if service is None:
         return names

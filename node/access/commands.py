@@ -21,17 +21,17 @@ RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
 """(query, params) -> the result as built-in types."""
 
 
-async def needs_of(command: Any, ask: RunQuery) -> tuple[Need, ...]:
+async def needs_of(command: Any, run_query: RunQuery) -> tuple[Need, ...]:
     """Return the permissions that a command needs. An unknown command needs all permissions."""
-    if (known := BY_COMMAND.get(type(command))) is not None:
-        return known(command)
-    find = BY_STATE.get(type(command))
-    if find is None:
+    if (static := STATIC_PERMISSIONS.get(type(command))) is not None:
+        return static(command)
+    lookup = STATE_DEPENDENT_PERMISSIONS.get(type(command))
+    if lookup is None:
         from raftstate.state.families import write_permission  # imported late: client agents seldom need it
 
         permission = write_permission(type(command))
         return (Need(permission, WRITE),) if permission else (Need("acl", WRITE), Need("operator", WRITE))
-    return tuple(await find(command, ask))
+    return tuple(await lookup(command, run_query))
 
 
 def always_permits(token: Authorizer, command: Any) -> bool:
@@ -60,52 +60,52 @@ def config_need(kind: str, name: str, access: int) -> Need | None:
             return Need(resource, access)
 
 
-async def _catalog_register(command: c.CatalogRegister, ask: RunQuery) -> list[Need]:
-    existing = await _stored_node(ask, command.node.node)
+async def _catalog_register(command: c.CatalogRegister, run_query: RunQuery) -> list[Need]:
+    existing = await _stored_node(run_query, command.node.node)
     needs = []
     if not (existing and (command.skip_node_update or _same_node(existing["Node"], command.node))):
         needs.append(node_write(command.node.node))
     if command.external and command.node.id:
-        holder = await ask("catalog.node_name", {"id": command.node.id})
-        if holder and holder != command.node.node:  # the registration renames that node
-            needs.append(node_write(holder).known_as(node_write(command.node.id)))
+        current_name = await run_query("catalog.node_name", {"id": command.node.id})
+        if current_name and current_name != command.node.node:  # the registration renames that node
+            needs.append(node_write(current_name).known_as(node_write(command.node.id)))
     if command.service is not None:
         needs += _service_needs(command.service, existing)
-    return needs + await _checks_needs(command.checks, existing, ask, command.service)
+    return needs + await _checks_needs(command.checks, existing, run_query, command.service)
 
 
-def _same_node(held: dict[str, Any], node: Node) -> bool:
-    return (held["Address"], held["TaggedAddresses"], held["Meta"]) == (
+def _same_node(stored: dict[str, Any], node: Node) -> bool:
+    return (stored["Address"], stored["TaggedAddresses"], stored["Meta"]) == (
         node.address,
         dict(node.tagged_addresses),
         dict(node.meta),
-    ) and node.id in ("", held["ID"])
+    ) and node.id in ("", stored["ID"])
 
 
-def registration_needs(service: ServiceInstance, held_name: str = "") -> list[Need]:
+def registration_needs(service: ServiceInstance, registered_name: str = "") -> list[Need]:
     """Return the permissions for registering an instance, through any endpoint.
 
-    They cover its own name, the destination service if it is a proxy, and ``held_name``, under which its ID is
+    They cover its own name, the destination service if it is a proxy, and ``registered_name``, under which its ID is
     currently registered.
     """
     names = dict.fromkeys((service.service, destination_of(service)))
     needs = [service_write(name) for name in names if name]
-    if held_name and held_name not in names:
-        needs.append(service_write(held_name).known_as(service_write(service.id)))
+    if registered_name and registered_name not in names:
+        needs.append(service_write(registered_name).known_as(service_write(service.id)))
     return needs
 
 
-def _service_needs(service: ServiceInstance, held: Any) -> list[Need]:
-    return registration_needs(service, next(iter(_stored_name(held, service.id)), ""))
+def _service_needs(service: ServiceInstance, stored: Any) -> list[Need]:
+    return registration_needs(service, next(iter(_stored_name(stored, service.id)), ""))
 
 
-def _stored_name(held: Any, service_id: str) -> tuple[str, ...]:
-    row = held["Services"].get(service_id) if held else None
+def _stored_name(stored: Any, service_id: str) -> tuple[str, ...]:
+    row = stored["Services"].get(service_id) if stored else None
     return (row["Service"],) if row is not None else ()
 
 
 async def _checks_needs(
-    checks: Iterable[Check], held: Any, ask: RunQuery, instance: ServiceInstance | None = None
+    checks: Iterable[Check], stored: Any, run_query: RunQuery, instance: ServiceInstance | None = None
 ) -> list[Need]:
     """Return the permissions for registering checks on one node.
 
@@ -114,10 +114,12 @@ async def _checks_needs(
     """
     needs: dict[Need, None] = {}
     for check in checks:
-        names = _stored_name(held, check.service_id) if check.service_id else ()
+        names = _stored_name(stored, check.service_id) if check.service_id else ()
         if instance is not None and instance.id == check.service_id:
             names = (instance.service,)
-        replaced = (await _known_check(check.node, check.check_id, ask) if held else None) or {"ServiceName": None}
+        replaced = (await _stored_check(check.node, check.check_id, run_query) if stored else None) or {
+            "ServiceName": None
+        }
         need_by_id, replaced_name = service_write(check.service_id), replaced["ServiceName"]
         needs |= {service_write(name).known_as(need_by_id): None for name in names}
         if replaced_name and replaced_name not in names:
@@ -127,74 +129,74 @@ async def _checks_needs(
     return list(needs)
 
 
-async def _known_check(node: str, check_id: str, ask: RunQuery) -> Any:
-    rows = await ask("health.node", {"node": node})
+async def _stored_check(node: str, check_id: str, run_query: RunQuery) -> Any:
+    rows = await run_query("health.node", {"node": node})
     return next((row for row in rows if row["CheckID"] == check_id), None)
 
 
-async def _stored_node(ask: RunQuery, node: str) -> Any:
+async def _stored_node(run_query: RunQuery, node: str) -> Any:
     """Return a node with its services. The name must match exactly: reads ignore case, but writes do not."""
-    found = await ask("catalog.node", {"node": node})
+    found = await run_query("catalog.node", {"node": node})
     return found if found and found["Node"]["Node"] == node else None
 
 
-async def _register_service(command: c.RegisterService, ask: RunQuery) -> list[Need]:
-    return _service_needs(command.service, await _stored_node(ask, command.service.node))
+async def _register_service(command: c.RegisterService, run_query: RunQuery) -> list[Need]:
+    return _service_needs(command.service, await _stored_node(run_query, command.service.node))
 
 
-async def _register_check(command: c.RegisterCheck, ask: RunQuery) -> list[Need]:
-    return await _checks_needs((command.check,), await _stored_node(ask, command.check.node), ask)
+async def _register_check(command: c.RegisterCheck, run_query: RunQuery) -> list[Need]:
+    return await _checks_needs((command.check,), await _stored_node(run_query, command.check.node), run_query)
 
 
-async def _deregister_service(command: c.DeregisterService, ask: RunQuery) -> list[Need]:
-    names = _stored_name(await _stored_node(ask, command.node), command.service_id)
+async def _deregister_service(command: c.DeregisterService, run_query: RunQuery) -> list[Need]:
+    names = _stored_name(await _stored_node(run_query, command.node), command.service_id)
     # The permission for the node suffices: its agent removes services that are no longer registered with it.
     node = node_write(command.node)
     return [Need("service", WRITE, name, otherwise=node, hidden_as=node) for name in names] or [node]
 
 
-async def _deregister_check(command: c.DeregisterCheck, ask: RunQuery) -> list[Need]:
+async def _deregister_check(command: c.DeregisterCheck, run_query: RunQuery) -> list[Need]:
     node = node_write(command.node)
-    found = await check_needs(command.node, command.check_id, ask)
+    found = await check_needs(command.node, command.check_id, run_query)
     return [Need(need.resource, need.access, need.name, otherwise=node, hidden_as=node) for need in found]
 
 
-async def check_needs(node: str, check_id: str, ask: RunQuery) -> list[Need]:
+async def check_needs(node: str, check_id: str, run_query: RunQuery) -> list[Need]:
     """Return the permissions for changing a registered check."""
-    row = await _known_check(node, check_id, ask)
+    row = await _stored_check(node, check_id, run_query)
     return [service_write(row["ServiceName"]) if row is not None and row["ServiceName"] else node_write(node)]
 
 
-async def _upsert_intention(command: c.UpsertIntention, ask: RunQuery) -> list[Need]:
+async def _upsert_intention(command: c.UpsertIntention, run_query: RunQuery) -> list[Need]:
     row = command.intention
     if not command.resolve:  # the name is a service name, even if it is also an instance ID
         return [intention_need(row.destination_service or row.destination_name.partition(":")[0], WRITE)]
-    needs = {await _destination(ask, row.destination_name, row.destination_service)}
-    existing = await ask("intentions.get", {"id": row.id}) if row.id else None
+    needs = {await _destination(run_query, row.destination_name, row.destination_service)}
+    existing = await run_query("intentions.get", {"id": row.id}) if row.id else None
     if existing:  # an intention that moves needs the permissions for both destinations
-        needs.add(await _destination(ask, existing["DestinationName"], existing["DestinationService"]))
+        needs.add(await _destination(run_query, existing["DestinationName"], existing["DestinationService"]))
     return list(needs)
 
 
-async def _delete_intention(command: c.DeleteIntention, ask: RunQuery) -> list[Need]:
+async def _delete_intention(command: c.DeleteIntention, run_query: RunQuery) -> list[Need]:
     if command.id:
-        existing = await ask("intentions.get", {"id": command.id})
+        existing = await run_query("intentions.get", {"id": command.id})
         if not existing:
             return [intention_need("*", READ)]
-        need = await _destination(ask, existing["DestinationName"], existing["DestinationService"])
+        need = await _destination(run_query, existing["DestinationName"], existing["DestinationService"])
         return [need.known_as(intention_need(command.id, WRITE))]
-    return [await _destination(ask, command.destination, "")]
+    return [await _destination(run_query, command.destination, "")]
 
 
-async def _destination(ask: RunQuery, name: str, service: str) -> Need:
+async def _destination(run_query: RunQuery, name: str, service: str) -> Need:
     """An intention needs the permission for its destination; for an instance, that of its service."""
     if not service and name != "*":
-        found = await ask("intentions.resolve", {"reference": name})
+        found = await run_query("intentions.resolve", {"reference": name})
         service = found.get("Service") or ""
     return intention_need(service or name, WRITE)
 
 
-async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, ask: RunQuery) -> list[Need]:
+async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, run_query: RunQuery) -> list[Need]:
     need = config_need(command.kind, command.name, WRITE)
     needs = [need] if need is not None else []
     if not isinstance(command, c.SetConfigEntry):
@@ -222,13 +224,13 @@ def _audits(entry: Mapping[str, Any]) -> bool:
     return any(isinstance(value, Mapping) and value.get(MODE_KEY) == AUDIT for value in entry.values())
 
 
-async def _session(command: c.SessionDestroy | c.SessionRenew, ask: RunQuery) -> list[Need]:
-    rows = await ask("session.info", {"id": command.id})
+async def _session(command: c.SessionDestroy | c.SessionRenew, run_query: RunQuery) -> list[Need]:
+    rows = await run_query("session.info", {"id": command.id})
     need_by_id = Need("session", WRITE, command.id)
     return [Need("session", WRITE, row["Node"], hidden_as=need_by_id) for row in rows or ()]
 
 
-async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, ask: RunQuery) -> list[Need]:
+async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_query: RunQuery) -> list[Need]:
     """A query needs the permission for its name and its previous name; none if it has only an ID."""
     names, id = [], ""
     match command:
@@ -236,22 +238,22 @@ async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, ask: Ru
             names, id = [query.rule_name], query.id
         case c.DeletePreparedQuery():
             id = command.id
-    existing = await ask("prepared_query.get", {"id": id})
+    existing = await run_query("prepared_query.get", {"id": id})
     if existing:
         names.append(existing["Name"] if existing["Name"] or existing["Template"]["Type"] else None)
     need_by_id = Need("query", WRITE, id)
     return [Need("query", WRITE, name, hidden_as=need_by_id) for name in dict.fromkeys(names) if name is not None]
 
 
-async def _txn(command: c.Txn, ask: RunQuery) -> list[Need]:
-    return [need for op in command.ops for need in await txn_needs(op, ask)]
+async def _txn(command: c.Txn, run_query: RunQuery) -> list[Need]:
+    return [need for op in command.ops for need in await txn_needs(op, run_query)]
 
 
 _DELETES = frozenset({"delete", "delete-cas"})
 _KV_READS = frozenset({"get", "get-or-empty", "check-index", "check-session", "check-not-exists"})
 
 
-async def txn_needs(op: c.TxnOp, ask: RunQuery) -> list[Need]:
+async def txn_needs(op: c.TxnOp, run_query: RunQuery) -> list[Need]:
     """Return the permissions for one operation of a transaction."""
     match op:
         case c.TxnKV():
@@ -265,41 +267,41 @@ async def txn_needs(op: c.TxnOp, ask: RunQuery) -> list[Need]:
             if op.node.node:
                 return [Need("node", access, op.node.node)]
             need_by_id = Need("node", access, op.node.id)
-            name = await ask("catalog.node_name", {"id": op.node.id})
+            name = await run_query("catalog.node_name", {"id": op.node.id})
             return [Need("node", access, name, hidden_as=need_by_id) if name else need_by_id]
         case c.TxnService():
-            existing = await _stored_node(ask, op.service.node)
+            existing = await _stored_node(run_query, op.service.node)
             if op.verb == "get":
                 names, node = _stored_name(existing, op.service.id), Need("node", READ, op.service.node)
                 return [Need("service", READ, name, hidden_as=node) for name in names] or [node]
             service = op.service
             if op.verb in _DELETES:
-                return await _deregister_service(c.DeregisterService(service.node, service.id), ask)
+                return await _deregister_service(c.DeregisterService(service.node, service.id), run_query)
             if service.service:
                 return _service_needs(service, existing)
             names, node = _stored_name(existing, service.id), node_write(service.node)
             return [service_write(name).known_as(node) for name in names] or [node]
         case c.TxnCheck():
             if op.verb == "get":
-                found = await check_needs(op.check.node, op.check.check_id, ask)
+                found = await check_needs(op.check.node, op.check.check_id, run_query)
                 node = Need("node", READ, op.check.node)
                 return [Need(need.resource, READ, need.name, hidden_as=node) for need in found]
             if op.verb in _DELETES:
-                return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), ask)
-            return await _checks_needs((op.check,), await _stored_node(ask, op.check.node), ask)
+                return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), run_query)
+            return await _checks_needs((op.check,), await _stored_node(run_query, op.check.node), run_query)
 
 
-async def _batch(command: c.Batch, ask: RunQuery) -> list[Need]:
+async def _batch(command: c.Batch, run_query: RunQuery) -> list[Need]:
     needs: dict[Need, None] = {}
     for change in command.changes:
         if isinstance(change.command, c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole):
             needs[Need("acl", WRITE)] = None
         else:
-            needs |= dict.fromkeys(await needs_of(change.command, ask))
+            needs |= dict.fromkeys(await needs_of(change.command, run_query))
     return list(needs)
 
 
-BY_COMMAND: dict[type, Callable[[Any], tuple[Need, ...]]] = {
+STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Need, ...]]] = {
     c.RegisterNode: lambda command: (node_write(command.node.node),),
     c.DeregisterNode: lambda command: (node_write(command.node),),
     c.RenameNode: lambda command: (node_write(command.node), node_write(command.name)),
@@ -312,7 +314,7 @@ BY_COMMAND: dict[type, Callable[[Any], tuple[Need, ...]]] = {
     ),
 }
 """The commands whose permissions depend only on the command."""
-BY_STATE: dict[type, Callable[[Any, RunQuery], Awaitable[list[Need]]]] = {
+STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, RunQuery], Awaitable[list[Need]]]] = {
     c.RegisterService: _register_service,
     c.RegisterCheck: _register_check,
     c.CatalogRegister: _catalog_register,

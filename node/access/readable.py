@@ -53,7 +53,7 @@ def _field(row: Any, attribute: str) -> Any:
     return row.get(_consul_name(attribute)) if isinstance(row, dict) else getattr(row, attribute)
 
 
-def _by(resource: str, attribute: str) -> Rule:
+def _rule_by_field(resource: str, attribute: str) -> Rule:
     """Rows that require read permission on the resource named in one of their fields."""
 
     def rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
@@ -62,36 +62,36 @@ def _by(resource: str, attribute: str) -> Rule:
     return Rule((resource,), rows)
 
 
-def sees_instance(token: Authorizer, node: str, service: str) -> bool:
+def can_read_instance(token: Authorizer, node: str, service: str) -> bool:
     """Whether a token may read an instance, or the node's own data if the service is empty."""
     return token.allows("node", node, READ) and (not service or token.allows("service", service, READ))
 
 
-_BOTH = ("node", "service")
+_NODE_AND_SERVICE = ("node", "service")
 
 
-def _flat(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+def _flat_rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """Flat rows that combine an instance with its node, and check rows."""
-    return lambda row: sees_instance(token, _field(row, "node"), _field(row, "service_name"))
+    return lambda row: can_read_instance(token, _field(row, "node"), _field(row, "service_name"))
 
 
 def _health(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     def is_visible(row: Any) -> bool:
         service = _field(row, "service")
-        return sees_instance(token, _field(service, "node"), _field(service, "service"))
+        return can_read_instance(token, _field(service, "node"), _field(service, "service"))
 
     return is_visible
 
 
-def _for_readers_of_the_service(rows: Callable[[Authorizer, Mapping[str, Any]], IsVisible]) -> Rule:
+def _proxy_rule(rows: Callable[[Authorizer, Mapping[str, Any]], IsVisible]) -> Rule:
     """A service's proxies are also visible to tokens that may read that service."""
 
-    def of_readable(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
+    def visible_rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
         if token.allows("service", str(params.get("service", "")), READ):
             return rows(token, params)
         return lambda row: False
 
-    return Rule(_BOTH, of_readable)
+    return Rule(_NODE_AND_SERVICE, visible_rows)
 
 
 def _service_names(token: Authorizer, params: Mapping[str, Any], value: Any) -> Any:
@@ -112,13 +112,13 @@ def _node_and_services(token: Authorizer, params: Mapping[str, Any], value: Any)
 def _intentions(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     """An intention is visible to a token that may read the intentions of its source or its destination."""
 
-    def side(service: str | None, name: str) -> bool:
+    def is_readable(service: str | None, name: str) -> bool:
         name = service or name
         return token.allows_any(INTENTION, READ) if name == "*" else token.allows(INTENTION, name, READ)
 
     return lambda row: (
-        side(_field(row, "source_service"), _field(row, "source_name"))
-        or side(_field(row, "destination_service"), _field(row, "destination_name"))
+        is_readable(_field(row, "source_service"), _field(row, "source_name"))
+        or is_readable(_field(row, "destination_service"), _field(row, "destination_name"))
     )
 
 
@@ -173,31 +173,31 @@ def _queries(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
 
 def _unlisted_queries(token: Authorizer) -> IsVisible:
     """Queries without a name are listed only for tokens that may write tokens."""
-    manages = token.allows("acl", "", WRITE)
-    return lambda row: not (manages or _has_name(row))
+    can_write_tokens = token.allows("acl", "", WRITE)
+    return lambda row: not (can_write_tokens or _has_name(row))
 
 
-_EVERYONE = Rule()
+_PUBLIC = Rule()
 _ACL = Rule(needs=Need("acl", READ))
 _OPERATOR = Rule(needs=Need("operator", READ))
-_NODES = _by("node", "node")
-_CHECKS = _INSTANCES = Rule(_BOTH, _flat)
-_HEALTH = Rule(_BOTH, _health)
+_NODES = _rule_by_field("node", "node")
+_CHECKS = _INSTANCES = Rule(_NODE_AND_SERVICE, _flat_rows)
+_HEALTH = Rule(_NODE_AND_SERVICE, _health)
 _INTENTIONS = Rule((INTENTION,), _intentions)
 _KEYS = Rule(("key",), visible_keys)
 _CONFIG = Rule(("service", INTENTION, "mesh", "operator"), _config)
-_SESSIONS = _by("session", "node")
+_SESSIONS = _rule_by_field("session", "node")
 
-READABLE: Mapping[str, Rule] = {
-    "catalog.datacenters": _EVERYONE,
+FILTER_RULES: Mapping[str, Rule] = {
+    "catalog.datacenters": _PUBLIC,
     "catalog.nodes": _NODES,
     "catalog.services": Rule(("service",), value=_service_names),
     "catalog.service": _INSTANCES,
-    "catalog.connect": _for_readers_of_the_service(_flat),
-    "catalog.node": Rule(_BOTH, value=_node_and_services),
+    "catalog.connect": _proxy_rule(_flat_rows),
+    "catalog.node": Rule(_NODE_AND_SERVICE, value=_node_and_services),
     "health.service": _HEALTH,
     "health.services": _HEALTH,
-    "health.connect": _for_readers_of_the_service(_health),
+    "health.connect": _proxy_rule(_health),
     "health.node": _CHECKS,
     "health.checks": _CHECKS,
     "health.state": _CHECKS,
@@ -207,7 +207,7 @@ READABLE: Mapping[str, Rule] = {
     "intentions.exact": _INTENTIONS,
     "intentions.match": _INTENTIONS,
     "intentions.resolve": Rule(("service",), value=_reference),
-    "connect.roots": _EVERYONE,
+    "connect.roots": _PUBLIC,
     "connect.ca_config": _OPERATOR,
     "connect.revocations": Rule((), _revocations),
     "kv.get": _KEYS,
@@ -219,7 +219,7 @@ READABLE: Mapping[str, Rule] = {
     "session.node": _SESSIONS,
     "config.get": _CONFIG,
     "config.list": _CONFIG,
-    "gateway.services": _by("service", "service"),
+    "gateway.services": _rule_by_field("service", "service"),
     "discovery.chain": Rule(("service",), value=lambda token, params, plan: plan),  # recompiled: see `reading.py`
     "prepared_query.get": Rule((), _queries),
     "prepared_query.list": Rule((), _queries, unlisted=_unlisted_queries),
@@ -232,7 +232,7 @@ READABLE: Mapping[str, Rule] = {
 
 def rule_of(query: str) -> Rule | None:
     """Return the rule of a query; None if it is for servers only."""
-    if (rule := READABLE.get(query)) is not None:
+    if (rule := FILTER_RULES.get(query)) is not None:
         return rule
     from raftstate.state.families import read_permission  # imported late: client agents seldom need it
 

@@ -53,7 +53,7 @@ class Reader:
         """Whether the token may read a resource."""
         return self.bearer.authorizer.allows(resource, name, READ)
 
-    def may_all(self, *resources: str) -> bool:
+    def can_read_all(self, *resources: str) -> bool:
         """Whether the token may read everything of these kinds."""
         return all(self.bearer.authorizer.allows_all(resource, READ) for resource in resources)
 
@@ -62,7 +62,7 @@ class Reader:
         if unmet := first_unmet(self.bearer, (need,)):
             raise Refused(lacks(self.bearer, unmet), http_status=403)
 
-    def sees_all(self, name: str, params: Mapping[str, Any]) -> bool:
+    def can_read_result(self, name: str, params: Mapping[str, Any]) -> bool:
         """Whether the token may read every result of a query. Raises Refused if it may not run the query."""
         rule = rule_of(name)
         if rule is None:
@@ -77,21 +77,21 @@ class Reader:
     async def cut(self, name: str, params: Mapping[str, Any], value: Any) -> tuple[Any, bool]:
         """Return the part of a query's value that the token may read, and whether anything was removed. Raises
         Refused."""
-        if self.sees_all(name, params) or value is None:
+        if self.can_read_result(name, params) or value is None:
             return value, False
         token, rule = self.bearer.authorizer, rule_of(name)
         assert rule is not None
         if rule.value is not None:
-            left = rule.value(token, params, value)
-            return left, left != value
+            visible = rule.value(token, params, value)
+            return visible, visible != value
         assert rule.rows is not None
-        seen = rule.rows(token, params)
+        is_visible = rule.rows(token, params)
         if not isinstance(value, list | tuple):
-            return (value, False) if seen(value) else (None, True)
+            return (value, False) if is_visible(value) else (None, True)
         if rule.unlisted is not None:
             unlisted = rule.unlisted(token)
             value = [row for row in value if not unlisted(row)]
-        rows = await _filter_result(value, seen)
+        rows = await _filter_result(value, is_visible)
         return rows, len(rows) < len(value)
 
 
@@ -103,20 +103,20 @@ UNPRIVILEGED = Reader(Bearer("", DENY_ALL), _unprivileged)
 """A reader without permissions, which sees only public data."""
 
 
-async def _filter_result(rows: Sequence[Any], seen: Callable[[Any], bool]) -> list[Any]:
-    left: list[Any] = []
+async def _filter_result(rows: Sequence[Any], is_visible: Callable[[Any], bool]) -> list[Any]:
+    visible: list[Any] = []
     for start in range(0, len(rows), SLICE_ROWS):
         if start:
             await asyncio.sleep(0)
-        left += [row for row in rows[start : start + SLICE_ROWS] if seen(row)]
-    return left
+        visible += [row for row in rows[start : start + SLICE_ROWS] if is_visible(row)]
+    return visible
 
 
-class ReadableBackend:
+class FilteredBackend:
     """`node.backend.Reads` for a token."""
 
-    def __init__(self, whole: Reads, reader: Reader) -> None:
-        self._whole, self._reader = whole, reader
+    def __init__(self, backend: Reads, reader: Reader) -> None:
+        self._backend, self._reader = backend, reader
 
     async def query(
         self,
@@ -129,37 +129,39 @@ class ReadableBackend:
     ) -> QueryResult:
         """See Reads.query. ``filtered`` does not depend on parameters that select rows."""
         params = params or {}
-        if self._reader.sees_all(name, params):
-            result = await self._whole.query(name, params, mode=mode, min_index=min_index, wait_s=wait_s)
+        if self._reader.can_read_result(name, params):
+            result = await self._backend.query(name, params, mode=mode, min_index=min_index, wait_s=wait_s)
             if wait_s:
                 await self._reader.renew()
-            if not wait_s or self._reader.sees_all(name, params):
+            if not wait_s or self._reader.can_read_result(name, params):
                 return result
             wait_s = 0.0  # the token lost permissions during the wait
         requested = {key: value for key, value in params.items() if key not in APPLIED_AFTER_FILTERING.get(name, ())}
-        result = await self._whole.query(name, requested, mode=mode, min_index=min_index, wait_s=wait_s)
+        result = await self._backend.query(name, requested, mode=mode, min_index=min_index, wait_s=wait_s)
         if wait_s:
             await self._reader.renew()
         if name == "discovery.chain":
-            return result.cut_to(await self._plan(mode, **params), filtered=False)
-        value, taken = await self._reader.cut(name, params, result.raw)
-        if "tags" in params and not taken:
+            return result.with_value(await self._plan(mode, **params), filtered=False)
+        value, filtered = await self._reader.cut(name, params, result.raw)
+        if "tags" in params and not filtered:
             others = {key: value for key, value in params.items() if key != "tags"}
-            _, taken = await self._reader.cut(name, others, (await self._whole.query(name, others, mode=mode)).raw)
+            _, filtered = await self._reader.cut(
+                name, others, (await self._backend.query(name, others, mode=mode)).raw
+            )
         if separator := params.get("separator"):
             value = grouped(value, str(params.get("prefix", "")), str(separator))
         if node_meta := params.get("node_meta"):
             value = await self._with_meta(name, value, node_meta, mode)
-        return result.cut_to(value, filtered=taken)
+        return result.with_value(value, filtered=filtered)
 
     async def _with_meta(self, name: str, value: Any, node_meta: Mapping[str, str], mode: ReadMode) -> Any:
         """Return the nodes with this metadata, or the services on those nodes with their tags."""
         nodes = value if name == "catalog.nodes" else (await self.query("catalog.nodes", mode=mode)).raw
-        chosen = [row for row in msgspec.convert(nodes, list[Node]) if node_meta.items() <= row.meta.items()]
+        matching = [row for row in msgspec.convert(nodes, list[Node]) if node_meta.items() <= row.meta.items()]
         if name == "catalog.nodes":
-            return chosen
+            return matching
         found: dict[str, set[str]] = {}
-        for node in chosen:
+        for node in matching:
             existing = (await self.query("catalog.node", {"node": node.node}, mode=mode)).value
             for row in existing["Services"].values() if existing else ():
                 found.setdefault(row["Service"], set()).update(row["Tags"])
@@ -176,16 +178,16 @@ class ReadableBackend:
 
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """See Reads.newer."""
-        await self._whole.newer(name, params, min_index, wait_s)
+        await self._backend.newer(name, params, min_index, wait_s)
         await self._reader.renew()
 
     def contact(self) -> Contact:
         """See Reads.contact."""
-        return self._whole.contact()
+        return self._backend.contact()
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Reads.operator. A verb that reveals data needs the operator permission, unless its endpoint overrides
         that."""
         if verb not in FREE_VERBS:
             self._reader.require(Need("operator", WRITE))
-        return await self._whole.operator(verb, params)
+        return await self._backend.operator(verb, params)

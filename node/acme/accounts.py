@@ -8,13 +8,13 @@ from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeAccount
 
 
-def account_id(form: AcmeEntry, email: str = "") -> str:
+def account_id(spec: AcmeEntry, email: str = "") -> str:
     """Return the ID of an entry's account. IDs from release 0.3.0 include the email address."""
-    external = form.external_account.key_id if form.external_account is not None else ""
-    return " ".join(filter(None, (form.url, email, external)))
+    external = spec.external_account.key_id if spec.external_account is not None else ""
+    return " ".join(filter(None, (spec.url, email, external)))
 
 
-def account_for(form: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount | None:
+def account_for(spec: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount | None:
     """Return the stored account for an entry; None if there is none.
 
     Release 0.3.0 stored one account per email address. An external account binding may be single-use, so the oldest
@@ -22,9 +22,9 @@ def account_for(form: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount
     records may name it.
     """
     found = [
-        account for account in accounts if account.id in (account_id(form), account_id(form, _email_in(account.id)))
+        account for account in accounts if account.id in (account_id(spec), account_id(spec, _email_in(account.id)))
     ]
-    own = account_id(form, form.email) if form.external_account is None else ""
+    own = account_id(spec, spec.email) if spec.external_account is None else ""
     return min(found, key=lambda item: (item.id != own, item.create_index), default=None)
 
 

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from node.acme.schedule import OrderError, hosts_failed, seconds_of
-from node.acme.transport import Response, Transport, base64url, rejection, signed
+from node.acme.schedule import OrderError, hosts_failed, parse_timestamp
+from node.acme.transport import Response, Transport, base64url, rejection, sign_jws
 from node.login.fetch import tls_context_for
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeChallenge
@@ -30,7 +30,7 @@ VALIDATION_TIMEOUT_S, ISSUANCE_TIMEOUT_S = 3600.0, 86_400.0
 
 
 @dataclass(frozen=True)
-class OpenChallenge:
+class PendingChallenge:
     """One challenge of an order."""
 
     challenge: AcmeChallenge
@@ -44,7 +44,7 @@ class Order:
 
     url: str
     request: bytes
-    challenges: tuple[OpenChallenge, ...]
+    challenges: tuple[PendingChallenge, ...]
 
 
 def new_account_key() -> str:
@@ -63,10 +63,10 @@ def _pem(key: ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey) -> str:
     return key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode()
 
 
-def signing_request(form: AcmeEntry) -> tuple[str, bytes]:
+def signing_request(spec: AcmeEntry) -> tuple[str, bytes]:
     """Return a new private key and its CSR, both in PEM."""
-    key = new_key(form.key_type)
-    names = x509.SubjectAlternativeName([x509.DNSName(name) for name in form.names])
+    key = new_key(spec.key_type)
+    names = x509.SubjectAlternativeName([x509.DNSName(name) for name in spec.names])
     request = x509.CertificateSigningRequestBuilder().subject_name(x509.Name([])).add_extension(names, critical=False)
     return _pem(key), request.sign(key, hashes.SHA256()).public_bytes(Encoding.PEM)
 
@@ -85,9 +85,9 @@ def certificate_id(chain: str) -> str:
 class Directory:
     """An ACME directory, accessed with one account. All methods raise OrderError."""
 
-    def __init__(self, form: AcmeEntry, account_key: str, external_key: str, proxy: str) -> None:
+    def __init__(self, spec: AcmeEntry, account_key: str, external_key: str, proxy: str) -> None:
         """``external_key`` is the external account binding key and ``proxy`` an HTTP proxy URL. Both may be empty."""
-        self._form, self._account_key, self._external_key, self._proxy = form, account_key, external_key, proxy
+        self._form, self._account_key, self._external_key, self._proxy = spec, account_key, external_key, proxy
         self._urls: dict[str, Any] = {}
         self._transport: Transport
 
@@ -99,7 +99,7 @@ class Directory:
         with self._malformed_responses():
             await self._connect()
             if not self._transport.account_url:
-                await self._use_account()
+                await self._register_account()
             response = await self._new_order(certificate_id(replaces) if replaces else "")
             found = [await self._challenge(url) for url in response.document["authorizations"]]
             return Order(response.headers["Location"], request, tuple(filter(None, found)))
@@ -134,7 +134,7 @@ class Directory:
                 return None
             response = await self._transport.get(f"{self._urls['renewalInfo'].rstrip('/')}/{id}")
             window = response.document["suggestedWindow"]
-            return random.Random(id).uniform(seconds_of(window["start"]), seconds_of(window["end"]))
+            return random.Random(id).uniform(parse_timestamp(window["start"]), parse_timestamp(window["end"]))
 
     async def _connect(self) -> None:
         if not self._urls:
@@ -143,19 +143,19 @@ class Directory:
             self._urls = (await self._transport.get(self._form.url)).document
             self._transport.nonce_url = self._urls.get("newNonce", "")
 
-    async def _use_account(self) -> None:
+    async def _register_account(self) -> None:
         """Create the account or, if its key is known to the CA, find it and update its contact."""
         transport, url = self._transport, self._urls["newAccount"]
         contact = [f"mailto:{self._form.email}"] if self._form.email else []
-        wanted: dict[str, Any] = {"termsOfServiceAgreed": True, **({"contact": contact} if contact else {})}
+        payload: dict[str, Any] = {"termsOfServiceAgreed": True, **({"contact": contact} if contact else {})}
         if (external := self._form.external_account) is not None:
             key = base64.urlsafe_b64decode(self._external_key + "==")
             header = {"kid": external.key_id, "url": url}
-            wanted["externalAccountBinding"] = signed(transport.jwk, key, "HS256", header)
+            payload["externalAccountBinding"] = sign_jws(transport.jwk, key, "HS256", header)
         try:
-            response = await transport.post(url, wanted)
+            response = await transport.post(url, payload)
         except OrderError as error:
-            if external is None or not error.refused:
+            if external is None or not error.rejected:
                 raise
             try:  # the binding may already have been used to create this account
                 response = await transport.post(url, {"onlyReturnExisting": True})
@@ -169,16 +169,16 @@ class Directory:
                 log.warning("acme: cannot update the account's contact at %s: %s", self._form.url, error)
 
     async def _new_order(self, replaces: str) -> Response:
-        wanted = {"identifiers": [{"type": "dns", "value": name} for name in self._form.names]}
+        payload = {"identifiers": [{"type": "dns", "value": name} for name in self._form.names]}
         if replaces and "renewalInfo" in self._urls:
             try:
-                return await self._transport.post(self._urls["newOrder"], {**wanted, "replaces": replaces})
+                return await self._transport.post(self._urls["newOrder"], {**payload, "replaces": replaces})
             except OrderError as error:  # it may be replaced already, or belong to another account or CA
                 if error.kind == "rateLimited" or error.retry_after_s:
                     raise
-        return await self._transport.post(self._urls["newOrder"], wanted)
+        return await self._transport.post(self._urls["newOrder"], payload)
 
-    async def _challenge(self, url: str) -> OpenChallenge | None:
+    async def _challenge(self, url: str) -> PendingChallenge | None:
         authorization = (await self._transport.post(url)).document
         if authorization["status"] == "valid":
             return None
@@ -187,9 +187,11 @@ class Directory:
         if (found := offered.get(self._form.challenge)) is None:
             raise hosts_failed({host: f"can only be validated by {', '.join(offered)}"})
         token = found["token"]
-        return OpenChallenge(AcmeChallenge(host, token, f"{token}.{self._transport.thumbprint}"), found["url"], url)
+        return PendingChallenge(
+            AcmeChallenge(host, token, f"{token}.{self._transport.thumbprint}"), found["url"], url
+        )
 
-    async def _validate(self, challenges: tuple[OpenChallenge, ...]) -> None:
+    async def _validate(self, challenges: tuple[PendingChallenge, ...]) -> None:
         for challenge in challenges:
             try:
                 await self._transport.post(challenge.url, {})
@@ -209,21 +211,21 @@ class Directory:
 
     async def _poll(self, url: str, status: str, timeout_s: float) -> dict[str, Any]:
         """Return a resource once it has left a status. An outage of the CA does not end the wait."""
-        deadline, pause_s = time.monotonic() + timeout_s, POLL_MIN_S
+        deadline, delay_s = time.monotonic() + timeout_s, POLL_MIN_S
         while time.monotonic() < deadline:
             try:
                 response = await self._transport.post(url)
                 if response.document["status"] != status:
                     return response.document
-                wanted_s = response.retry_after_s
+                requested_s = response.retry_after_s
             except OrderError as error:
-                if error.refused and error.kind != "rateLimited":
+                if error.rejected and error.kind != "rateLimited":
                     raise
                 log.warning("acme: still waiting for an order: %s", error)
-                wanted_s = error.retry_after_s
-            await asyncio.sleep(min(max(pause_s, wanted_s), RETRY_AFTER_MAX_S))
-            pause_s = min(pause_s * 1.5, POLL_MAX_S)
-        raise OrderError(f"timed out waiting for {self._form.url} to complete the order", refused=True)
+                requested_s = error.retry_after_s
+            await asyncio.sleep(min(max(delay_s, requested_s), RETRY_AFTER_MAX_S))
+            delay_s = min(delay_s * 1.5, POLL_MAX_S)
+        raise OrderError(f"timed out waiting for {self._form.url} to complete the order", rejected=True)
 
     @contextmanager
     def _malformed_responses(self) -> Iterator[None]:
@@ -231,4 +233,4 @@ class Directory:
             yield
         except (LookupError, TypeError, ValueError, AttributeError) as error:
             text = f"{self._form.url} sent a response that is not valid ACME: {error!r:.200}"
-            raise OrderError(text, refused=False) from None
+            raise OrderError(text, rejected=False) from None

@@ -57,25 +57,25 @@ async def published(challenges: Iterable[AcmeChallenge], publish: Publish) -> As
 async def run_hook(program: str, action: str, name: str, value: str) -> None:
     """Run the server's hook without a shell. Its output may hold credentials, so it is discarded."""
     if not program:
-        raise OrderError("dns-01 needs DNS.RFC2136 in the entry, or acme_dns_hook on every server", refused=False)
+        raise OrderError("dns-01 needs DNS.RFC2136 in the entry, or acme_dns_hook on every server", rejected=False)
     null = asyncio.subprocess.DEVNULL
     try:
         process = await asyncio.create_subprocess_exec(
             program, action, name, value, stdin=null, stdout=null, stderr=null, start_new_session=True
         )
     except OSError as error:
-        raise OrderError(f"cannot run acme_dns_hook: {error.strerror}", refused=False) from None
+        raise OrderError(f"cannot run acme_dns_hook: {error.strerror}", rejected=False) from None
     try:
         async with asyncio.timeout(HOOK_TIMEOUT_S):
             code = await process.wait()
     except TimeoutError:
-        raise OrderError(f"acme_dns_hook did not finish within {HOOK_TIMEOUT_S:g} s", refused=False) from None
+        raise OrderError(f"acme_dns_hook did not finish within {HOOK_TIMEOUT_S:g} s", rejected=False) from None
     finally:
         if process.returncode is None:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
     if code:
-        raise OrderError(f"acme_dns_hook {action} {name} exited with {code}", refused=False)
+        raise OrderError(f"acme_dns_hook {action} {name} exited with {code}", rejected=False)
 
 
 async def update(settings: DynamicUpdate, secret: str, action: str, name: str, value: str) -> None:
@@ -95,10 +95,10 @@ async def update(settings: DynamicUpdate, secret: str, action: str, name: str, v
             message.delete(name, "TXT", f'"{value}"')
         code = (await _query(message, addresses, port)).rcode()
     except (dns.exception.DNSException, OSError, EOFError, ValueError) as error:
-        raise OrderError(f"cannot update {name} at {settings.server}: {error}", refused=False) from None
+        raise OrderError(f"cannot update {name} at {settings.server}: {error}", rejected=False) from None
     if code != dns.rcode.NOERROR:
         text = f"{settings.server} rejected the update of {name} with {dns.rcode.to_text(code)}"
-        raise OrderError(f"{text}: check the key and the zone's update policy", refused=False)
+        raise OrderError(f"{text}: check the key and the zone's update policy", rejected=False)
 
 
 async def _zone_of(name: str, key: dns.tsig.Key, addresses: list[str], port: int) -> str:

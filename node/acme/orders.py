@@ -87,8 +87,8 @@ class CertificateOrders:
         """Each entry's running task, with the ModifyIndex that it was started for."""
         self._ordering: set[str] = set()
         """The entries whose running task is an order."""
-        self._slots, self._accounts = asyncio.Semaphore(CONCURRENCY_MAX), asyncio.Lock()
-        self._asked_at: dict[str, float] = {}
+        self._order_slots, self._accounts_lock = asyncio.Semaphore(CONCURRENCY_MAX), asyncio.Lock()
+        self._renewal_polled_at: dict[str, float] = {}
         """When each certificate's suggested renewal time was last polled."""
         self._host_locks: WeakValueDictionary[tuple[str, frozenset[str]], asyncio.Lock] = WeakValueDictionary()
         """Locks by directory and hosts."""
@@ -120,8 +120,8 @@ class CertificateOrders:
             raise Refused(f"no listener uses the acme-certificate {name!r}: add it to a listener's TLS.Certificates")
         if name in self._ordering:
             return {"Started": False}
-        form = msgspec.convert(entry.entry, AcmeEntry)
-        row = schedule.made_due(form, entry.modify_index, self._row(name), time.time())
+        spec = msgspec.convert(entry.entry, AcmeEntry)
+        row = schedule.mark_due(spec, entry.modify_index, self._row(name), time.time())
         await self._write(SetAcmeCertificate(row))
         return {"Started": True}
 
@@ -136,23 +136,23 @@ class CertificateOrders:
     async def _reconcile(self, entries: Mapping[tuple[str, str], ConfigEntry], now: float) -> None:
         for name in self._store().of(AcmeCertificates).rows.keys() - {name for _, name in entries}:
             self._usable.pop(name, None)
-            await self._try(DeleteAcmeCertificate(name))
+            await self._try_write(DeleteAcmeCertificate(name))
         for (_, name), entry in list(entries.items()):
-            if name not in self._in_flight and (work := await self._due(name, entry, now)) is not None:
+            if name not in self._in_flight and (work := await self._due_work(name, entry, now)) is not None:
                 self._in_flight[name] = entry.modify_index, self._tasks.spawn(work)
 
-    async def _due(self, name: str, entry: ConfigEntry, now: float) -> Coroutine[Any, Any, None] | None:
+    async def _due_work(self, name: str, entry: ConfigEntry, now: float) -> Coroutine[Any, Any, None] | None:
         """Return the work that a certificate needs now, if any."""
-        form, row = msgspec.convert(entry.entry, AcmeEntry), self._row(name)
+        spec, row = msgspec.convert(entry.entry, AcmeEntry), self._row(name)
         if row.certificate and not await self._is_usable(row):
             row = replace(row, certificate="")
-        if schedule.due_s(form, entry.modify_index, row) <= now:
+        if schedule.due_s(spec, entry.modify_index, row) <= now:
             listeners = self._listeners(name)
-            challenge = challenge_for(form, listeners)
-            return self._order(name, replace(form, challenge=challenge), entry.modify_index) if listeners else None
-        if row.certificate and now - self._asked_at.get(name, 0.0) > RENEWAL_POLL_S:
-            self._asked_at[name] = now
-            return self._poll_renewal_time(name, form)
+            challenge = challenge_for(spec, listeners)
+            return self._order(name, replace(spec, challenge=challenge), entry.modify_index) if listeners else None
+        if row.certificate and now - self._renewal_polled_at.get(name, 0.0) > RENEWAL_POLL_S:
+            self._renewal_polled_at[name] = now
+            return self._poll_renewal_time(name, spec)
         return None
 
     def _listeners(self, name: str) -> list[Listener]:
@@ -160,8 +160,8 @@ class CertificateOrders:
         found: list[Listener] = []
         for row in self._store().config_entries.by_kind.get(API_GATEWAY.name, {}).values():
             listeners = msgspec.convert(row.entry, GatewayEntry).listeners
-            named = [ref for listener in listeners if listener.tls is not None for ref in listener.tls.certificates]
-            if any((ref.kind, ref.name) == (ACME_CERTIFICATE.name, name) for ref in named):
+            refs = [ref for listener in listeners if listener.tls is not None for ref in listener.tls.certificates]
+            if any((ref.kind, ref.name) == (ACME_CERTIFICATE.name, name) for ref in refs):
                 found += listeners
         return found
 
@@ -189,7 +189,7 @@ class CertificateOrders:
     def _row(self, name: str) -> AcmeCertificate:
         return self._store().of(AcmeCertificates).rows.get(name) or AcmeCertificate(name)
 
-    async def _try(self, command: Command) -> bool:
+    async def _try_write(self, command: Command) -> bool:
         """Write a command, and return whether that succeeded."""
         try:
             await self._write(command)
@@ -199,29 +199,29 @@ class CertificateOrders:
             await asyncio.sleep(WRITE_RETRY_S)
             return False
 
-    async def _order(self, name: str, form: AcmeEntry, index: int) -> None:
+    async def _order(self, name: str, spec: AcmeEntry, index: int) -> None:
         """Order a certificate and store the result."""
         self._ordering.add(name)
         try:
-            command = SetAcmeCertificate(replace(await self._outcome(name, form), tried_index=index))
-            while not await self._try(command) and self._is_leader():
+            command = SetAcmeCertificate(replace(await self._order_result(name, spec), tried_index=index))
+            while not await self._try_write(command) and self._is_leader():
                 pass  # retry the write: another order would count against the CA's duplicate certificate limit
         finally:
             self._ordering.discard(name)
 
-    async def _outcome(self, name: str, form: AcmeEntry) -> AcmeCertificate:
+    async def _order_result(self, name: str, spec: AcmeEntry) -> AcmeCertificate:
         """Order a certificate. Return a row with the certificate, or with the error and the next retry time."""
         try:
-            return await self._order_under_lock(name, form, SELF_CHECK_TIMEOUT_S)
+            return await self._order_under_lock(name, spec, SELF_CHECK_TIMEOUT_S)
         except (NodeError, RaftError) as error:
             log.warning("acme: no certificate for %s: %s", name, error)
             failures = self._row(name).failures + 1
-            row, problem = await self._without_failed_hosts(name, form, error)
-            retry_at = time_of(time.time() + schedule.pause_s(error, failures, random.random()))
+            row, problem = await self._without_failed_hosts(name, spec, error)
+            retry_at = time_of(time.time() + schedule.backoff_s(error, failures, random.random()))
             return replace(row, challenges=(), problem=problem, failures=failures, retry_at=retry_at)
 
     async def _without_failed_hosts(
-        self, name: str, form: AcmeEntry, error: Exception
+        self, name: str, spec: AcmeEntry, error: Exception
     ) -> tuple[AcmeCertificate, str]:
         """Return the row to keep after a failure, and the problem. If only some hosts have failed, the others get a
         certificate of their own when they need one."""
@@ -232,50 +232,51 @@ class CertificateOrders:
             current = self._row(name)
             if not await self._is_usable(current):
                 current = replace(current, certificate="")
-            if not (hosts := schedule.fallback_hosts(form, current, failed, time.time())):
+            if not (hosts := schedule.fallback_hosts(spec, current, failed, time.time())):
                 break
             try:
-                return await self._order_under_lock(name, replace(form, hosts=hosts), RECHECK_TIMEOUT_S), problem
+                return await self._order_under_lock(name, replace(spec, hosts=hosts), RECHECK_TIMEOUT_S), problem
             except (NodeError, RaftError) as next_error:
                 error, problem = next_error, f"{problem}; {next_error}"
         return self._row(name), problem
 
-    async def _order_under_lock(self, name: str, form: AcmeEntry, check_s: float) -> AcmeCertificate:
+    async def _order_under_lock(self, name: str, spec: AcmeEntry, check_timeout_s: float) -> AcmeCertificate:
         # Let's Encrypt reuses a pending order for the same hosts, and only one key can finalize it.
-        async with self._host_locks.setdefault((form.url, frozenset(form.names)), asyncio.Lock()):
-            row = await self._ordered(name, form, check_s)
+        async with self._host_locks.setdefault((spec.url, frozenset(spec.names)), asyncio.Lock()):
+            row = await self._obtain_certificate(name, spec, check_timeout_s)
         log.info("acme: %s has a new certificate; next renewal at about %s", name, row.renew_at)
         return row
 
-    async def _ordered(self, name: str, form: AcmeEntry, check_s: float) -> AcmeCertificate:
-        """Return the row with a new certificate. ``check_s`` limits the self-check. Raises NodeError, RaftError."""
+    async def _obtain_certificate(self, name: str, spec: AcmeEntry, check_timeout_s: float) -> AcmeCertificate:
+        """Return the row with a new certificate. ``check_timeout_s`` limits the self-check. Raises NodeError,
+        RaftError."""
         from node.acme.directory import Directory, signing_request  # imported lazily: few servers need it
 
-        external = self._external_key(name, form.external_account.hmac_key) if form.external_account else ""
-        directory = Directory(form, await self._account_key(form), external, self._proxy)
+        external = self._external_key(name, spec.external_account.hmac_key) if spec.external_account else ""
+        directory = Directory(spec, await self._account_key(spec), external, self._proxy)
         current = self._row(name)
-        async with self._slots:
-            key, request = await asyncio.to_thread(signing_request, form)
+        async with self._order_slots:
+            key, request = await asyncio.to_thread(signing_request, spec)
             order = await directory.order(
-                request, current.certificate if set(current.hosts) & set(form.names) else ""
+                request, current.certificate if set(current.hosts) & set(spec.names) else ""
             )
         async with AsyncExitStack() as cleanup:
             challenges = tuple(challenge.challenge for challenge in order.challenges)
-            if challenges and form.challenge == DNS_01:
-                await self._publish_records(name, form.dns or DnsSettings(), challenges, cleanup)
+            if challenges and spec.challenge == DNS_01:
+                await self._publish_records(name, spec.dns or DnsSettings(), challenges, cleanup)
             elif challenges:
                 await self._write(SetAcmeCertificate(replace(self._row(name), challenges=challenges, retry_at="")))
-                await self._wait_for_gateways(name, challenges, form.challenge, check_s)
+                await self._wait_for_gateways(name, challenges, spec.challenge, check_timeout_s)
             chain = await directory.finish(order)
         if problem := await asyncio.to_thread(key_problem, chain, key):
-            raise schedule.OrderError(f"{form.url} issued an unusable certificate: {problem}", refused=False)
-        renew_s, ends_s = schedule.life_of(chain, random.random())
+            raise schedule.OrderError(f"{spec.url} issued an unusable certificate: {problem}", rejected=False)
+        renew_s, expires_s = schedule.renewal_and_expiry(chain, random.random())
         return AcmeCertificate(
             name,
             chain,
             self._secrets.seal(issued_name(name), key),
-            ordered=schedule.ordered_as(form),
-            expires_at=time_of(ends_s),
+            ordered=schedule.order_parameters(spec),
+            expires_at=time_of(expires_s),
             renew_at=time_of(renew_s),
         )
 
@@ -289,47 +290,51 @@ class CertificateOrders:
         if (server := settings.rfc2136) is not None:
             publish = partial(dns_challenge.update, server, self._external_key(name, server.secret))
         if failed := await cleanup.enter_async_context(dns_challenge.published(challenges, publish)):
-            raise schedule.hosts_failed(failed, refused=False)
+            raise schedule.hosts_failed(failed, rejected=False)
         await asyncio.sleep(settings.propagation_seconds)
 
     async def _wait_for_gateways(
         self, name: str, challenges: Iterable[AcmeChallenge], kind: str, timeout_s: float
     ) -> None:
         """Wait until the hosts resolve to gateways that serve the challenges, and report any problem meanwhile."""
-        begun = time.time()
+        started_at = time.time()
         while reason := await self_check.challenge_problems(challenges, kind):
-            waited_s = time.time() - begun
+            waited_s = time.time() - started_at
             if waited_s > timeout_s:
                 return
             if waited_s > PROPAGATION_S and reason != self._row(name).problem:
                 await self._write(SetAcmeCertificate(replace(self._row(name), problem=reason)))
             await asyncio.sleep(POLL_S)
 
-    async def _poll_renewal_time(self, name: str, form: AcmeEntry) -> None:
+    async def _poll_renewal_time(self, name: str, spec: AcmeEntry) -> None:
         """Bring a renewal forward if the CA suggests an earlier time."""
         from node.acme.directory import Directory
 
         row = self._row(name)
         try:
-            directory = Directory(form, await self._account_key(form), "", self._proxy)
-            async with self._slots:
-                wanted_s = await directory.renewal_s(row.certificate)
+            directory = Directory(spec, await self._account_key(spec), "", self._proxy)
+            async with self._order_slots:
+                requested_s = await directory.renewal_s(row.certificate)
         except (NodeError, RaftError) as error:
             log.info("acme: cannot get the suggested renewal time of %s from the CA: %s", name, error)
             return
-        if wanted_s is not None and wanted_s < schedule.seconds_of(row.renew_at) and self._row(name) == row:
-            log.info("acme: the CA suggests renewing %s at %s", name, time_of(wanted_s))
-            await self._try(SetAcmeCertificate(replace(row, renew_at=time_of(wanted_s))))
+        if (
+            requested_s is not None
+            and requested_s < schedule.parse_timestamp(row.renew_at)
+            and self._row(name) == row
+        ):
+            log.info("acme: the CA suggests renewing %s at %s", name, time_of(requested_s))
+            await self._try_write(SetAcmeCertificate(replace(row, renew_at=time_of(requested_s))))
 
-    async def _account_key(self, form: AcmeEntry) -> str:
+    async def _account_key(self, spec: AcmeEntry) -> str:
         """Return the account key. A new key is stored before its first use."""
         from node.acme.directory import new_account_key
 
-        async with self._accounts:
+        async with self._accounts_lock:
             rows = self._store().of(AcmeAccounts).rows.values()
-            account = account_for(form, [row for row in rows if self._can_decrypt(row.id, row.sealed_key)])
+            account = account_for(spec, [row for row in rows if self._can_decrypt(row.id, row.sealed_key)])
             if account is None:
-                id = account_id(form)
+                id = account_id(spec)
                 account = AcmeAccount(id, self._secrets.seal(id, new_account_key()))
                 await self._write(SetAcmeAccount(account))
         return self._secrets.opened(account.id, account.sealed_key)

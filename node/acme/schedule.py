@@ -15,11 +15,11 @@ from raftstate.model.acme import AcmeCertificate
 from raftstate.model.times import time_of
 from raftstate.model.wire import to_json
 
-RENEWED_AT, RENEWED_EARLIER = 2 / 3, 0.05
+RENEWAL_FRACTION, RENEWAL_JITTER = 2 / 3, 0.05
 """Fractions of a certificate's lifetime: when it is renewed, and the maximum jitter that is subtracted to spread
 renewals out.
 """
-REFUSED_S, SILENT_S, PAUSE_MAX_S = 300.0, 60.0, 3600.0
+REJECTED_BACKOFF_S, UNREACHABLE_BACKOFF_S, BACKOFF_MAX_S = 300.0, 60.0, 3600.0
 """Initial backoff after a rejected order and after a connection failure, and the maximum.
 
 It doubles with each failure: Let's Encrypt allows five failures per host per hour.
@@ -33,24 +33,26 @@ class OrderError(NodeError):
         self,
         text: str,
         *,
-        refused: bool,
+        rejected: bool,
         retry_after_s: float = 0.0,
         kind: str = "",
         hosts: Mapping[str, str] | None = None,
     ) -> None:
-        """``refused`` is true if the CA rejected the order, and false if it was unreachable.
+        """``rejected`` is true if the CA rejected the order, and false if it was unreachable.
 
         ``retry_after_s`` is the value of its ``Retry-After`` header, and ``kind`` its error type. ``hosts`` has the
         reasons, if particular hosts have failed.
         """
         super().__init__(text)
-        self.refused, self.retry_after_s = refused, retry_after_s
+        self.rejected, self.retry_after_s = rejected, retry_after_s
         self.kind, self.hosts = kind, hosts or {}
 
 
-def hosts_failed(hosts: Mapping[str, str], *, refused: bool = True) -> OrderError:
+def hosts_failed(hosts: Mapping[str, str], *, rejected: bool = True) -> OrderError:
     """Return the error for hosts that cannot be validated, given the reason for each."""
-    return OrderError("; ".join(f"{host}: {reason}" for host, reason in hosts.items()), refused=refused, hosts=hosts)
+    return OrderError(
+        "; ".join(f"{host}: {reason}" for host, reason in hosts.items()), rejected=rejected, hosts=hosts
+    )
 
 
 def retry_after_s(header: str, now: float) -> float:
@@ -62,60 +64,60 @@ def retry_after_s(header: str, now: float) -> float:
     return min(max(wait_s, 0.0), 30 * 86_400.0)
 
 
-def fallback_hosts(form: AcmeEntry, row: AcmeCertificate, failed: Mapping[str, str], now: float) -> tuple[str, ...]:
+def fallback_hosts(spec: AcmeEntry, row: AcmeCertificate, failed: Mapping[str, str], now: float) -> tuple[str, ...]:
     """Return the hosts to order a certificate for after others have failed; empty if the current one should stay.
 
-    A failed host keeps its place in the current certificate for half of the time between renewal and expiry.
+    A certificate that covers a failed host is kept until halfway between its renewal time and its expiry.
     """
-    good = tuple(host for host in form.names if host not in failed)
-    if len(good) == len(form.names):
+    good = tuple(host for host in spec.names if host not in failed)
+    if len(good) == len(spec.names):
         return ()
     if not row.certificate:
         return good
-    renew_s, covered = seconds_of(row.renew_at), set(row.hosts)
+    renew_s, covered = parse_timestamp(row.renew_at), set(row.hosts)
     if covered & failed.keys():
-        return good if now >= (renew_s + seconds_of(row.expires_at)) / 2 else ()
+        return good if now >= (renew_s + parse_timestamp(row.expires_at)) / 2 else ()
     return good if now >= renew_s or not covered.issuperset(good) else ()
 
 
-def seconds_of(text: str) -> float:
+def parse_timestamp(text: str) -> float:
     """Parse a stored timestamp; 0 if it is empty."""
     return datetime.fromisoformat(text).timestamp() if text else 0.0
 
 
-def ordered_as(form: AcmeEntry) -> str:
+def order_parameters(spec: AcmeEntry) -> str:
     """Return the order's parameters as a string. A certificate is replaced when they change."""
-    return to_json([form.names, form.url, form.key_type]).decode()
+    return to_json([spec.names, spec.url, spec.key_type]).decode()
 
 
-def due_s(form: AcmeEntry, index: int, row: AcmeCertificate) -> float:
+def due_s(spec: AcmeEntry, index: int, row: AcmeCertificate) -> float:
     """Return when a certificate is due to be ordered. ``index`` is the entry's ModifyIndex."""
     if row.retry_at and row.tried_index == index:
-        return seconds_of(row.retry_at)
-    if not row.certificate or row.ordered != ordered_as(form):
+        return parse_timestamp(row.retry_at)
+    if not row.certificate or row.ordered != order_parameters(spec):
         return 0.0
-    return seconds_of(row.renew_at)
+    return parse_timestamp(row.renew_at)
 
 
-def made_due(form: AcmeEntry, index: int, row: AcmeCertificate, now: float) -> AcmeCertificate:
+def mark_due(spec: AcmeEntry, index: int, row: AcmeCertificate, now: float) -> AcmeCertificate:
     """Return the row, updated so that an order is due immediately.
 
     If only the backoff delayed the order, the renewal time stays. Otherwise each retry for a failing host would also
     renew the certificate of the other hosts, and count against the CA's duplicate certificate limit.
     """
     row = replace(row, retry_at="", problem="")
-    return row if due_s(form, index, row) <= now else replace(row, renew_at=time_of(now))
+    return row if due_s(spec, index, row) <= now else replace(row, renew_at=time_of(now))
 
 
-def life_of(chain: str, chance: float) -> tuple[float, float]:
-    """Return the renewal and expiry times of a new certificate. ``chance`` is a random number from 0 to 1."""
+def renewal_and_expiry(chain: str, jitter: float) -> tuple[float, float]:
+    """Return the renewal and expiry times of a new certificate. ``jitter`` is a random number from 0 to 1."""
     leaf = x509.load_pem_x509_certificates(chain.encode())[0]
-    begins, ends = leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
-    return begins + (ends - begins) * (RENEWED_AT - RENEWED_EARLIER * chance), ends
+    not_before, not_after = leaf.not_valid_before_utc.timestamp(), leaf.not_valid_after_utc.timestamp()
+    return not_before + (not_after - not_before) * (RENEWAL_FRACTION - RENEWAL_JITTER * jitter), not_after
 
 
-def pause_s(error: Exception, failures: int, chance: float) -> float:
+def backoff_s(error: Exception, failures: int, jitter: float) -> float:
     """Return the backoff after ``failures`` failures, the last of which was ``error``."""
-    refused, wanted_s = (error.refused, error.retry_after_s) if isinstance(error, OrderError) else (False, 0.0)
-    doubled_s = (REFUSED_S if refused else SILENT_S) * 2.0 ** min(failures - 1, 10)
-    return max(min(doubled_s, PAUSE_MAX_S) * (1 + chance / 10), wanted_s)
+    rejected, requested_s = (error.rejected, error.retry_after_s) if isinstance(error, OrderError) else (False, 0.0)
+    doubled_s = (REJECTED_BACKOFF_S if rejected else UNREACHABLE_BACKOFF_S) * 2.0 ** min(failures - 1, 10)
+    return max(min(doubled_s, BACKOFF_MAX_S) * (1 + jitter / 10), requested_s)

@@ -15,11 +15,11 @@ from raftstate.model.acme import AcmeChallenge, challenge_path
 from raftstate.model.address import host_port
 from raftstate.model.internal_address import internal_address_kind
 
-CONNECT_S = 3.0
+CONNECT_TIMEOUT_S = 3.0
 RESPONSE_BYTES_MAX = 8192
 
 
-async def addresses_of(host: str) -> list[str] | None:
+async def resolve_host(host: str) -> list[str] | None:
     """Resolve a host on this server. Return None if DNS has no address for it.
 
     Internal addresses are omitted: a server's own name may resolve to one, but no CA connects there.
@@ -28,7 +28,7 @@ async def addresses_of(host: str) -> list[str] | None:
         found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):  # UnicodeError: a label that is too long
         return None
-    return [one for one in dict.fromkeys(str(one[4][0]) for one in found) if not internal_address_kind(one)]
+    return [item for item in dict.fromkeys(str(item[4][0]) for item in found) if not internal_address_kind(item)]
 
 
 async def challenge_problems(challenges: Iterable[AcmeChallenge], kind: str) -> str:
@@ -38,41 +38,41 @@ async def challenge_problems(challenges: Iterable[AcmeChallenge], kind: str) -> 
 
 
 async def _challenge_problem(challenge: AcmeChallenge, kind: str) -> str:
-    addresses = await addresses_of(challenge.host)
+    addresses = await resolve_host(challenge.host)
     if addresses is None:
         return f"{challenge.host} has no address in DNS"
-    ask, port = (_by_http, HTTP_PORT) if kind == HTTP_01 else (_by_tls, HTTPS_PORT)
+    probe, port = (_probe_http, HTTP_PORT) if kind == HTTP_01 else (_probe_tls, HTTPS_PORT)
     unreachable = []
     for address in addresses:
         try:
-            async with asyncio.timeout(CONNECT_S):
-                answered = await ask(address, challenge)
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
+                served = await probe(address, challenge)
         except ssl.SSLError:
-            answered = False
+            served = False
         except (OSError, TimeoutError, EOFError):
             unreachable.append(host_port(address, port))
             continue
-        if not answered:
+        if not served:
             return f"{challenge.host} resolves to {host_port(address, port)}, which is not a gateway of this cluster"
     if unreachable and len(unreachable) == len(addresses):
         return f"no response from {challenge.host} at {' or '.join(unreachable)}"
     return ""
 
 
-async def _by_http(address: str, challenge: AcmeChallenge) -> bool:
+async def _probe_http(address: str, challenge: AcmeChallenge) -> bool:
     reader, writer = await asyncio.open_connection(address, HTTP_PORT)
     try:
         head = b"GET %s HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n"
         writer.write(head % (challenge_path(challenge.token), challenge.host.encode()))
         data = b""
-        while len(data) < RESPONSE_BYTES_MAX and (more := await reader.read(RESPONSE_BYTES_MAX)):
-            data += more
+        while len(data) < RESPONSE_BYTES_MAX and (chunk := await reader.read(RESPONSE_BYTES_MAX)):
+            data += chunk
         return data.rstrip().endswith(challenge.answer.encode())
     finally:
         writer.close()
 
 
-async def _by_tls(address: str, challenge: AcmeChallenge) -> bool:
+async def _probe_tls(address: str, challenge: AcmeChallenge) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # only the challenge extension matters
     context.set_alpn_protocols([PROTOCOL])

@@ -54,7 +54,7 @@ def base64url(data: bytes) -> str:
     return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
 
 
-def signed(payload: Any, key: Any, algorithm: str, header: dict[str, Any]) -> dict[str, str]:
+def sign_jws(payload: Any, key: Any, algorithm: str, header: dict[str, Any]) -> dict[str, str]:
     """Return a JWS in flattened JSON form. A payload of None is empty, as in a POST-as-GET request."""
     data = b"" if payload is None else json.dumps(payload).encode()
     compact = jwt.api_jws.encode(data, key, algorithm, {**header, "typ": None})
@@ -67,7 +67,7 @@ def rejection(problem: dict[str, Any], wait_s: float = 0.0) -> OrderError:
     parts = [item for item in problem.get("subproblems") or () if item.get("identifier")]
     hosts = {str(part["identifier"]["value"]): str(part.get("detail", kind)) for part in parts}
     text = "; ".join([str(problem.get("detail") or kind), *(f"{host}: {reason}" for host, reason in hosts.items())])
-    return OrderError(text[:2000], refused=True, retry_after_s=wait_s, kind=kind, hosts=hosts)
+    return OrderError(text[:2000], rejected=True, retry_after_s=wait_s, kind=kind, hosts=hosts)
 
 
 class Transport:
@@ -83,7 +83,7 @@ class Transport:
 
     async def get(self, url: str) -> Response:
         """Send an unsigned request. Raises OrderError."""
-        return _checked(url, await self._send("GET", url))
+        return _raise_for_status(url, await self._send("GET", url))
 
     async def post(self, url: str, payload: Any = None) -> Response:
         """Send a signed request. Raises OrderError."""
@@ -92,22 +92,22 @@ class Transport:
             try:
                 response = await self._post_with_nonce(url, payload)
             except OrderError as error:
-                if error.refused:
+                if error.rejected:
                     raise
             else:
                 is_temporary = response.status >= 500 or (response.status == 429 and response.retry_after_s > 0)
                 if not is_temporary or response.retry_after_s > RETRY_AFTER_MAX_S:
-                    return _checked(url, response)
+                    return _raise_for_status(url, response)
                 wait_s = response.retry_after_s or wait_s
             await asyncio.sleep(wait_s)
-        return _checked(url, await self._post_with_nonce(url, payload))
+        return _raise_for_status(url, await self._post_with_nonce(url, payload))
 
     async def _post_with_nonce(self, url: str, payload: Any) -> Response:
         for _ in range(NONCE_ATTEMPTS):
             if not self._nonce and (response := await self._send("HEAD", self.nonce_url)).status >= 400:
                 return response
             signer = {"kid": self.account_url} if self.account_url else {"jwk": self.jwk}
-            body = signed(payload, self._key, "ES256", {"url": url, "nonce": self._nonce, **signer})
+            body = sign_jws(payload, self._key, "ES256", {"url": url, "nonce": self._nonce, **signer})
             self._nonce = ""
             response = await self._send("POST", url, json.dumps(body).encode())
             if not str(response.document.get("type")).endswith(":badNonce"):
@@ -116,7 +116,7 @@ class Transport:
 
     async def _send(self, method: str, url: str, body: bytes | None = None) -> Response:
         if not url.startswith("https://"):
-            raise OrderError(f"the CA refers to {url[:200]!r}, which is not an https:// URL", refused=True)
+            raise OrderError(f"the CA refers to {url[:200]!r}, which is not an https:// URL", rejected=True)
         headers = {"User-Agent": f"lictor/{LICTOR_VERSION}"}
         if body is not None:
             headers["Content-Type"] = "application/jose+json"
@@ -130,13 +130,13 @@ class Transport:
                 async for chunk in response.content.iter_any():
                     data += chunk
                     if len(data) > BYTES_MAX:
-                        raise OrderError(f"{url} responded with more than {BYTES_MAX} bytes", refused=True)
+                        raise OrderError(f"{url} responded with more than {BYTES_MAX} bytes", rejected=True)
         except TimeoutError:
-            raise OrderError(f"{url} did not respond within {REQUEST_TIMEOUT_S:g} s", refused=False) from None
+            raise OrderError(f"{url} did not respond within {REQUEST_TIMEOUT_S:g} s", rejected=False) from None
         except aiohttp.ClientHttpProxyError as error:  # its text would include the proxy's password
-            raise OrderError(f"acme_proxy responded with {error.status} for {url}", refused=False) from None
+            raise OrderError(f"acme_proxy responded with {error.status} for {url}", rejected=False) from None
         except (aiohttp.ClientError, OSError, ValueError) as error:
-            raise OrderError(f"cannot reach {url}: {reason_of(error.__cause__ or error)}", refused=False) from None
+            raise OrderError(f"cannot reach {url}: {reason_of(error.__cause__ or error)}", rejected=False) from None
         self._nonce = response.headers.get("Replay-Nonce", self._nonce)
         return Response(response.status, response.headers, bytes(data))
 
@@ -145,10 +145,10 @@ def _coordinate(value: int) -> str:
     return base64url(value.to_bytes(32))
 
 
-def _checked(url: str, response: Response) -> Response:
+def _raise_for_status(url: str, response: Response) -> Response:
     if response.status < 400:
         return response
     if response.status < 500 and "type" in response.document:
         raise rejection(response.document, response.retry_after_s)
     text = f"{url} responded with {response.status} {str(response.document.get('detail', ''))[:500]}".strip()
-    raise OrderError(text, refused=False, retry_after_s=response.retry_after_s)
+    raise OrderError(text, rejected=False, retry_after_s=response.retry_after_s)

@@ -14,13 +14,13 @@ from node.agent.cache.tokens import SidecarTokens
 from node.agent.checks.manager import CheckManager
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import CheckDefinition, ServiceDefinition
-from node.agent.external import ExternalChecker, offered
+from node.agent.external import ExternalChecker, external_check_capabilities
 from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafManager
 from node.agent.local import NODE_ITEM, LocalState, SidecarOrigin
 from node.agent.mesh_reports import MeshReports
 from node.agent.options import AgentOptions
-from node.agent.registrations import Registrations, Unknown
+from node.agent.registrations import NotRegistered, Registrations
 from node.agent.renaming import Renaming
 from node.agent.sidecars import SidecarFeed
 from node.agent.store import AgentStore
@@ -39,7 +39,7 @@ from raftstate.model.catalog import ALL_GATEWAYS, NODE_WARNING, VERSION_META, WA
 
 log = logging.getLogger("lictor.agent")
 
-LEAVE_RAFT_S = 5.0
+LEAVE_RAFT_TIMEOUT_S = 5.0
 """After this timeout a server exits even if it is still a Raft peer. `lictor leave` has a longer timeout."""
 
 
@@ -110,10 +110,10 @@ class LocalAgent:
             await self.sync.leave()
             return ""
         try:
-            async with asyncio.timeout(LEAVE_RAFT_S):
+            async with asyncio.timeout(LEAVE_RAFT_TIMEOUT_S):
                 reason = await leave_raft(self.options.node, self.backend, self.sync.leave)
         except TimeoutError:
-            reason = f"its removal was not confirmed by a quorum within {LEAVE_RAFT_S:g} s"
+            reason = f"its removal was not confirmed by a quorum within {LEAVE_RAFT_TIMEOUT_S:g} s"
         except NodeError as error:
             reason = str(error)
         if reason:
@@ -130,7 +130,7 @@ class LocalAgent:
         await self.cache.stop()
         await self._cache_files.close()
         await self.key_sets.close()
-        await self.registrations.settle()
+        await self.registrations.drain()
         await self.external.stop()
         await self.checks.stop()
         await self.ttl_states.stop()
@@ -157,8 +157,8 @@ class LocalAgent:
         """Return this node's row in the catalog."""
         options = self.options
         meta = {**options.meta, "consul-network-segment": "", VERSION_META: LICTOR_VERSION}
-        if offers := offered(options):
-            meta[OFFER_META] = offers
+        if capabilities := external_check_capabilities(options):
+            meta[OFFER_META] = capabilities
         if options.zone:
             meta.setdefault("zone", options.zone)
         address = options.address
@@ -197,7 +197,7 @@ class LocalAgent:
         await self.registrations.register_sidecar(definition, origin)
 
     async def _reap(self, service_id: str) -> None:
-        with suppress(Unknown):
+        with suppress(NotRegistered):
             await self.registrations.deregister_service(service_id)
 
 
@@ -210,15 +210,15 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
     Return why it is still a peer; empty if it was removed or is the only voter. Raises NodeError.
     """
     health = await ask(backend, AskHealth())
-    own = next((row["ID"] for row in health["Servers"] if row["Name"] == server), server)
-    others = [row for row in health["Servers"] if row["Voter"] and row["ID"] != own]
+    own_id = next((row["ID"] for row in health["Servers"] if row["Name"] == server), server)
+    others = [row for row in health["Servers"] if row["Voter"] and row["ID"] != own_id]
     if not others:
         return ""
     healthy = sum(row["Healthy"] for row in others)
     if 2 * healthy <= len(others):
         return f"only {healthy} of the other {len(others)} servers are healthy, too few for a quorum"
     await deregister()
-    if any(row["ID"] == own and row["Leader"] for row in health["Servers"]):
+    if any(row["ID"] == own_id and row["Leader"] for row in health["Servers"]):
         await ask(backend, TransferLeader())  # otherwise the others would wait for an election timeout
-    await ask(backend, RemovePeer(own))
+    await ask(backend, RemovePeer(own_id))
     return ""

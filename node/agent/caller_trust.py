@@ -11,7 +11,7 @@ from operator import attrgetter
 
 from msgspec.structs import replace
 
-from node.agent.views import HeldViews
+from node.agent.views import ViewSet
 from raftstate.model.external import ExternalService
 from raftstate.model.gateway_trust import EVERY_SERVICE, TrustRow
 from raftstate.model.sidecar import CallerTrust
@@ -20,9 +20,9 @@ from raftstate.model.sidecar import CallerTrust
 class CallerTrustFeed:
     """Tracks the trusted callers of one sidecar or gateway."""
 
-    def __init__(self, service: str, datacenter: str, held: HeldViews) -> None:
+    def __init__(self, service: str, datacenter: str, view_set: ViewSet) -> None:
         self._service = service.lower()
-        self._view = held.hold("gateway.trust", {"datacenter": datacenter})
+        self._view = view_set.acquire("gateway.trust", {"datacenter": datacenter})
         self._rows: Mapping[str, TrustRow] = {}
         self._external: Sequence[ExternalService] = ()
         self._trust: CallerTrust | None = None

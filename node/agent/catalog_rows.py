@@ -28,16 +28,16 @@ def node_and_services(view: View) -> tuple[Node | None, dict[str, ServiceInstanc
 
 def _node_row(key: str, row: Any) -> Node | ServiceInstance:
     kind: type[Node | ServiceInstance] = Node if key == SINGLE_ROW_KEY else ServiceInstance
-    converted: Node | ServiceInstance = plain(row if type(row) is kind else msgspec.convert(row, kind))
+    converted: Node | ServiceInstance = without_indexes(row if type(row) is kind else msgspec.convert(row, kind))
     return converted
 
 
 def same_node(one: Node, other: Node) -> bool:
     """Whether two node rows are equal, ignoring their indexes."""
-    return bool(plain(one) == plain(other))
+    return bool(without_indexes(one) == without_indexes(other))
 
 
-def plain(row: Any) -> Any:
+def without_indexes(row: Any) -> Any:
     """Return a row without its indexes."""
     return msgspec.structs.replace(row, create_index=0, modify_index=0)
 
@@ -47,7 +47,7 @@ def without_output(row: Check) -> Check:
     return msgspec.structs.replace(row, output="", create_index=0, modify_index=0)
 
 
-def under_name(command: CatalogRegister, node: str) -> CatalogRegister:
+def with_node_name(command: CatalogRegister, node: str) -> CatalogRegister:
     """Rewrite a registration to use the node's name in the catalog. Omit the liveness check, which exists there."""
     service = command.service
     return replace(

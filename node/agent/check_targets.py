@@ -32,22 +32,22 @@ def parse_url(url: str) -> Target:
     An IPv4 address may be in brackets, and a port may be a service name. The scheme defaults to http if there is a
     port. The host defaults to 127.0.0.1.
     """
-    found = _URL.fullmatch(url.strip())
-    bad = ValueError(f"{without_password(url)[:200]!r} is not a URL like http://127.0.0.1:8080/health")
-    if found is None or not (found["port"] or (found["scheme"] and found["host"])):
-        raise bad
-    tls = (found["scheme"] or "").lower() == "https"
+    match = _URL.fullmatch(url.strip())
+    invalid = ValueError(f"{without_password(url)[:200]!r} is not a URL like http://127.0.0.1:8080/health")
+    if match is None or not (match["port"] or (match["scheme"] and match["host"])):
+        raise invalid
+    tls = (match["scheme"] or "").lower() == "https"
     try:
-        port = port_number(found["port"]) if found["port"] else 443 if tls else 80
+        port = port_number(match["port"]) if match["port"] else 443 if tls else 80
     except ValueError:
-        raise bad from None  # the apparent port may be the start of a password
-    path = found["path"] if found["path"].startswith("/") else "/" + found["path"]
+        raise invalid from None  # the apparent port may be the start of a password
+    path = match["path"] if match["path"].startswith("/") else "/" + match["path"]
     return Target(
         tls,
-        found["host"].strip("[]") or "127.0.0.1",
+        match["host"].strip("[]") or "127.0.0.1",
         port,
         quote(path, safe="%/:?=&~+!$,;'@()*[]"),
-        found["user"] or "",
+        match["user"] or "",
     )
 
 

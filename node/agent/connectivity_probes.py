@@ -18,7 +18,7 @@ from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 
-CONNECT_S = 4.0
+CONNECT_TIMEOUT_S = 4.0
 GONE = ProbeResult("gone", "the caller's agent cannot find its sidecar in the catalog")
 
 
@@ -27,32 +27,33 @@ async def run_probes(
 ) -> tuple[ProbeResult, ...]:
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
     if request.listeners:
-        return await probes.of_listeners(request.instance, request.listeners)
+        return await probes.probe_listeners(request.instance, request.listeners)
     wanted = request.callees[:PROBE_TARGETS_MAX]
     found: dict[tuple[str, str, str], Endpoint] = {}
     for service in {service for service, _, _ in wanted}:
         response = await backend.query("health.connect", {"service": service}, mode="stale")
         rows = response.decode(list[InstanceHealth])
         found |= {
-            (service, endpoint.node, endpoint.service_id): endpoint for endpoint in endpoints_of(rows, wanted=service)
+            (service, endpoint.node, endpoint.service_id): endpoint
+            for endpoint in endpoints_of(rows, destination=service)
         }
-    known = [found[callee] for callee in wanted if callee in found]
+    targets = [found[callee] for callee in wanted if callee in found]
     if not request.instance:
-        tried: tuple[ProbeResult, ...] | None = tuple(await asyncio.gather(*map(_connect, known)))
+        results: tuple[ProbeResult, ...] | None = tuple(await asyncio.gather(*map(_connect, targets)))
     else:
-        tried = await probes.run(request.instance, known)
-    if tried is None:
-        tried = await _by_agent(leaves, request, known)
-    outcomes = dict(zip((callee for callee in wanted if callee in found), tried, strict=False))
+        results = await probes.run(request.instance, targets)
+    if results is None:
+        results = await _probe_from_agent(leaves, request, targets)
+    outcomes = dict(zip((callee for callee in wanted if callee in found), results, strict=False))
     return tuple(outcomes.get(callee, GONE) for callee in wanted)
 
 
-async def _by_agent(
+async def _probe_from_agent(
     leaves: LeafManager, request: TrialRequest, callees: Sequence[Endpoint]
 ) -> tuple[ProbeResult, ...]:
     from proxy.clusters.probe import try_calls  # imported lazily: it loads the cryptography package
 
-    leaf, bundle = leaves.known(request.service, request.instance), leaves.roots()
+    leaf, bundle = leaves.cached(request.service, request.instance), leaves.roots()
     if leaf is None or bundle is None:
         return (ProbeResult("certificate", f"the agent has no certificate for {request.instance}"),) * len(callees)
     return await try_calls(leaf, [root.root_cert for root in bundle.roots], callees)
@@ -62,10 +63,10 @@ async def _connect(callee: Endpoint) -> ProbeResult:
     """Connect to a sidecar and send nothing."""
     address = host_port(callee.address, callee.port)
     try:
-        async with asyncio.timeout(CONNECT_S):
+        async with asyncio.timeout(CONNECT_TIMEOUT_S):
             _, writer = await asyncio.open_connection(callee.address, callee.port)
     except TimeoutError:
-        return ProbeResult("timeout", f"no response within {CONNECT_S:g} s", address)
+        return ProbeResult("timeout", f"no response within {CONNECT_TIMEOUT_S:g} s", address)
     except OSError as error:
         return ProbeResult("refused", os.strerror(error.errno) if error.errno else str(error), address)
     writer.transport.abort()

@@ -22,11 +22,11 @@ def from_file(row: Mapping[str, Any], kind: type[ServiceDefinition | CheckDefini
             fields["Checks"] = value
         else:
             fields[key] = value
-    plain: dict[str, Any] = without_blocks(fields, kind)
-    return plain, token
+    body: dict[str, Any] = without_blocks(fields, kind)
+    return body, token
 
 
-def problems_of(service: ServiceDefinition) -> Iterator[str]:
+def validation_errors(service: ServiceDefinition) -> Iterator[str]:
     """Yield the validation errors of a service and its checks."""
     if problem := service.problem():
         yield problem
@@ -35,7 +35,7 @@ def problems_of(service: ServiceDefinition) -> Iterator[str]:
             yield f"check {check.name!r}: {problem}"
 
 
-def repeated(named: Iterable[tuple[str, Any]]) -> Iterator[str]:
+def duplicate_warnings(named: Iterable[tuple[str, Any]]) -> Iterator[str]:
     """Yield a warning for each name that has conflicting definitions among the (name, definition) pairs."""
     rows = list(named)
     last = dict(rows)

@@ -90,8 +90,8 @@ class CheckDefinition(Wire, frozen=True):
         """Return the check's type as Consul names it; empty when none is set."""
         if self.sidecar:
             return TYPE_SIDECAR
-        ways = self._type_fields()
-        return {"Args": "script"}.get(ways[0], ways[0].lower()) if ways else ""
+        kinds = self._type_fields()
+        return {"Args": "script"}.get(kinds[0], kinds[0].lower()) if kinds else ""
 
     def _type_fields(self) -> list[str]:
         """Return the fields that are set and select a check type. A valid check has exactly one."""
@@ -123,7 +123,7 @@ class CheckDefinition(Wire, frozen=True):
                     return f"{kind}: {error}"
         return ""
 
-    def _certain_failure(self) -> str:
+    def _unusable_target(self) -> str:
         """Return why every probe would fail, or an empty string."""
         for kind, target in self._addresses():
             if "://" in target:
@@ -137,8 +137,8 @@ class CheckDefinition(Wire, frozen=True):
             return f"Method: {self.method[:80]!r} is not a valid HTTP method"
         return ""
 
-    def _bad_target(self) -> str:
-        failure, malformed = self._certain_failure(), self._malformed_address()
+    def _target_problem(self) -> str:
+        failure, malformed = self._unusable_target(), self._malformed_address()
         if failure and not malformed and tolerated(f"{failure}. The check will always fail"):
             return ""
         return failure or malformed
@@ -156,7 +156,7 @@ class CheckDefinition(Wire, frozen=True):
             return "TTL, Interval and Timeout must not be negative"
         if kinds and kinds[0] not in ("TTL", "Alias") and self.interval <= 0:
             return "Interval must be > 0 for Script, HTTP, H2PING, TCP, UDP or GRPC checks"
-        if problem := self._bad_target():
+        if problem := self._target_problem():
             return problem
         if self.args and not scripts_enabled:
             return SCRIPTS_DISABLED
@@ -170,7 +170,7 @@ class CheckDefinition(Wire, frozen=True):
 
     def to_row(self, node: str, service: ServiceInstance | None) -> Check:
         """Return this check's initial catalog row. As in Consul, the probe's settings stay on the agent."""
-        timed = self.type() not in ("ttl", "alias", TYPE_SIDECAR)
+        is_periodic = self.type() not in ("ttl", "alias", TYPE_SIDECAR)
         return from_fields_of(
             Check,
             self,
@@ -180,8 +180,8 @@ class CheckDefinition(Wire, frozen=True):
             service_name=service.service if service else "",
             service_tags=service.tags if service else (),
             type=self.type(),
-            interval=format_duration(max(self.interval, MIN_INTERVAL_S)) if timed and self.interval else "",
-            timeout=format_duration(self.timeout) if timed and self.timeout else "",
+            interval=format_duration(max(self.interval, MIN_INTERVAL_S)) if is_periodic and self.interval else "",
+            timeout=format_duration(self.timeout) if is_periodic and self.timeout else "",
         )
 
 
@@ -348,7 +348,9 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
     if not checks:
         checks = (
             CheckDefinition(
-                name="Connect Sidecar Listening", tcp=_listens_at(proxy, address, port, node_address), interval=10.0
+                name="Connect Sidecar Listening",
+                tcp=_listener_address(proxy, address, port, node_address),
+                interval=10.0,
             ),
             CheckDefinition(name=f"Connect Sidecar Aliasing {service_id}", alias_service=service_id),
         )
@@ -368,7 +370,7 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
     )
 
 
-def _listens_at(proxy: ProxyDefinition, address: str, port: int, node_address: str) -> str:
+def _listener_address(proxy: ProxyDefinition, address: str, port: int, node_address: str) -> str:
     """Return the address at which the local agent reaches a sidecar's mesh listener."""
     host = listen_address(proxy.config, address, node_address)
     bind_port = proxy.config.get("bind_port")

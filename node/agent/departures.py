@@ -21,51 +21,51 @@ class Departures:
 
     def __init__(self) -> None:
         self._routed_to: Instances = {}
-        self._left: dict[Key, Endpoint] = {}
+        self._unrouted: dict[Key, Endpoint] = {}
         """Instances that are no longer routed to, but are still registered."""
-        self._gone: dict[Key, Endpoint] = {}
+        self._deregistered: dict[Key, Endpoint] = {}
 
     @property
     def services(self) -> set[str]:
         """The services whose instances must be watched."""
-        return {endpoint.service for endpoint in self._left.values()}
+        return {endpoint.service for endpoint in self._unrouted.values()}
 
     @property
     def deregistered(self) -> tuple[Endpoint, ...]:
         """Instances that were removed from routing and then deregistered, oldest first."""
-        return tuple(self._gone.values())
+        return tuple(self._deregistered.values())
 
     def remember(self, endpoints: Iterable[Endpoint]) -> None:
         """Add instances that a sidecar stopped routing to before this agent process started, up to the limits."""
         services = self.services
         for endpoint in endpoints:
             key = key_of(endpoint)
-            if key in self._routed_to or key in self._left or key in self._gone:
+            if key in self._routed_to or key in self._unrouted or key in self._deregistered:
                 continue
             if endpoint.service not in services and len(services) >= DEPARTED_SERVICES_MAX:
                 continue
-            if len(self._left) >= FORMER_ENDPOINTS_MAX:
+            if len(self._unrouted) >= FORMER_ENDPOINTS_MAX:
                 return
             services.add(endpoint.service)
-            self._left[key] = endpoint
+            self._unrouted[key] = endpoint
 
-    def follow(self, routed_to: Instances, registered: Mapping[str, Instances]) -> None:
+    def update(self, routed_to: Instances, registered: Mapping[str, Instances]) -> None:
         """Update with the instances that are routed to now, and the registered ones of each watched service."""
         before, self._routed_to = self._routed_to, routed_to
         departed = before.keys() - routed_to.keys() if before is not routed_to else set()
-        left = self._left | {key: before[key] for key in sorted(departed)}
-        self._left = {}
-        if not left and not self._gone:
+        unrouted = self._unrouted | {key: before[key] for key in sorted(departed)}
+        self._unrouted = {}
+        if not unrouted and not self._deregistered:
             return
         known = set[Key]().union(*registered.values())
-        for key, endpoint in left.items():
+        for key, endpoint in unrouted.items():
             if key in routed_to:
                 continue
             if endpoint.service in registered and key not in known:
-                self._gone[key] = endpoint
+                self._deregistered[key] = endpoint
             else:
-                self._left[key] = endpoint
-        for key in known.intersection(self._gone):
-            del self._gone[key]
-        while len(self._gone) > DEREGISTERED_MAX:
-            del self._gone[next(iter(self._gone))]
+                self._unrouted[key] = endpoint
+        for key in known.intersection(self._deregistered):
+            del self._deregistered[key]
+        while len(self._deregistered) > DEREGISTERED_MAX:
+            del self._deregistered[next(iter(self._deregistered))]

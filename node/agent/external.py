@@ -15,7 +15,7 @@ import msgspec
 from node.agent.checks.manager import REAP_AFTER_MIN_S
 from node.agent.checks.ping import may_ping, ping_probe
 from node.agent.checks.probes import probe_for
-from node.agent.checks.resolving import InternalAddressError, external_addresses, unresolved
+from node.agent.checks.resolving import InternalAddressError, external_addresses, no_resolution
 from node.agent.checks.runner import CheckResult, Probe, run_check
 from node.agent.definitions import CheckDefinition
 from node.agent.options import AgentOptions
@@ -31,8 +31,8 @@ from raftstate.model.catalog import CRITICAL, Check
 log = logging.getLogger("lictor.agent.external")
 
 RETRY_S = 1.0
-OUTPUT_EVERY_S = 60.0
-INTERVAL_S = 30.0
+OUTPUT_WRITE_INTERVAL_S = 60.0
+DEFAULT_INTERVAL_S = 30.0
 """The default check interval, as in consul-esm."""
 _FIELDS = (
     "HTTP", "Header", "Method", "Body", "DisableRedirects", "TLSServerName", "TLSSkipVerify", "TCP", "TCPUseTLS",
@@ -42,12 +42,16 @@ _FIELDS = (
 """The definition fields that an agent uses. Script checks are never run for external nodes."""
 
 
-def offered(options: AgentOptions) -> str:
+def external_check_capabilities(options: AgentOptions) -> str:
     """Return the agent's external check capabilities, for its node metadata."""
     if options.external_checks == "off":
         return ""
-    offers = [CHECKS, PING if may_ping() else "", INTERNAL_ADDRESSES if options.external_checks == "local" else ""]
-    return ",".join(filter(None, offers))
+    capabilities = [
+        CHECKS,
+        PING if may_ping() else "",
+        INTERNAL_ADDRESSES if options.external_checks == "local" else "",
+    ]
+    return ",".join(filter(None, capabilities))
 
 
 def definition_of(check: Check) -> CheckDefinition:
@@ -56,10 +60,12 @@ def definition_of(check: Check) -> CheckDefinition:
     # the default is true for an agent's own checks, but false in Consul's catalog
     provided.setdefault("H2PINGUseTLS", False)
     definition = convert(provided, CheckDefinition)
-    return msgspec.structs.replace(definition, check_id=check.check_id, interval=definition.interval or INTERVAL_S)
+    return msgspec.structs.replace(
+        definition, check_id=check.check_id, interval=definition.interval or DEFAULT_INTERVAL_S
+    )
 
 
-class _Running:
+class _RunningCheck:
     """An external check that this agent runs."""
 
     def __init__(self, assigned: AssignedCheck) -> None:
@@ -92,7 +98,7 @@ class _Running:
             return False
         if not current.status and result.status == CRITICAL:
             return False  # many firewalls drop pings, so a host that has never replied may be healthy
-        return current.status != result.status or now - self.written_at > OUTPUT_EVERY_S
+        return current.status != result.status or now - self.written_at > OUTPUT_WRITE_INTERVAL_S
 
 
 class ExternalChecker:
@@ -100,7 +106,7 @@ class ExternalChecker:
 
     def __init__(self, backend: Backend, options: AgentOptions) -> None:
         self._backend, self._options = backend, options
-        self._running: dict[tuple[str, str], _Running] = {}
+        self._running: dict[tuple[str, str], _RunningCheck] = {}
         self._version = self._announced = ""
         self._fetching = False
         self._tasks = Tasks("external checks")
@@ -119,38 +125,38 @@ class ExternalChecker:
     async def _fetch(self) -> None:
         try:
             response = await ask(self._backend, AskAssignedChecks(self._options.node)) if self._announced else {}
-            share = msgspec.convert(response, AssignedChecks)
+            assignment = msgspec.convert(response, AssignedChecks)
         except NodeError as error:
             log.info("cannot fetch the assigned external checks: %s; retrying after the next heartbeat", error)
             return
         finally:
             self._fetching = False
-        self._version = share.version
-        self._apply(share)
+        self._version = assignment.version
+        self._apply(assignment)
 
-    def _apply(self, share: AssignedChecks) -> None:
+    def _apply(self, assignment: AssignedChecks) -> None:
         """Start new checks, stop reassigned ones, and compare the rest with the catalog."""
-        wanted = {(assigned.check.node, assigned.check.check_id): assigned for assigned in share.checks}
+        wanted = {(assigned.check.node, assigned.check.check_id): assigned for assigned in assignment.checks}
         if bool(wanted) != bool(self._running):
             log.info("this agent now runs %d external checks", len(wanted))
         for key in self._running.keys() - wanted.keys():
-            self._end(key)
+            self._stop_check(key)
         for key, assigned in wanted.items():
             current = self._running.get(key)
             if current is not None and _settings_of(current.assigned) == _settings_of(assigned):
                 current.assigned = assigned
                 self._write_soon(key)
             else:
-                self._end(key)
-                self._begin(key, assigned)
+                self._stop_check(key)
+                self._start_check(key, assigned)
 
-    def _end(self, key: tuple[str, str]) -> None:
+    def _stop_check(self, key: tuple[str, str]) -> None:
         running = self._running.pop(key, None)
         if running is not None and running.task is not None:
             running.task.cancel()
 
-    def _begin(self, key: tuple[str, str], assigned: AssignedCheck) -> None:
-        running = self._running[key] = _Running(assigned)
+    def _start_check(self, key: tuple[str, str], assigned: AssignedCheck) -> None:
+        running = self._running[key] = _RunningCheck(assigned)
 
         def report(status: str, output: str) -> None:
             self._record_result(key, running, CheckResult(status, output))
@@ -162,12 +168,12 @@ class ExternalChecker:
         except (BadJson, ValueError) as error:
             report(CRITICAL, f"cannot run this check: {error}")
             return
-        work = run_check(definition, probe, report, is_known=bool(assigned.check.status))
+        work = run_check(definition, probe, report, has_status=bool(assigned.check.status))
         running.task = self._tasks.spawn(work)
 
-    def _probe(self, running: _Running) -> tuple[CheckDefinition, Probe]:
+    def _probe(self, running: _RunningCheck) -> tuple[CheckDefinition, Probe]:
         assigned = running.assigned
-        resolve = unresolved if self._options.external_checks == "local" else running.addresses
+        resolve = no_resolution if self._options.external_checks == "local" else running.addresses
         if assigned.check.check_id == NODE_HEALTH:
             return CheckDefinition(check_id=NODE_HEALTH, interval=10.0), ping_probe(assigned.address, resolve)
         definition = definition_of(assigned.check)
@@ -177,7 +183,7 @@ class ExternalChecker:
         assert probe is not None, "servers only assign periodic checks"
         return definition, probe
 
-    def _record_result(self, key: tuple[str, str], running: _Running, result: CheckResult) -> None:
+    def _record_result(self, key: tuple[str, str], running: _RunningCheck, result: CheckResult) -> None:
         running.result = result
         now = asyncio.get_running_loop().time()
         if result.status != CRITICAL or running.blocked:
@@ -194,7 +200,7 @@ class ExternalChecker:
             running.writing = True
             self._tasks.spawn(self._write(key, running))
 
-    async def _write(self, key: tuple[str, str], running: _Running) -> None:
+    async def _write(self, key: tuple[str, str], running: _RunningCheck) -> None:
         result, written = running.result, False
         assert result is not None
         node, check_id = key

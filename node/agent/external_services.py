@@ -11,8 +11,8 @@ import msgspec
 
 from node.agent.jwt_providers import required_by_intentions
 from node.agent.request_rules import RequestRules
-from node.agent.traffic import default_protocol, mode_of, own_config
-from node.agent.views import HeldViews, View
+from node.agent.traffic import default_protocol, mode_of, sidecar_config
+from node.agent.views import View, ViewSet
 from raftstate.chain.destination import stored_destination
 from raftstate.model.catalog import CRITICAL, KIND_TYPICAL, Check, InstanceHealth, Node
 from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls, GatewayLink
@@ -22,7 +22,7 @@ from raftstate.model.keyed_changes import changed_items
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import SidecarUpstream
 
-HTTPS = 443
+HTTPS_PORT = 443
 Entry = Mapping[str, Any]
 
 
@@ -37,16 +37,16 @@ class _Views(NamedTuple):
 class ExternalServices:
     """Watches the services in one gateway's entry, and rebuilds only those whose views have changed."""
 
-    def __init__(self, gateway: str, held: HeldViews) -> None:
-        self._held_views = held
-        self._links = held.hold("gateway.services", {"gateway": gateway})
-        self._agents, self._nodes = held.hold("health.agents"), held.hold("catalog.nodes")
+    def __init__(self, gateway: str, view_set: ViewSet) -> None:
+        self._view_set = view_set
+        self._links = view_set.acquire("gateway.services", {"gateway": gateway})
+        self._agents, self._nodes = view_set.acquire("health.agents"), view_set.acquire("catalog.nodes")
         self._linked: dict[str, GatewayLink] = {}
         self._views: dict[str, tuple[_Views, list[Callable[[], None]]]] = {}
         """The views of each service, with the function that unsubscribes from each view."""
         self._stale: set[str] = set()
-        self._everyone: Entry | None = None
-        self._built: dict[str, ExternalService] = {}
+        self._proxy_defaults: Entry | None = None
+        self._by_name: dict[str, ExternalService] = {}
         self._jwts: dict[str, tuple[JwtRequirement, ...]] = {}
         """The JWT requirements of each service whose intentions have any."""
         self._services: tuple[ExternalService, ...] | None = None
@@ -70,27 +70,27 @@ class ExternalServices:
         """Whether the gateway forwards to this external service."""
         return self._links.known and service in self._links.by_key(GatewayLink)
 
-    def services(self, everyone: Entry | None, rules: RequestRules) -> tuple[ExternalService, ...] | None:
-        """Return the services sorted by name; None until all are known. ``everyone`` is ``proxy-defaults``."""
+    def services(self, proxy_defaults: Entry | None, rules: RequestRules) -> tuple[ExternalService, ...] | None:
+        """Return the services sorted by name; None until all are known."""
         if not self._links.known:
             return None
-        self._follow(self._links.by_key(GatewayLink))
+        self._set_links(self._links.by_key(GatewayLink))
         self._stale.update(name for name in rules.changed_services() if name in self._linked)
-        if everyone is not self._everyone:
-            self._everyone = everyone
+        if proxy_defaults is not self._proxy_defaults:
+            self._proxy_defaults = proxy_defaults
             self._stale.update(self._linked)
         if not all(view.known for name in self._stale for view in self._views[name][0]):
             return None
         while self._stale:
             name = self._stale.pop()
-            if (service := self._build(name, rules)) != self._built.get(name):
-                self._built[name], self._services = service, None
+            if (service := self._build(name, rules)) != self._by_name.get(name):
+                self._by_name[name], self._services = service, None
                 if required := required_by_intentions(service.intentions):
                     self._jwts[name] = required
                 else:
                     self._jwts.pop(name, None)
         if self._services is None:
-            self._services = tuple(map(self._built.__getitem__, sorted(self._built)))
+            self._services = tuple(map(self._by_name.__getitem__, sorted(self._by_name)))
         return self._services
 
     def jwt_requirements(self) -> Iterable[JwtRequirement]:
@@ -99,41 +99,41 @@ class ExternalServices:
 
     def close(self) -> None:
         """Stop watching the services."""
-        self._follow({})
+        self._set_links({})
 
     def _build(self, name: str, rules: RequestRules) -> ExternalService:
         views, _ = self._views[name]
         defaults, instances = views.defaults.row, views.instances.typed(InstanceHealth)
         service = service_of(
-            self._linked[name], instances, defaults, views.intentions.typed(Intention), self._everyone
+            self._linked[name], instances, defaults, views.intentions.typed(Intention), self._proxy_defaults
         )
         return msgspec.structs.replace(service, limits=rules.limits(name, defaults), tests=rules.tests(name))
 
-    def _follow(self, links: dict[str, GatewayLink]) -> None:
+    def _set_links(self, links: dict[str, GatewayLink]) -> None:
         before, self._linked = self._linked, links
         for name, link in changed_items(before, links).items():
             if link is None:
                 self._release(name)
                 continue
             if name not in self._views:
-                self._hold(name)
+                self._acquire(name)
             self._stale.add(name)
 
-    def _hold(self, service: str) -> None:
-        hold = self._held_views.hold
+    def _acquire(self, service: str) -> None:
+        acquire = self._view_set.acquire
         views = _Views(
-            hold("health.service", {"service": service}),
-            hold("config.get", {"kind": "service-defaults", "name": service}),
-            hold("intentions.match", {"by": "destination", "name": service}),
+            acquire("health.service", {"service": service}),
+            acquire("config.get", {"kind": "service-defaults", "name": service}),
+            acquire("intentions.match", {"by": "destination", "name": service}),
         )
         self._views[service] = views, [view.listen(partial(self._stale.add, service)) for view in views]
 
     def _release(self, service: str) -> None:
         for view, stop_listening in zip(*self._views.pop(service), strict=True):
             stop_listening()
-            self._held_views.release(view)
+            self._view_set.release(view)
         self._stale.discard(service)
-        self._built.pop(service, None)
+        self._by_name.pop(service, None)
         self._jwts.pop(service, None)
         self._services = None
 
@@ -158,22 +158,22 @@ def service_of(
     instances: tuple[InstanceHealth, ...],
     defaults: Entry | None,
     intentions: tuple[Intention, ...],
-    everyone: Entry | None,
+    proxy_defaults: Entry | None,
 ) -> ExternalService:
     """Return the gateway's configuration for one external service."""
-    protocol = default_protocol(defaults, everyone) or "tcp"
-    endpoints, named = external_endpoints_of(instances, defaults), stored_destination(defaults)
+    protocol = default_protocol(defaults, proxy_defaults) or "tcp"
+    endpoints, destination = external_endpoints_of(instances, defaults), stored_destination(defaults)
     tls = tls_of(link, protocol, endpoints)
     return ExternalService(
         name=link.service,
         protocol=protocol,
         endpoints=endpoints,
-        by_name=named is not None and tls is None and protocol == "tcp" and named.has_choice,
+        by_name=destination is not None and tls is None and protocol == "tcp" and destination.has_choice,
         tls=tls,
         keeps_host=link.disable_auto_host_rewrite,
         intentions=by_precedence(intentions),
-        mode=mode_of(defaults, everyone),
-        config=own_config({}, defaults, everyone),
+        mode=mode_of(defaults, proxy_defaults),
+        config=sidecar_config({}, defaults, proxy_defaults),
     )
 
 
@@ -181,11 +181,11 @@ def external_endpoints_of(
     instances: tuple[InstanceHealth, ...], defaults: Entry | None
 ) -> tuple[ExternalEndpoint, ...]:
     """Return a service's endpoints: its healthy instances (all, if none is healthy) and its ``Destination``."""
-    known = [row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port]
-    healthy = [row for row in known if row.status() != CRITICAL]
-    endpoints = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or known}
-    if (named := stored_destination(defaults)) is not None:
-        endpoints |= {ExternalEndpoint(address, named.port): None for address in named.addresses}
+    candidates = [row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port]
+    healthy = [row for row in candidates if row.status() != CRITICAL]
+    endpoints = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or candidates}
+    if (destination := stored_destination(defaults)) is not None:
+        endpoints |= {ExternalEndpoint(address, destination.port): None for address in destination.addresses}
     return tuple(endpoints)
 
 
@@ -195,7 +195,7 @@ def tls_of(link: GatewayLink, protocol: str, endpoints: tuple[ExternalEndpoint, 
     TLS is used if the entry has ``CAFile``, ``CertFile`` or ``SNI``, or for HTTP on port 443. Consul uses it only
     with ``CAFile``.
     """
-    by_port = protocol in HTTP_PROTOCOLS and any(endpoint.port == HTTPS for endpoint in endpoints)
-    if not (link.ca_file or link.cert_file or link.sni or by_port):
+    is_https = protocol in HTTP_PROTOCOLS and any(endpoint.port == HTTPS_PORT for endpoint in endpoints)
+    if not (link.ca_file or link.cert_file or link.sni or is_https):
         return None
     return ExternalTls(link.ca_file, link.cert_file, link.key_file, link.sni)

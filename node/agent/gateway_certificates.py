@@ -10,7 +10,7 @@ from typing import Protocol
 
 from node.agent.cache.saved_view import certificate_of
 from node.agent.leaf import LeafEntry
-from node.agent.views import HeldViews, View
+from node.agent.views import View, ViewSet
 from node.errors import NodeError
 from node.tasks import Tasks
 from node.verbs import OpenKeys
@@ -33,7 +33,7 @@ class KeyCache(Protocol):
     def private_key(self, view: View, certificate: str) -> str:
         """Return the key of the certificate in a view; empty if it is not cached."""
 
-    def keep_private_key(self, view: View, certificate: str, private_key: str) -> None:
+    def save_private_key(self, view: View, certificate: str, private_key: str) -> None:
         """Cache the key of the certificate in a view."""
 
 
@@ -44,25 +44,31 @@ class GatewayCertificates:
         self,
         gateway: str,
         node: str,
-        ask: SendRequest,
-        held: HeldViews,
+        send_request: SendRequest,
+        view_set: ViewSet,
         changed: Callable[[], None],
-        own: LeafEntry,
+        leaf: LeafEntry,
         cache: KeyCache | None = None,
     ) -> None:
         """``changed`` is called when keys arrive.
 
-        ``own`` is the gateway's leaf certificate, which the listeners of an ``ingress-gateway`` present.
+        ``leaf`` is the gateway's leaf certificate, which the listeners of an ``ingress-gateway`` present.
         """
-        self._own, self._cache = own, cache
-        self._gateway, self._node, self._send_request, self._views, self._changed = gateway, node, ask, held, changed
+        self._leaf, self._cache = leaf, cache
+        self._gateway, self._node, self._send_request, self._views, self._changed = (
+            gateway,
+            node,
+            send_request,
+            view_set,
+            changed,
+        )
         self._entries: dict[CertificateRef, tuple[View, Callable[[], None]]] = {}
         """Each view, with the function that unsubscribes from it."""
         self._ready: dict[CertificateRef, tuple[ListenerCertificate, ...]] = {}
         """The results of `_stored`, each cached until its view changes."""
         self._with_keys: dict[CertificateRef, ListenerCertificate] = {}
         """For each entry, the latest certificate whose key is known."""
-        self._keyless: dict[CertificateRef, str] = {}
+        self._missing_keys: dict[CertificateRef, str] = {}
         """Certificates whose keys must be fetched."""
         self._fetched: dict[str, str] = {}
         """The keys in the last response, by certificate."""
@@ -82,20 +88,20 @@ class GatewayCertificates:
 
     def retain(self, listeners: Iterable[Listener]) -> None:
         """Stop watching the certificates that none of these listeners uses."""
-        named = {item for listener in listeners for item in _named_by(listener)}
-        self._pending &= named
-        for unused in self._entries.keys() - named:
+        referenced = {item for listener in listeners for item in _certificate_refs(listener)}
+        self._pending &= referenced
+        for unused in self._entries.keys() - referenced:
             view, stop_listening = self._entries.pop(unused)
             stop_listening()
             self._views.release(view)
-            for table in (self._ready, self._with_keys, self._keyless):
+            for table in (self._ready, self._with_keys, self._missing_keys):
                 table.pop(unused, None)
 
-    def of(self, listener: Listener) -> tuple[ListenerCertificate, ...] | None:
+    def for_listener(self, listener: Listener) -> tuple[ListenerCertificate, ...] | None:
         """Return a listener's certificates in order, skipping missing ones; None while one has yet to arrive."""
         found: list[ListenerCertificate] = []
         complete = True
-        for item in _named_by(listener):
+        for item in _certificate_refs(listener):
             if item in self._ready:
                 found += self._ready[item]
                 continue
@@ -109,57 +115,57 @@ class GatewayCertificates:
         return tuple(found) if complete else None
 
     def _mesh_certificate(self) -> tuple[ListenerCertificate] | None:
-        leaf = self._own.leaf
-        if leaf is None or not self._own.covers_hosts:
+        leaf = self._leaf.leaf
+        if leaf is None or not self._leaf.covers_hosts:
             return None
         return (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem, of_mesh=True),)
 
-    def _stored(self, one: CertificateRef) -> tuple[ListenerCertificate, ...] | None:
+    def _stored(self, ref: CertificateRef) -> tuple[ListenerCertificate, ...] | None:
         """Return an entry's certificate, or an empty tuple; None while it or its key has yet to arrive."""
-        view = self._view(one)
+        view = self._view(ref)
         if not view.known:
             return None
-        self._keyless.pop(one, None)
+        self._missing_keys.pop(ref, None)
         if not (certificate := certificate_of(view)):
-            self._ready[one] = ()
-        elif one.kind == FILE_SYSTEM_CERTIFICATE.name:
-            self._ready[one] = (ListenerCertificate(certificate, str(view.row[KEY_FIELD]), from_files=True),)
-        elif key := self._key(one, view, certificate):
-            found = self._with_keys[one] = ListenerCertificate(certificate, key)
-            if not self._keep(view, found):
+            self._ready[ref] = ()
+        elif ref.kind == FILE_SYSTEM_CERTIFICATE.name:
+            self._ready[ref] = (ListenerCertificate(certificate, str(view.row[KEY_FIELD]), from_files=True),)
+        elif key := self._key(ref, view, certificate):
+            found = self._with_keys[ref] = ListenerCertificate(certificate, key)
+            if not self._cache_key(view, found):
                 return (found,)
-            self._ready[one] = (found,)
+            self._ready[ref] = (found,)
         else:
-            self._keyless[one] = certificate
+            self._missing_keys[ref] = certificate
             self._start_fetch()
-        return self._ready.get(one)
+        return self._ready.get(ref)
 
-    def _key(self, one: CertificateRef, view: View, certificate: str) -> str:
+    def _key(self, ref: CertificateRef, view: View, certificate: str) -> str:
         """Return a certificate's key; empty if it must be fetched."""
-        if (last := self._with_keys.get(one)) is not None and last.certificate == certificate:
+        if (last := self._with_keys.get(ref)) is not None and last.certificate == certificate:
             return last.private_key
         cached = self._cache.private_key(view, certificate) if self._cache is not None else ""
         return self._fetched.get(certificate) or cached
 
-    def _keep(self, view: View, found: ListenerCertificate) -> bool:
+    def _cache_key(self, view: View, found: ListenerCertificate) -> bool:
         """Cache a key for the gateway's next start; return False if that must be tried again."""
         if self._cache is None:
             return True
-        self._cache.keep_private_key(view, found.certificate, found.private_key)
+        self._cache.save_private_key(view, found.certificate, found.private_key)
         return bool(self._cache.private_key(view, found.certificate))
 
-    def _view(self, one: CertificateRef) -> View:
+    def _view(self, ref: CertificateRef) -> View:
         """Return the view of a certificate's entry or, for ACME, of the issued certificate."""
-        if one not in self._entries:
-            if one.kind == ACME_CERTIFICATE.name:
-                view = self._views.hold("public_certificates.get", {"name": one.name})
+        if ref not in self._entries:
+            if ref.kind == ACME_CERTIFICATE.name:
+                view = self._views.acquire("public_certificates.get", {"name": ref.name})
             else:
-                view = self._views.hold("config.get", {"kind": one.kind, "name": one.name})
-            self._entries[one] = view, view.listen(partial(self._forget, one))
-        return self._entries[one][0]
+                view = self._views.acquire("config.get", {"kind": ref.kind, "name": ref.name})
+            self._entries[ref] = view, view.listen(partial(self._invalidate, ref))
+        return self._entries[ref][0]
 
-    def _forget(self, one: CertificateRef) -> None:
-        self._ready.pop(one, None)
+    def _invalidate(self, ref: CertificateRef) -> None:
+        self._ready.pop(ref, None)
 
     def _start_fetch(self) -> None:
         if not self._fetching:
@@ -168,7 +174,7 @@ class GatewayCertificates:
 
     async def _fetch_keys(self) -> None:
         """Fetch the missing keys; the server that responds may not have all of these certificates yet."""
-        wanted = dict(self._keyless)
+        wanted = dict(self._missing_keys)
         try:
             self._fetched = await self._send_request(
                 OpenKeys(self._gateway, self._node, tuple(item.name for item in wanted))
@@ -185,5 +191,5 @@ class GatewayCertificates:
         self._changed()
 
 
-def _named_by(listener: Listener) -> tuple[CertificateRef, ...]:
+def _certificate_refs(listener: Listener) -> tuple[CertificateRef, ...]:
     return listener.tls.certificates if listener.tls is not None else ()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from node.agent.views import HeldViews, View
+from node.agent.views import View, ViewSet
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, HTTP_01, HTTP_PORT, AcmeEntry, challenge_for
 from raftstate.chain.kinds.api_gateway import GatewayEntry, Listener
 from raftstate.chain.listener_name import ACME_LISTENER
@@ -14,30 +14,34 @@ from raftstate.model.acme import AcmeChallenge
 class GatewayChallenges:
     """Watches the pending challenges of all certificates, because a host may resolve to any gateway."""
 
-    def __init__(self, held: HeldViews) -> None:
-        self._views = held
+    def __init__(self, view_set: ViewSet) -> None:
+        self._views = view_set
         self._pending: View | None = None
         self._entries: dict[str, View] = {}
 
-    def open(self) -> tuple[AcmeChallenge, ...]:
+    def pending(self) -> tuple[AcmeChallenge, ...]:
         """Return the pending challenges."""
         if self._pending is None:  # only once there is a listener, because older servers do not support the query
-            self._pending = self._views.hold("public_certificates.challenges")
+            self._pending = self._views.acquire("public_certificates.challenges")
         return self._pending.typed(AcmeChallenge)
 
-    def listeners_of(self, form: GatewayEntry) -> tuple[Listener, ...]:
+    def listeners_of(self, spec: GatewayEntry) -> tuple[Listener, ...]:
         """Return a gateway's listeners, plus one for HTTP-01 challenges if they need it and no other serves them."""
-        plain = any(listener.protocol == "http" and listener.tls is None for listener in form.listeners)
-        taken = any(listener.port == HTTP_PORT or listener.name == ACME_LISTENER for listener in form.listeners)
-        if plain or taken or all(challenge_for(item, form.listeners) != HTTP_01 for item in self._acme_entries(form)):
-            return form.listeners
-        return (*form.listeners, Listener(ACME_LISTENER, HTTP_PORT))
+        has_http = any(listener.protocol == "http" and listener.tls is None for listener in spec.listeners)
+        in_use = any(listener.port == HTTP_PORT or listener.name == ACME_LISTENER for listener in spec.listeners)
+        if (
+            has_http
+            or in_use
+            or all(challenge_for(item, spec.listeners) != HTTP_01 for item in self._acme_entries(spec))
+        ):
+            return spec.listeners
+        return (*spec.listeners, Listener(ACME_LISTENER, HTTP_PORT))
 
-    def _acme_entries(self, form: GatewayEntry) -> Iterator[AcmeEntry]:
-        for listener in form.listeners:
+    def _acme_entries(self, spec: GatewayEntry) -> Iterator[AcmeEntry]:
+        for listener in spec.listeners:
             for item in listener.tls.certificates if listener.tls is not None else ():
                 if item.kind == ACME_CERTIFICATE.name:
                     if item.name not in self._entries:
                         params = {"kind": item.kind, "name": item.name}
-                        self._entries[item.name] = self._views.hold("config.get", params)
+                        self._entries[item.name] = self._views.acquire("config.get", params)
                     yield from self._entries[item.name].typed(AcmeEntry)

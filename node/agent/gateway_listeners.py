@@ -10,7 +10,7 @@ from node.agent.gateway_certificates import GatewayCertificates
 from node.agent.gateway_challenges import GatewayChallenges
 from node.agent.options import AgentOptions
 from node.agent.upstream_feed import UpstreamFeed
-from node.agent.views import HeldViews, View
+from node.agent.views import View, ViewSet
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certified_hosts, ingress_names, listeners_of
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.listener_name import listener_service
@@ -52,7 +52,7 @@ class GatewayListeners:
         source: Identity,
         address: str,
         options: AgentOptions,
-        held: HeldViews,
+        view_set: ViewSet,
         certificates: GatewayCertificates,
         require_hosts: Callable[[frozenset[str]], None],
     ) -> None:
@@ -61,58 +61,58 @@ class GatewayListeners:
         ``require_hosts`` requests a leaf certificate that also covers the given hosts.
         """
         self._require_hosts = require_hosts
-        self._certificates, self._challenges = certificates, GatewayChallenges(held)
-        self._source, self._address, self._options, self._held_views = source, address, options, held
-        self._entry: View = held.hold("config.get", {"kind": API_GATEWAY.name, "name": source.service})
-        self._older: View = held.hold("config.get", {"kind": INGRESS, "name": source.service})
+        self._certificates, self._challenges = certificates, GatewayChallenges(view_set)
+        self._source, self._address, self._options, self._view_set = source, address, options, view_set
+        self._entry: View = view_set.acquire("config.get", {"kind": API_GATEWAY.name, "name": source.service})
+        self._ingress_entry: View = view_set.acquire("config.get", {"kind": INGRESS, "name": source.service})
         self._feeds: dict[str, tuple[Listener, UpstreamFeed]] = {}
         self._retained: GatewayEntry | None = None
 
     @property
     def known(self) -> bool:
         """Whether the entry has been received, or is known not to exist."""
-        return self._entry.known and self._older.known
+        return self._entry.known and self._ingress_entry.known
 
     def feeds(self) -> Iterable[UpstreamFeed]:
         """Return the upstream of each listener."""
-        form = self._form()
+        spec = self._spec()
         before, self._feeds = self._feeds, {}
-        for listener in self._challenges.listeners_of(form):
+        for listener in self._challenges.listeners_of(spec):
             existing = before.get(listener.name)
             if existing is None or existing[0].port != listener.port:
                 existing = listener, self._new_feed(listener)
             else:
                 del before[listener.name]
-            served = self._certificates.of(listener)
+            served = self._certificates.for_listener(listener)
             if served is None:  # keep serving the current certificates until the new keys arrive
                 served = certificates_of(existing[1].listener)
-            settings = ingress_listener(listener, served, self._challenges.open())
+            settings = ingress_listener(listener, served, self._challenges.pending())
             existing[1].listener = msgspec.structs.replace(settings, also_ipv6=not self._address)
             self._feeds[listener.name] = listener, existing[1]
         for _, feed in before.values():
             feed.close()
         return [feed for _, feed in self._feeds.values()]
 
-    def _form(self) -> GatewayEntry:
-        if self._entry.row is None and self._older.row is not None:
-            form, hosts = self._older.memo("listeners", self._ingress_gateway_listeners)
+    def _spec(self) -> GatewayEntry:
+        if self._entry.row is None and self._ingress_entry.row is not None:
+            spec, hosts = self._ingress_entry.memo("listeners", self._ingress_gateway_listeners)
         else:
-            form, hosts = self._entry.memo("listeners", self._api_gateway_listeners)
+            spec, hosts = self._entry.memo("listeners", self._api_gateway_listeners)
         self._require_hosts(hosts)
-        if form is not self._retained:
-            self._retained = form
-            self._certificates.retain(form.listeners)
-        return form
+        if spec is not self._retained:
+            self._retained = spec
+            self._certificates.retain(spec.listeners)
+        return spec
 
     def _api_gateway_listeners(self) -> tuple[GatewayEntry, frozenset[str]]:
         return msgspec.convert(self._entry.row or {}, GatewayEntry), frozenset()
 
     def _ingress_gateway_listeners(self) -> tuple[GatewayEntry, frozenset[str]]:
         """Return the listeners of the ``ingress-gateway``, and the hosts that its leaf certificate must cover."""
-        form = msgspec.convert(listeners_of(self._source.service, self._older.row), GatewayEntry)
-        hosts = certified_hosts(self._older.row)
-        pattern, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
-        return form, frozenset() if hosts is None else frozenset((*hosts, pattern))
+        spec = msgspec.convert(listeners_of(self._source.service, self._ingress_entry.row), GatewayEntry)
+        hosts = certified_hosts(self._ingress_entry.row)
+        wildcard, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
+        return spec, frozenset() if hosts is None else frozenset((*hosts, wildcard))
 
     async def close(self) -> None:
         """Stop fetching keys."""
@@ -125,4 +125,4 @@ class GatewayListeners:
             local_bind_address=self._address or ALL_IPV4,
             local_bind_port=listener.port,
         )
-        return UpstreamFeed(upstream, self._source, 0, self._options, self._held_views)
+        return UpstreamFeed(upstream, self._source, 0, self._options, self._view_set)

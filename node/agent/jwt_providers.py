@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterable
 import msgspec
 
 from node.agent.key_sets import KeySet, KeySets
-from node.agent.views import HeldViews, View
+from node.agent.views import View, ViewSet
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER, KeySource, ProviderEntry, token_locations
 from raftstate.model.intention import Intention
 from raftstate.model.jwt import (
@@ -47,12 +47,12 @@ def required_by_routes(listeners: Iterable[SidecarUpstream | None]) -> tuple[Jwt
 class JwtProviders:
     """Watches the JWT providers that one sidecar needs."""
 
-    def __init__(self, key_sets: KeySets, held: HeldViews, changed: Callable[[], None]) -> None:
-        self._key_sets, self._views, self._changed = key_sets, held, changed
+    def __init__(self, key_sets: KeySets, view_set: ViewSet, changed: Callable[[], None]) -> None:
+        self._key_sets, self._views, self._changed = key_sets, view_set, changed
         self._entries: dict[str, View] = {}
         self._keys: dict[str, Subscription] = {}
 
-    def of(self, requirements: Iterable[JwtRequirement]) -> tuple[SidecarJwtProvider, ...] | None:
+    def for_requirements(self, requirements: Iterable[JwtRequirement]) -> tuple[SidecarJwtProvider, ...] | None:
         """Return the providers that these requirements name; None until all their entries are known."""
         names = provider_names(tuple(requirements))
         for name in self._entries.keys() - set(names):
@@ -60,23 +60,23 @@ class JwtProviders:
             self._drop_keys(name)
         for name in names:
             if name not in self._entries:
-                self._entries[name] = self._views.hold("config.get", {"kind": JWT_PROVIDER.name, "name": name})
+                self._entries[name] = self._views.acquire("config.get", {"kind": JWT_PROVIDER.name, "name": name})
         if not all(view.known for view in self._entries.values()):
             return None
         return tuple(self._provider(name) for name in names)
 
-    def miss(self, names: Iterable[str]) -> None:
+    def request_refetch(self, names: Iterable[str]) -> None:
         """Refetch the JWKS of providers for which the sidecar received JWTs signed by unknown keys."""
         for name in names:
             if name in self._keys:
-                self._keys[name][1].miss()
+                self._keys[name][1].request_refetch()
 
     def refresh_errors(self) -> dict[str, str]:
         """Return, by provider, why the keys that are in use cannot be refreshed."""
         return {name: keys.load_error for name, (_, keys, _) in self._keys.items() if keys.text and keys.load_error}
 
     def close(self) -> None:
-        """Release all key sets; the views are released by their holder."""
+        """Release all key sets; the views are released with their `ViewSet`."""
         for name in tuple(self._keys):
             self._drop_keys(name)
 
@@ -102,7 +102,7 @@ class JwtProviders:
     def _keys_of(self, name: str, source: KeySource, issuer: str) -> KeySet:
         existing = self._keys.get(name)
         if existing is None or existing[0] != (source, issuer):
-            keys = self._key_sets.hold(source, issuer)  # before releasing the old set, which may be the same one
+            keys = self._key_sets.acquire(source, issuer)  # before releasing the old set, which may be the same one
             self._drop_keys(name)
             existing = self._keys[name] = (source, issuer), keys, keys.listen(self._changed)
         return existing[1]

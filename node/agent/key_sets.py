@@ -30,19 +30,19 @@ from raftstate.model.private_keys import from_base64
 
 log = logging.getLogger("lictor.agent")
 
-CACHE_S = 600.0
+CACHE_TTL_S = 600.0
 """How long a set is cached, unless the entry overrides it. This is Envoy's default."""
-CACHE_S_MIN = 1.0
+CACHE_TTL_MIN_S = 1.0
 RETRY_S = 10.0
 """Delay between attempts while a source is unreachable."""
-FILE_S = 2.0
+FILE_POLL_S = 2.0
 """How often a JWKS file is checked for changes."""
 FILE_BYTES_MAX = 1024 * 1024
 BACKOFF_S = 1.0
 
 
 class KeySet(Observable):
-    """One key set, kept current while it has a holder.
+    """One key set, kept current while it is in use.
 
     ``text`` is JSON that contains only the public signing keys. If it is empty, ``problem`` gives the reason.
     """
@@ -52,34 +52,35 @@ class KeySet(Observable):
         self.text = ""
         self.problem = "the JWKS is still being fetched"
         self.refreshes = 0
-        """One more than the number of times that the source was read because of `miss`; 0 for inline keys."""
-        self.holders = 0
+        """One more than the number of times that the source was read because of `request_refetch`; 0 for inline
+        keys."""
+        self.refcount = 0
         self._issuer = issuer
         self._path = cache_path
         self._saved = ""
         """The content of the cache file."""
-        self._missed = asyncio.Event()
+        self._refetch_requested = asyncio.Event()
         """Set when a JWT is signed by a key that is not in the set."""
         self._refetch_limit = Allowance()
         self.load_error = ""
         """Why the last attempt to load the keys failed; empty if it succeeded."""
         self._task: asyncio.Task[None] | None = None
         if source.remote is not None:
-            self._task = tasks.spawn(self._follow_url(source.remote))
+            self._task = tasks.spawn(self._watch_url(source.remote))
         elif source.local is not None and source.local.filename:
-            self._task = tasks.spawn(self._follow_file(Path(source.local.filename)))
+            self._task = tasks.spawn(self._watch_file(Path(source.local.filename)))
         else:
             self._load_inline(source.local or LocalKeys())
         self.refreshes = int(self._task is not None)
 
-    def miss(self) -> None:
+    def request_refetch(self) -> None:
         """Request a refetch because a JWT is signed by an unknown key.
 
         Anyone can send such a JWT, so refetches are limited to a short burst and then one every few seconds.
         """
-        self._missed.set()
+        self._refetch_requested.set()
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Stop watching the source."""
         if self._task is not None:
             self._task.cancel()
@@ -97,7 +98,7 @@ class KeySet(Observable):
             self.notify()
         self.load_error = ""
 
-    def _fail(self, problem: str, what: str) -> None:
+    def _fail(self, problem: str, source_name: str) -> None:
         if not self.text and problem != self.problem:
             self.problem = problem
             self.notify()
@@ -105,7 +106,7 @@ class KeySet(Observable):
             self.load_error = problem
             log.warning(
                 "cannot load the JWKS from %s%s: %s",
-                what,
+                source_name,
                 " (the cached keys stay in use)" if self.text else "",
                 problem,
             )
@@ -116,76 +117,76 @@ class KeySet(Observable):
         except ValueError as error:
             self._fail(str(error), "JSONWebKeySet.Local.JWKS")
 
-    async def _follow_file(self, path: Path) -> None:
-        seen: object = None
+    async def _watch_file(self, path: Path) -> None:
+        last_seen: object = None
         while True:
-            missed = self._take_miss()
+            requested = self._pop_refetch_request()
             try:
                 found = await asyncio.to_thread(path.stat)
                 stamp = found.st_mtime_ns, found.st_size, found.st_ino
-                if stamp != seen:
-                    seen = stamp
+                if stamp != last_seen:
+                    last_seen = stamp
                     self._replace((await asyncio.to_thread(_read, path)).decode("utf-8-sig"))
             except (OSError, ValueError) as error:
                 text = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
-                if text != seen:
-                    seen = text
+                if text != last_seen:
+                    last_seen = text
                     self._fail(f"{path}: {text}", str(path))
-            await self._pause(FILE_S, after_miss=missed)
+            await self._wait_for_refresh(FILE_POLL_S, was_requested=requested)
 
-    async def _follow_url(self, remote: RemoteKeys) -> None:
+    async def _watch_url(self, remote: RemoteKeys) -> None:
         try:
             self._saved = (await asyncio.to_thread(_read, self._path)).decode()
             self._replace(self._saved)
         except (OSError, ValueError):
             pass  # there is no usable cache file; the set is fetched below
-        cache_s = max(parse_duration_s(remote.cache_duration) or CACHE_S, CACHE_S_MIN)
+        cache_s = max(parse_duration_s(remote.cache_duration) or CACHE_TTL_S, CACHE_TTL_MIN_S)
         while True:
-            missed = self._take_miss()
+            requested = self._pop_refetch_request()
             fetched = await self._fetch(remote)
-            pause_s = cache_s if fetched and self.text else min(cache_s, RETRY_S)
-            await self._pause(pause_s, after_miss=missed)
+            delay_s = cache_s if fetched and self.text else min(cache_s, RETRY_S)
+            await self._wait_for_refresh(delay_s, was_requested=requested)
 
-    def _take_miss(self) -> bool:
-        missed = self._missed.is_set()
-        self._missed.clear()
-        return missed
+    def _pop_refetch_request(self) -> bool:
+        requested = self._refetch_requested.is_set()
+        self._refetch_requested.clear()
+        return requested
 
-    async def _pause(self, pause_s: float, *, after_miss: bool) -> None:
+    async def _wait_for_refresh(self, delay_s: float, *, was_requested: bool) -> None:
         """Release the requests that wait for a refresh, and sleep until the next one is due or requested."""
-        if after_miss:
+        if was_requested:
             self.refreshes += 1
             self.notify()
         with suppress(TimeoutError):
-            async with asyncio.timeout(pause_s):
-                await self._missed.wait()
+            async with asyncio.timeout(delay_s):
+                await self._refetch_requested.wait()
                 await self._refetch_limit.wait()
 
     async def _fetch(self, remote: RemoteKeys) -> bool:
         """Fetch the set, using the entry's retry policy, and return whether that succeeded."""
         retry = remote.retry_policy
         back_off = retry.retry_policy_back_off if retry is not None else None
-        pause_s = (parse_duration_s(back_off.base_interval) if back_off is not None else 0) or BACKOFF_S
-        longest_s = (parse_duration_s(back_off.max_interval) if back_off is not None else 0) or 10 * pause_s
-        left = retry.num_retries if retry is not None else 0
+        delay_s = (parse_duration_s(back_off.base_interval) if back_off is not None else 0) or BACKOFF_S
+        max_delay_s = (parse_duration_s(back_off.max_interval) if back_off is not None else 0) or 10 * delay_s
+        retries_left = retry.num_retries if retry is not None else 0
         while True:
             try:
                 self._replace(await self._download(remote))
                 await self._save()
                 return True
             except (Refused, ValueError, OSError) as error:
-                if left <= 0:
+                if retries_left <= 0:
                     self._fail(str(error), str(URL(remote.uri or self._issuer).with_query(None)))
                     return False
-            left -= 1
-            await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
-            pause_s = min(pause_s * 2, longest_s)
+            retries_left -= 1
+            await asyncio.sleep(delay_s * random.uniform(0.5, 1.0))
+            delay_s = min(delay_s * 2, max_delay_s)
 
     async def _download(self, remote: RemoteKeys) -> str:
         cluster = remote.jwks_cluster
         fetch = partial(
             fetch_json,
-            tls=await asyncio.to_thread(_tls, remote),
+            tls=await asyncio.to_thread(_tls_context, remote),
             timeout_s=remote.request_timeout_ms / 1000 or TIMEOUT_S,
             connect_timeout_s=parse_duration_s(cluster.connect_timeout) if cluster is not None else 0.0,
         )
@@ -212,7 +213,7 @@ def _read(path: Path) -> bytes:
     return data
 
 
-def _tls(remote: RemoteKeys) -> ssl.SSLContext:
+def _tls_context(remote: RemoteKeys) -> ssl.SSLContext:
     certificates = remote.jwks_cluster.tls_certificates if remote.jwks_cluster is not None else None
     ca = certificates.trusted_ca if certificates is not None else None
     if ca is None:
@@ -231,21 +232,21 @@ class KeySets:
         self._sets: dict[bytes, KeySet] = {}
         self._tasks = Tasks("key sets")
 
-    def hold(self, source: KeySource, issuer: str = "") -> KeySet:
+    def acquire(self, source: KeySource, issuer: str = "") -> KeySet:
         """Return a key set, which is kept current until `release`. ``issuer`` is used for OIDC discovery."""
         key = msgspec.json.encode(source) + issuer.encode()
         found = self._sets.get(key)
         if found is None:
             found = self._sets[key] = KeySet(source, issuer, self._directory / file_name(key.decode()), self._tasks)
-        found.holders += 1
+        found.refcount += 1
         return found
 
-    def release(self, held: KeySet) -> None:
-        """Release a key set returned by `hold`."""
-        held.holders -= 1
-        if not held.holders:
-            held.end()
-            self._sets = {key: item for key, item in self._sets.items() if item is not held}
+    def release(self, key_set: KeySet) -> None:
+        """Release a key set returned by `acquire`."""
+        key_set.refcount -= 1
+        if not key_set.refcount:
+            key_set.stop()
+            self._sets = {key: item for key, item in self._sets.items() if item is not key_set}
 
     async def close(self) -> None:
         """Stop watching all key sets."""

@@ -21,7 +21,7 @@ import msgspec
 
 from node.acl_tokens import caller_token, using_token
 from node.agent.observable import Observable
-from node.agent.views import HeldViews, View, Views
+from node.agent.views import View, Views, ViewSet
 from node.backend import Backend
 from node.errors import Busy, NodeError, Refused
 from node.host.files import file_name, write_private
@@ -32,7 +32,7 @@ from raftstate.model.identity import SpiffeId, is_portable
 
 log = logging.getLogger("lictor.agent.leaf")
 
-RENEW_AT = 2 / 3
+RENEWAL_FRACTION = 2 / 3
 RENEW_JITTER = 0.05
 """Renewal jitter, as a fraction of the lifetime."""
 ROTATION_SPREAD_S = 2.0
@@ -43,7 +43,7 @@ CLOCK_CHECK_S = 60.0
 ROOTS_WAIT_S = 5.0
 ENTRIES_MAX = 4096
 """Maximum leaves per agent. Each costs a key, a CA signature and periodic renewals."""
-IDLE_S = 3 * 24 * 3600.0
+IDLE_TIMEOUT_S = 3 * 24 * 3600.0
 """A leaf that has not been requested for this long is no longer renewed."""
 
 
@@ -62,7 +62,7 @@ class LeafEntry(Observable):
         """Additional SANs that the leaf needs, for clients outside the mesh."""
         self.leaf_hosts: frozenset[str] = frozenset()
         """The additional SANs of the current leaf."""
-        self.holders = 0
+        self.refcount = 0
         self.used_at = 0.0
         """Loop time of its last use."""
         self.due = asyncio.Event()
@@ -79,10 +79,10 @@ class LeafEntry(Observable):
         Raises :class:`node.errors.NodeError` if there is none.
         """
 
-        def is_settled() -> bool:
+        def has_result() -> bool:
             return isinstance(self.error, Refused) if self.leaf is None else self.leaf.modify_index > min_index
 
-        await self.until(is_settled, timeout_s)
+        await self.until(has_result, timeout_s)
         if self.leaf is None:
             raise self.error or NodeError("no leaf certificate yet: No cluster leader; retry in a moment")
         return self.leaf
@@ -102,14 +102,14 @@ class LeafManager:
         self._backend, self._directory = backend, directory
         self._datacenter = datacenter
         self._entries: dict[tuple[str, str], LeafEntry] = {}
-        self._views = HeldViews(views, self._roots_changed)
+        self._views = ViewSet(views, self._roots_changed)
         self._roots: View
         """Set by `start`."""
         self._tasks = Tasks("leaves")
 
     async def start(self) -> None:
         """Start watching the root certificates."""
-        self._roots = self._views.hold("connect.roots")
+        self._roots = self._views.acquire("connect.roots")
 
     async def stop(self) -> None:
         """Stop renewing."""
@@ -137,7 +137,7 @@ class LeafManager:
                     service,
                 )
             found = self._entries[key] = LeafEntry(service, instance)
-            self._tasks.spawn(self._keep_renewed(found))
+            self._tasks.spawn(self._renewal_loop(found))
         found.used_at = asyncio.get_running_loop().time()
         found.token = caller_token.get() or found.token
         return found
@@ -149,7 +149,7 @@ class LeafManager:
             if not entry.covers_hosts:
                 entry.due.set()
 
-    def known(self, service: str, instance: str = "") -> Leaf | None:
+    def cached(self, service: str, instance: str = "") -> Leaf | None:
         """Return the current leaf, if any, without requesting one."""
         found = self._entries.get((service, instance))
         return found.leaf if found is not None else None
@@ -158,32 +158,32 @@ class LeafManager:
         for entry in self._entries.values():
             entry.due.set()
 
-    def _idle(self, entry: LeafEntry) -> bool:
-        return not entry.holders and asyncio.get_running_loop().time() - entry.used_at > IDLE_S
+    def _is_idle(self, entry: LeafEntry) -> bool:
+        return not entry.refcount and asyncio.get_running_loop().time() - entry.used_at > IDLE_TIMEOUT_S
 
-    async def _keep_renewed(self, entry: LeafEntry) -> None:
+    async def _renewal_loop(self, entry: LeafEntry) -> None:
         """Request the leaf and renew it, until it has not been used for a long time."""
-        pause_s = RETRY_MIN_S
-        while not self._idle(entry):
+        delay_s = RETRY_MIN_S
+        while not self._is_idle(entry):
             entry.due.clear()
-            leaf = await self._usable(entry)
+            leaf = await self._usable_leaf(entry)
             if leaf is None:
-                await set_in_time(entry.due, pause_s * random.uniform(0.5, 1.0))
-                pause_s = min(pause_s * 2, RETRY_MAX_S)
+                await set_in_time(entry.due, delay_s * random.uniform(0.5, 1.0))
+                delay_s = min(delay_s * 2, RETRY_MAX_S)
                 continue
-            pause_s = RETRY_MIN_S
+            delay_s = RETRY_MIN_S
             # Check periodically, because the clock may be set back.
             await set_in_time(entry.due, min(max(self._renew_in_s(leaf), 0.5), CLOCK_CHECK_S))
             if not self._is_current(leaf):
                 await asyncio.sleep(random.uniform(0.0, ROTATION_SPREAD_S))
         del self._entries[entry.service, entry.instance]
 
-    async def _usable(self, entry: LeafEntry) -> Leaf | None:
+    async def _usable_leaf(self, entry: LeafEntry) -> Leaf | None:
         """Return the leaf, renewing it first if that is due; None while there is no usable one."""
         if entry.leaf is None:  # retried while signing fails: the file may have been unreadable earlier
             saved = await asyncio.to_thread(self._load, (entry.service, entry.instance))
             if saved is not None and self._is_current(saved):
-                entry.leaf, entry.leaf_hosts = saved, _keys().hosts_of(saved.cert_pem)
+                entry.leaf, entry.leaf_hosts = saved, _leaf_keys().hosts_of(saved.cert_pem)
                 entry.notify()
         leaf = entry.leaf
         if leaf is None or not (entry.covers_hosts and self._is_current(leaf) and self._renew_in_s(leaf) > 0):
@@ -208,14 +208,14 @@ class LeafManager:
 
     async def _renew(self, entry: LeafEntry) -> Leaf:
         trust_domain = await self._trust_domain()
-        wanted = SpiffeId(trust_domain=trust_domain, service=entry.service, datacenter=self._datacenter)
-        keys = await asyncio.to_thread(_keys)
-        key, csr = await asyncio.to_thread(keys.make_request, wanted, entry.instance)
+        spiffe_id = SpiffeId(trust_domain=trust_domain, service=entry.service, datacenter=self._datacenter)
+        keys = await asyncio.to_thread(_leaf_keys)
+        key, csr = await asyncio.to_thread(keys.create_csr, spiffe_id, entry.instance)
         with using_token(entry.token):
             chain = await self._backend.sign_leaf(csr, service=entry.service, instance=entry.instance)
         before = entry.leaf
         index = max(before.modify_index + 1 if before else 1, self._roots.index)
-        leaf: Leaf = keys.make_leaf(entry.service, chain, key, index, before.create_index if before else index)
+        leaf: Leaf = keys.build_leaf(entry.service, chain, key, index, before.create_index if before else index)
         path = self._directory / file_name(f"{entry.service}\0{entry.instance}")
         try:
             await asyncio.to_thread(write_private, path, msgspec.json.encode((entry.service, entry.instance, leaf)))
@@ -234,7 +234,7 @@ class LeafManager:
         return roots.trust_domain
 
     def _load(self, key: tuple[str, str]) -> Leaf | None:
-        _keys()  # imported in this thread, not on the event loop
+        _leaf_keys()  # imported in this thread, not on the event loop
         path = self._directory / file_name("\0".join(key))
         try:
             service, instance, leaf = msgspec.json.decode(path.read_bytes(), type=tuple[str, str, Leaf])
@@ -247,29 +247,29 @@ class LeafManager:
 
     def _is_current(self, leaf: Leaf) -> bool:
         """Whether the leaf is valid now and signed by the active root, if that is known."""
-        if utc_now() >= _time(leaf.valid_before) or self._valid_in_s(leaf) > 0:
+        if utc_now() >= _parse_time(leaf.valid_before) or self._valid_in_s(leaf) > 0:
             return False
         roots = self.roots()
         active = next((root for root in roots.roots if root.active), None) if roots is not None else None
-        return active is None or _keys().signed_by(leaf.cert_pem, active.root_cert, active.intermediate_certs)
+        return active is None or _leaf_keys().signed_by(leaf.cert_pem, active.root_cert, active.intermediate_certs)
 
     def _valid_in_s(self, leaf: Leaf) -> float:
         """Return in how many seconds the leaf becomes valid; 0 or less if it is."""
-        return (_time(leaf.valid_after) - utc_now()).total_seconds()
+        return (_parse_time(leaf.valid_after) - utc_now()).total_seconds()
 
     def _renew_in_s(self, leaf: Leaf) -> float:
-        begin, end = _time(leaf.valid_after), _time(leaf.valid_before)
-        life_s = (end - begin).total_seconds()
+        not_before, not_after = _parse_time(leaf.valid_after), _parse_time(leaf.valid_before)
+        lifetime_s = (not_after - not_before).total_seconds()
         # Derived from the serial number, so that each call for one leaf returns the same time.
         jitter = random.Random(leaf.serial_number).uniform(-RENEW_JITTER, RENEW_JITTER)
-        due = begin + datetime.timedelta(seconds=life_s * (RENEW_AT + jitter))
+        due = not_before + datetime.timedelta(seconds=lifetime_s * (RENEWAL_FRACTION + jitter))
         return (due - utc_now()).total_seconds()
 
 
-def _keys() -> ModuleType:
+def _leaf_keys() -> ModuleType:
     """Return the module that creates and parses certificates, importing it on first use."""
     return importlib.import_module("node.agent.leaf_keys")
 
 
-def _time(text: str) -> datetime.datetime:
+def _parse_time(text: str) -> datetime.datetime:
     return datetime.datetime.fromisoformat(text)

@@ -18,16 +18,16 @@ from raftstate.model.identity import SpiffeId
 from raftstate.model.times import time_of
 
 
-def make_request(wanted: SpiffeId, instance: str) -> tuple[str, str]:
+def create_csr(spiffe_id: SpiffeId, instance: str) -> tuple[str, str]:
     """Generate a P-256 key and a CSR for it. Return both in PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
-    name = [x509.NameAttribute(NameOID.COMMON_NAME, wanted.service[:64])]
+    name = [x509.NameAttribute(NameOID.COMMON_NAME, spiffe_id.service[:64])]
     if instance:
         name.append(x509.NameAttribute(NameOID.USER_ID, instance))
     request = (
         x509.CertificateSigningRequestBuilder()
         .subject_name(x509.Name(name))
-        .add_extension(x509.SubjectAlternativeName([x509.UniformResourceIdentifier(wanted.uri())]), critical=False)
+        .add_extension(x509.SubjectAlternativeName([x509.UniformResourceIdentifier(spiffe_id.uri())]), critical=False)
         .sign(key, hashes.SHA256())
     )
     pem = serialization.Encoding.PEM
@@ -35,7 +35,7 @@ def make_request(wanted: SpiffeId, instance: str) -> tuple[str, str]:
     return private.decode(), request.public_bytes(pem).decode()
 
 
-def make_leaf(service: str, chain_pem: str, key_pem: str, index: int, create_index: int) -> Leaf:
+def build_leaf(service: str, chain_pem: str, key_pem: str, index: int, create_index: int) -> Leaf:
     """Build a leaf from a signed chain and its key. Raises NodeError if the chain is invalid."""
     try:
         certificate = x509.load_pem_x509_certificates(chain_pem.encode())[0]

@@ -11,11 +11,11 @@ from raftstate.model.catalog import InstanceHealth
 from raftstate.model.plan import Target
 from raftstate.model.sidecar import Endpoint, Instances, Key, key_of
 
-EVERYONE = Target("", "")
+ALL_INSTANCES = Target("", "")
 """All instances of a service."""
 
 
-class _Listed(NamedTuple):
+class _Instance(NamedTuple):
     """A converted instance, with its sort and lookup keys."""
 
     sort_key: tuple[str, str, int]
@@ -28,26 +28,26 @@ class _Listed(NamedTuple):
 _sort_key, _key, _endpoint, _protocol = map(itemgetter, range(4))
 
 
-def _instances(view: View, target: Target = EVERYONE) -> list[_Listed]:
+def _instances(view: View, target: Target = ALL_INSTANCES) -> list[_Instance]:
     """Return the instances in a view that belong to a target. Unchanged instances keep their object identity.
 
     Raises :class:`raftstate.model.filter.BadFilter`.
     """
-    belongs, rows = selector(target), view.by_key(InstanceHealth)
-    wanted = str(view.params.get("service", ""))
+    matches, rows = selector(target), view.by_key(InstanceHealth)
+    destination = str(view.params.get("service", ""))
 
-    def listed(key: str, _: Any) -> _Listed | None:
-        endpoint, proxy = endpoint_of(rows[key], target, wanted), rows[key].service.proxy
-        if not belongs(rows[key]):
+    def convert(key: str, _: Any) -> _Instance | None:
+        endpoint, proxy = endpoint_of(rows[key], target, destination), rows[key].service.proxy
+        if not matches(rows[key]):
             return None
         protocol = protocol_of(proxy.config) if proxy is not None else None
-        return _Listed(endpoint_sort_key(endpoint), key_of(endpoint), endpoint, protocol)
+        return _Instance(endpoint_sort_key(endpoint), key_of(endpoint), endpoint, protocol)
 
     name = ("instances", target.filter, target.only_passing)
-    return view.memo(name, lambda: [item for item in view.mapped(name, listed).values() if item is not None])
+    return view.memo(name, lambda: [item for item in view.mapped(name, convert).values() if item is not None])
 
 
-def endpoints_in(view: View, target: Target = EVERYONE) -> tuple[Endpoint, ...]:
+def endpoints_in(view: View, target: Target = ALL_INSTANCES) -> tuple[Endpoint, ...]:
     """Return a target's endpoints in the order in which they are sent to sidecars. Raises BadFilter."""
     return view.memo(
         ("endpoints", target.filter, target.only_passing),

@@ -10,7 +10,7 @@ import struct
 from raftstate.model.address import LOOPBACK, host_port, is_ip
 from raftstate.model.sidecar import ProbeResult
 
-CONNECT_S = 2.0
+CONNECT_TIMEOUT_S = 2.0
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
 
 
@@ -24,10 +24,10 @@ async def probe_listener(bind_address: str, port: int) -> ProbeResult:
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as sock:
             sock.setblocking(False)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
-            async with asyncio.timeout(CONNECT_S):
+            async with asyncio.timeout(CONNECT_TIMEOUT_S):
                 await asyncio.get_running_loop().sock_connect(sock, (host, port))
     except TimeoutError:
-        return ProbeResult("timeout", f"no response within {CONNECT_S:g} s", address)
+        return ProbeResult("timeout", f"no response within {CONNECT_TIMEOUT_S:g} s", address)
     except OSError as error:
         return ProbeResult("refused", os.strerror(error.errno) if error.errno else str(error), address)
     return ProbeResult(address=address)

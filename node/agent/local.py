@@ -55,7 +55,7 @@ class LocalService:
     row: ServiceInstance
     token: str = field(default="", repr=False)
     """Secret of the token that it was registered with; empty: the agent's own token."""
-    brought: SidecarOrigin = NO_ORIGIN
+    origin: SidecarOrigin = NO_ORIGIN
 
 
 @dataclass(slots=True)
@@ -66,9 +66,9 @@ class LocalCheck:
     row: Check
     critical_since: float | None = None
     """Loop time at which the check became critical; None if it is not critical or has not run."""
-    own_file: bool = field(default=False)
+    standalone: bool = field(default=False)
     """Whether it was registered on its own rather than with its service."""
-    not_run: bool = field(default=False)
+    awaits_first_run: bool = field(default=False)
     """Loaded from disk and not run since, so the status in the catalog still applies."""
 
 
@@ -81,7 +81,7 @@ class LocalState:
         self.checks: dict[str, LocalCheck] = {}
         self.ports: Counter[int] = Counter()
         """How many services use each port."""
-        self._checks_of: dict[str, dict[str, LocalCheck]] = {}
+        self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}
         """By service id; empty for checks of the node."""
         self._listeners: list[Callable[[Item], None]] = []
 
@@ -117,7 +117,7 @@ class LocalState:
         found = self.services.get(row.proxy.destination_service_id) if row.proxy is not None else None
         return found if found is not None and serves_gateway(row, found.row.kind, found.row.service) else None
 
-    def put_check(self, definition: CheckDefinition, *, own_file: bool = False) -> LocalCheck:
+    def put_check(self, definition: CheckDefinition, *, standalone: bool = False) -> LocalCheck:
         """Add or replace a check. One that is replaced keeps its status and output."""
         service = self.services.get(definition.service_id)
         row = definition.to_row(self.node, service.row if service else None)
@@ -125,11 +125,11 @@ class LocalState:
         if before is not None and before.row.service_id == row.service_id:
             row = msgspec.structs.replace(row, status=before.row.status, output=before.row.output)
             since = before.critical_since
-        check = LocalCheck(definition, row, since, own_file)
+        check = LocalCheck(definition, row, since, standalone)
         if before is not None:
-            del self._checks_of[before.row.service_id][definition.check_id]
+            del self._checks_by_service[before.row.service_id][definition.check_id]
         self.checks[definition.check_id] = check
-        self._checks_of.setdefault(row.service_id, {})[definition.check_id] = check
+        self._checks_by_service.setdefault(row.service_id, {})[definition.check_id] = check
         self.changed(("check", definition.check_id))
         return check
 
@@ -137,10 +137,10 @@ class LocalState:
         """Remove a check."""
         dropped = self.checks.pop(check_id, None)
         if dropped is not None:
-            siblings = self._checks_of[dropped.row.service_id]
+            siblings = self._checks_by_service[dropped.row.service_id]
             del siblings[check_id]
             if not siblings:
-                del self._checks_of[dropped.row.service_id]
+                del self._checks_by_service[dropped.row.service_id]
             self.changed(("check", check_id))
         return dropped
 
@@ -149,7 +149,7 @@ class LocalState:
         check = self.checks.get(check_id)
         if check is None:
             return False
-        check.not_run = False
+        check.awaits_first_run = False
         if status != CRITICAL:
             check.critical_since = None
         elif check.critical_since is None:
@@ -166,15 +166,15 @@ class LocalState:
             return True
         return False
 
-    def adopt(self, held: Mapping[str, Check]) -> None:
+    def adopt(self, catalog_checks: Mapping[str, Check]) -> None:
         """Adopt the catalog's status for checks that have not run since they were loaded.
 
         Otherwise every service would be critical after an agent restart, until its checks have run.
         """
         for check_id, check in self.checks.items():
-            row = held.get(check_id)
-            if check.not_run and row is not None and row.service_id == check.row.service_id:
-                check.not_run = False
+            row = catalog_checks.get(check_id)
+            if check.awaits_first_run and row is not None and row.service_id == check.row.service_id:
+                check.awaits_first_run = False
                 self._update_row(check, row.status, row.output)
 
     def set_tags(self, service_id: str, tags: tuple[str, ...]) -> None:
@@ -184,7 +184,7 @@ class LocalState:
 
     def checks_of(self, service_id: str) -> list[LocalCheck]:
         """Return the checks of one service, or with an empty id those of the node."""
-        return list(self._checks_of.get(service_id, {}).values())
+        return list(self._checks_by_service.get(service_id, {}).values())
 
     def health(self, service_id: str) -> tuple[str, list[Check]]:
         """Return a service's status on this node and the checks that determine it, node checks included."""

@@ -19,7 +19,7 @@ from node.agent.connectivity_probes import run_probes
 from node.agent.leaf import LeafManager
 from node.agent.local import LocalState, worst
 from node.agent.streams.probes import SidecarProbes
-from node.agent.streams.traffic import REPORT_EVERY_S, TrafficReports
+from node.agent.streams.traffic import REPORT_INTERVAL_S, TrafficReports
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.mesh.reports import (
@@ -43,9 +43,9 @@ from raftstate.model.wire import to_msgpack
 log = logging.getLogger("lictor.agent")
 
 RETRY_S = 2.0
-UNKNOWN_RETRY_S = 60.0
+UNSUPPORTED_RETRY_S = 60.0
 """Delay after a server rejects a report. Servers of older releases do not accept them."""
-CALLS_EVERY_S = 0.1
+FORWARD_INTERVAL_S = 0.1
 
 
 class MeshReports:
@@ -57,10 +57,10 @@ class MeshReports:
         self._backend, self._local, self._leaves = backend, local, leaves
         self._traffic, self._probes = traffic, probes
         self._calls: deque[TappedCall] = deque(maxlen=CALLS_MAX)
-        self._called = asyncio.Event()
+        self._calls_queued = asyncio.Event()
         self._tasks = Tasks("probes")
         self._since = time.time()
-        self._extra: asyncio.Task[None] | None = None
+        self._extra_report: asyncio.Task[None] | None = None
         self._watched = False
         traffic.on_calls, traffic.on_failure = self._queue_calls, self._report_now
 
@@ -70,21 +70,21 @@ class MeshReports:
             try:
                 await self._report()
             except (BadRequest, Refused, msgspec.ValidationError) as error:
-                self._traffic.watch(Watch(REPORT_EVERY_S))
+                self._traffic.watch(Watch(REPORT_INTERVAL_S))
                 log.debug("agent: the server does not accept traffic reports: %s", error)
-                await asyncio.sleep(UNKNOWN_RETRY_S)
+                await asyncio.sleep(UNSUPPORTED_RETRY_S)
             except NodeError as error:
-                self._traffic.watch(Watch(REPORT_EVERY_S))  # the watcher cannot receive reports now
+                self._traffic.watch(Watch(REPORT_INTERVAL_S))  # the watcher cannot receive reports now
                 log.debug("agent: cannot send the traffic report, retrying: %s", error)
                 await asyncio.sleep(RETRY_S)
 
     async def _report(self) -> None:
         """Send a report and apply the response's instructions. Raises NodeError, msgspec.ValidationError."""
         response = await self._backend.operator(REPORT, {"report": to_msgpack(self.report())})
-        wanted = msgspec.convert(response, Wanted)
-        self._watched = wanted.every_s < REPORT_EVERY_S
-        self._traffic.watch(Watch(wanted.every_s, wanted.taps))
-        for request in wanted.trials:
+        instructions = msgspec.convert(response, Wanted)
+        self._watched = instructions.every_s < REPORT_INTERVAL_S
+        self._traffic.watch(Watch(instructions.every_s, instructions.taps))
+        for request in instructions.trials:
             self._tasks.spawn(self._probe(request))
 
     def _report_now(self) -> None:
@@ -94,8 +94,8 @@ class MeshReports:
             with contextlib.suppress(NodeError, msgspec.ValidationError):  # the next regular report follows
                 await self._report()
 
-        if self._watched and (self._extra is None or self._extra.done()):
-            self._extra = self._tasks.spawn(report())
+        if self._watched and (self._extra_report is None or self._extra_report.done()):
+            self._extra_report = self._tasks.spawn(report())
 
     async def run_probes(self, request: TrialRequest) -> tuple[ProbeResult, ...]:
         """Probe other instances from an instance on this host, and return the results. Raises NodeError."""
@@ -104,8 +104,8 @@ class MeshReports:
     async def _probe(self, request: TrialRequest) -> None:
         """Run the probes that `lictor why` requested, and report the results."""
         try:
-            tried = await self.run_probes(request)
-            await self._backend.operator(TRIED, {"reply": to_msgpack(TrialReply(request.id, tried))})
+            results = await self.run_probes(request)
+            await self._backend.operator(TRIED, {"reply": to_msgpack(TrialReply(request.id, results))})
         except NodeError as error:
             log.debug("agent: cannot report probe results: %s", error)
 
@@ -115,20 +115,20 @@ class MeshReports:
 
     def _queue_calls(self, calls: Sequence[TappedCall]) -> None:
         self._calls.extend(calls)
-        self._called.set()
+        self._calls_queued.set()
 
     async def forward_calls(self) -> None:
         """Forward tapped calls to the server, until cancelled."""
         while True:
-            await self._called.wait()
-            self._called.clear()
+            await self._calls_queued.wait()
+            self._calls_queued.clear()
             calls = tuple(self._calls)
             self._calls.clear()
             try:
                 await self._backend.operator(CALLS, {"calls": to_msgpack(calls)})
             except NodeError as error:
                 log.debug("agent: cannot forward tapped calls: %s", error)
-            await asyncio.sleep(CALLS_EVERY_S)
+            await asyncio.sleep(FORWARD_INTERVAL_S)
 
     def report(self) -> AgentTraffic:
         """Return the next report."""
@@ -144,11 +144,11 @@ class MeshReports:
             name, instance = proxy.destination_service_name, proxy.destination_service_id
             # The alias check reflects the app, not the sidecar.
             checks = [check.row for check in self._local.checks_of(sidecar_id) if check.row.type != "alias"]
-            leaf = self._leaves.known(name, instance)
+            leaf = self._leaves.cached(name, instance)
             problem = next((row.output for row in checks if row.status != PASSING), "")
             ready = worst(row.status for row in checks) != CRITICAL
             expires = leaf.valid_before if leaf is not None else ""
             kind = app.row.kind if (app := self._local.services.get(instance)) is not None else ""
             state = SidecarState(name, instance, ready, expires, problem[:MESSAGE_CHARS_MAX], kind=kind)
-            found.append(self._traffic.described(sidecar_id, state))
+            found.append(self._traffic.with_reported_state(sidecar_id, state))
         return found

@@ -41,13 +41,13 @@ class AgentOptions:
     """How long a registration waits for the catalog before it is left to anti-entropy."""
     heartbeat_s: float = 3.0
     """Interval between heartbeats on a sidecar's stream."""
-    sidecar_silence_s: float = 10.0
+    sidecar_ack_timeout_s: float = 10.0
     """A sidecar that sends no acknowledgement for this long is considered hung, and its check becomes critical."""
     sidecar_grace_s: float = 10.0
     """How long a sidecar has to reconnect after the agent starts, before its check becomes critical."""
     cache_after_s: float = 3.0
     """How long a starting agent waits for a leader before it configures sidecars from its disk cache."""
-    cache_keep_s: float = 60.0
+    cache_retention_s: float = 60.0
     """How long a deregistered sidecar stays in that cache, counted while the cluster has a leader."""
     sidecar_port_min: int = 21000
     """Automatic ports of ``Connect.SidecarService``: Consul's range 21000 to 21255."""

@@ -13,7 +13,7 @@ import msgspec
 
 from node.agent.departures import Departures
 from node.agent.listed_instances import endpoints_in, instances_by_key, registered_protocol
-from node.agent.views import HeldViews, View
+from node.agent.views import View, ViewSet
 from raftstate.model.filter import BadFilter
 from raftstate.model.keyed_changes import changed_items, with_items
 from raftstate.model.plan import Target
@@ -26,13 +26,13 @@ class PlanInstances:
     The exposed dictionaries are replaced rather than mutated. Unchanged values keep their object identity.
     """
 
-    def __init__(self, held: HeldViews) -> None:
-        self._held_views = held
+    def __init__(self, view_set: ViewSet) -> None:
+        self._view_set = view_set
         self.endpoints: dict[str, tuple[Endpoint, ...]] = {}
         """The endpoints of each target."""
         self.targets: dict[str, Target] = {}
         """The plan's targets. A protocol registered by their instances overrides configuration entries."""
-        self._wanted: Mapping[str, Target] = {}
+        self._plan_targets: Mapping[str, Target] = {}
         self._by_service: dict[str, dict[str, Target]] = {}
         self._protocols: dict[str, str] = {}
         self._bad_filters: dict[str, str] = {}
@@ -43,7 +43,7 @@ class PlanInstances:
         self._dropped: set[str] = set()
         """Targets that have left the plan."""
         self._departures = Departures()
-        self._followed: bool | None = None
+        self._last_routed: bool | None = None
         """The value of ``routed`` with which the departures were last updated; None if they are stale."""
 
     @property
@@ -59,11 +59,11 @@ class PlanInstances:
 
     def prefetch(self, service: str) -> None:
         """Start watching a service that the plan will probably route to, before the plan is known."""
-        self._hold(service)
+        self._acquire(service)
 
-    def follow(self, targets: Mapping[str, Target]) -> bool:
+    def update(self, targets: Mapping[str, Target]) -> bool:
         """Apply a plan's targets and all instance changes. Return False while some instances are unknown."""
-        self._want(targets)
+        self._set_targets(targets)
         if not all(self._views[service][0].known for service in self._stale if service in self._by_service):
             return False
         endpoints: dict[str, tuple[Endpoint, ...] | None] = dict.fromkeys(self._dropped)
@@ -75,11 +75,11 @@ class PlanInstances:
             for id, target in self._by_service.get(service, {}).items():
                 protocol = self._protocols[service] = registered_protocol(view)
                 endpoints[id] = self._endpoints_of(id, target, view)
-                now = msgspec.structs.replace(target, protocol=protocol) if protocol else target
-                if id in resolved or self.targets.get(id) != now:
-                    resolved[id] = now
+                current = msgspec.structs.replace(target, protocol=protocol) if protocol else target
+                if id in resolved or self.targets.get(id) != current:
+                    resolved[id] = current
         if self._stale or self._dropped:
-            self._followed = None
+            self._last_routed = None
         self._stale.clear()
         self._dropped.clear()
         self.endpoints, self.targets = with_items(self.endpoints, endpoints), with_items(self.targets, resolved)
@@ -89,17 +89,17 @@ class PlanInstances:
         """Record the instances that the sidecar used before its stream opened."""
         self._departures.remember(endpoints)
         for service in self._departures.services:
-            self._hold(service)
-        self._followed = None
+            self._acquire(service)
+        self._last_routed = None
 
     def deregistered(self, *, routed: bool) -> tuple[Endpoint, ...]:
         """Return the deregistered instances that previously received calls.
 
         ``routed`` is whether calls currently go to the targets. Services that are no longer needed are released.
         """
-        if self._followed is not routed:
-            self._followed = routed
-            self._departures.follow(self._routed_to() if routed else {}, self._registered)
+        if self._last_routed is not routed:
+            self._last_routed = routed
+            self._departures.update(self._routed_to() if routed else {}, self._registered)
             for service in self._views.keys() - self._by_service.keys() - self._departures.services:
                 self._release(service)
         return self._departures.deregistered
@@ -109,8 +109,8 @@ class PlanInstances:
         for service in tuple(self._views):
             self._release(service)
 
-    def _want(self, targets: Mapping[str, Target]) -> None:
-        before, self._wanted = self._wanted, targets
+    def _set_targets(self, targets: Mapping[str, Target]) -> None:
+        before, self._plan_targets = self._plan_targets, targets
         for id, target in changed_items(before, targets).items():
             if (old := before.get(id)) is not None:
                 self._dropped.add(id)
@@ -121,7 +121,7 @@ class PlanInstances:
                     self._protocols.pop(old.service, None)
             if target is not None:
                 self._by_service.setdefault(target.service, {})[id] = target
-                self._hold(target.service)
+                self._acquire(target.service)
 
     def _endpoints_of(self, id: str, target: Target, view: View) -> tuple[Endpoint, ...]:
         self._bad_filters.pop(id, None)
@@ -132,19 +132,19 @@ class PlanInstances:
             return ()
 
     def _routed_to(self) -> Instances:
-        if len(self._wanted) == 1 and not (only := next(iter(self._wanted.values()))).subset:
+        if len(self._plan_targets) == 1 and not (only := next(iter(self._plan_targets.values()))).subset:
             return self._registered[only.service]  # already keyed, which matters with thousands of instances
         return by_key(chain.from_iterable(self.endpoints.values()))
 
-    def _hold(self, service: str) -> None:
+    def _acquire(self, service: str) -> None:
         if service not in self._views:
-            view = self._held_views.hold("health.connect", {"service": service})
+            view = self._view_set.acquire("health.connect", {"service": service})
             self._views[service] = view, view.listen(partial(self._stale.add, service))
         self._stale.add(service)
 
     def _release(self, service: str) -> None:
         view, stop_listening = self._views.pop(service)
         stop_listening()
-        self._held_views.release(view)
+        self._view_set.release(view)
         self._stale.discard(service)
         self._registered.pop(service, None)

@@ -24,7 +24,7 @@ class PlanView:
 
     def plan(self, *, flat: bool) -> Plan | None:
         """Return the plan; None while it is not known. ``flat`` selects the form for 0.3.0 gateways."""
-        if (rows := self.view.mapped("plan", _typed)) is not self._rows:
+        if (rows := self.view.mapped("plan", _decode_row)) is not self._rows:
             self._assemble(rows)
         plan = self._plan
         return self.view.memo("flat", lambda: flat_plan(plan)) if flat and plan is not None else plan
@@ -42,7 +42,7 @@ class PlanView:
             self._plan = msgspec.structs.replace(self._plan, **self._tables)
 
 
-def _typed(key: str, row: Any) -> Any:
+def _decode_row(key: str, row: Any) -> Any:
     if isinstance(row, msgspec.Struct):
         return row  # the server runs in this process
     return msgspec.convert(row, Plan if key == SINGLE_ROW_KEY else TABLES[key.partition(SEPARATOR)[0]])

@@ -68,20 +68,20 @@ class ProxyDefinition(ServiceProxy, frozen=True):
 
     def with_ports_of(self, other: ProxyDefinition) -> ProxyDefinition:
         """Return a copy with unset upstream ports taken from ``other``, where the sidecar chose them."""
-        known = {upstream.label: upstream.local_bind_port for upstream in other.upstreams}
-        return self.with_ports(known)
+        ports = {upstream.label: upstream.local_bind_port for upstream in other.upstreams}
+        return self.with_ports(ports)
 
-    def with_ports(self, known: Mapping[str, int]) -> ProxyDefinition:
-        """Return a copy with unset upstream ports taken from ``known``, by upstream label."""
+    def with_ports(self, ports: Mapping[str, int]) -> ProxyDefinition:
+        """Return a copy with unset upstream ports taken from ``ports``, by upstream label."""
         upstreams = tuple(
             upstream
             if upstream.local_bind_port
-            else msgspec.structs.replace(upstream, local_bind_port=known.get(upstream.label, 0))
+            else msgspec.structs.replace(upstream, local_bind_port=ports.get(upstream.label, 0))
             for upstream in self.upstreams
         )
         return self if upstreams == self.upstreams else msgspec.structs.replace(self, upstreams=upstreams)
 
-    def foreign_datacenter(self, own: str) -> str:
-        """Return the first upstream datacenter that differs from ``own``, or an empty string."""
-        named = (upstream.datacenter for upstream in self.upstreams)
-        return next((name for name in named if name.lower() not in ("", "default", own.lower())), "")
+    def foreign_datacenter(self, local: str) -> str:
+        """Return the first upstream datacenter that differs from ``local``, or an empty string."""
+        datacenters = (upstream.datacenter for upstream in self.upstreams)
+        return next((name for name in datacenters if name.lower() not in ("", "default", local.lower())), "")

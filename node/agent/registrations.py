@@ -35,20 +35,22 @@ log = logging.getLogger("lictor.agent")
 STREAM_REGISTER_WAIT_S = 2.0
 
 
-class Unknown(NodeError):
+class NotRegistered(NodeError):
     """No such service or check on this agent."""
 
     http_status = 404
 
 
-def unknown_service(service_id: str) -> Unknown:
+def unknown_service(service_id: str) -> NotRegistered:
     """Return the error for a service that is not registered here."""
-    return Unknown(f'Unknown service ID "{service_id}". Ensure that the service ID is passed, not the service name.')
+    return NotRegistered(
+        f'Unknown service ID "{service_id}". Ensure that the service ID is passed, not the service name.'
+    )
 
 
-def unknown_check(check_id: str) -> Unknown:
+def unknown_check(check_id: str) -> NotRegistered:
     """Return the error for a check that is not registered here."""
-    return Unknown(f'Unknown check ID "{check_id}". Ensure that the check ID is passed, not the check name.')
+    return NotRegistered(f'Unknown check ID "{check_id}". Ensure that the check ID is passed, not the check name.')
 
 
 class Registrations:
@@ -77,16 +79,16 @@ class Registrations:
         for saved in services:
             self._apply_service(saved)
         for item in checks:
-            self._checks.add(self._local.put_check(item.check, own_file=True))
+            self._checks.add(self._local.put_check(item.check, standalone=True))
         for check in tuple(self._local.checks.values()):
             kind = check.definition.type()
-            check.not_run = kind not in ("", "alias", TYPE_SIDECAR)
+            check.awaits_first_run = kind not in ("", "alias", TYPE_SIDECAR)
             if kind == "ttl":
                 self._checks.restore_ttl(check.definition.check_id)
             if kind == TYPE_SIDECAR:
                 self._streams.health.start_grace(check.definition.check_id)
 
-    async def settle(self) -> None:
+    async def drain(self) -> None:
         """Wait for the changes in flight to finish."""
         await asyncio.gather(*self._changes, return_exceptions=True)
 
@@ -108,7 +110,7 @@ class Registrations:
         sidecar = sidecar_of(definition, self._sidecar_port(service_id), self._options.address)
         if sidecar is not None:
             self._require_valid(sidecar)
-        before = self._saved(service_id)
+        before = self._as_saved(service_id)
         await self._register_one(definition, replace_checks)
         origin: SidecarOrigin | None = None
         if sidecar is None:
@@ -121,7 +123,7 @@ class Registrations:
         try:
             await self._register_one(sidecar, replace_checks, origin)
         except Refused:
-            await self._restore(service_id, before)
+            await self._roll_back(service_id, before)
             raise
 
     async def register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:
@@ -139,9 +141,9 @@ class Registrations:
         """``origin`` is None unless the sidecar is registering itself."""
         service_id = definition.service_id()
         async with self._lock(service_id):
-            before = self._saved(service_id)
+            before = self._as_saved(service_id)
             if origin is None and before is not None:
-                origin = SidecarOrigin(before.brought.digest, overruled=True)
+                origin = SidecarOrigin(before.origin.digest, overruled=True)
             if definition.proxy is not None and before is not None and before.service.proxy is not None:
                 proxy = definition.proxy.with_ports_of(before.service.proxy)
                 definition = msgspec.structs.replace(definition, proxy=proxy)
@@ -152,22 +154,22 @@ class Registrations:
             checks = {check.check_id: check for check in provided.all_checks() or definition.all_checks()}
             if before is not None and not replace_checks:
                 checks = {check.check_id: check for check in before.checks} | checks
-            kept = msgspec.structs.replace(definition, check=None, checks=())
+            without_checks = msgspec.structs.replace(definition, check=None, checks=())
             token = caller_token.get()
             token = "" if token == self._sync.default_token() else token
-            saved = SavedService(kept, tuple(checks.values()), token, origin or NO_ORIGIN)
+            saved = SavedService(without_checks, tuple(checks.values()), token, origin or NO_ORIGIN)
             self._apply_service(saved)
             # Write to the disk and the catalog at the same time, and wait for both.
             saving = asyncio.ensure_future(self._store.save(service_id, saved))
-            rejection = await self._sync.settled(("service", service_id), self._wait_s(service_id, wait_s))
+            rejection = await self._sync.wait_for_push(("service", service_id), self._wait_s(service_id, wait_s))
             try:
                 await saving
             except OSError as error:
                 # The previous file is intact, because files are replaced atomically.
-                self._put_back(service_id, before)
+                self._roll_back_memory(service_id, before)
                 raise NodeError(f"cannot save the registration: {error}; nothing has changed") from error
             if isinstance(rejection, Refused):
-                await self._restore(service_id, before)
+                await self._roll_back(service_id, before)
                 raise rejection
 
     async def deregister_service(self, service_id: str) -> None:
@@ -186,11 +188,11 @@ class Registrations:
         async with self._lock(service_id):
             await self._store.forget(SavedService, service_id)
             for check in self._local.checks_of(service_id):
-                if check.own_file:
+                if check.standalone:
                     await self._store.forget(SavedCheck, check.definition.check_id)
             wait_s = self._wait_s(service_id)
             self._remove_service(service_id)
-            await self._sync.settled(("service", service_id), wait_s)
+            await self._sync.wait_for_push(("service", service_id), wait_s)
 
     def _wait_s(self, service_id: str, wait_s: float | None = None) -> float:
         """Return how long a registration waits for the catalog. Without a leader, sidecars and gateways do not
@@ -202,14 +204,14 @@ class Registrations:
 
     def _apply_service(self, saved: SavedService) -> None:
         service_id, checks = saved.service.service_id(), saved.checks
-        self._local.put_service(saved.service, saved.token, saved.brought)
-        wanted = {check.check_id for check in checks}
+        self._local.put_service(saved.service, saved.token, saved.origin)
+        check_ids = {check.check_id for check in checks}
         for check in self._local.checks_of(service_id):
-            if check.definition.check_id not in wanted and not check.own_file:
+            if check.definition.check_id not in check_ids and not check.standalone:
                 self._drop_check(check.definition.check_id)
         for item in checks:
             self._checks.add(self._local.put_check(item))
-        self._streams.follow(service_id)
+        self._streams.update_registration(service_id)
 
     def _remove_service(self, service_id: str) -> None:
         self._streams.end(service_id)
@@ -217,21 +219,21 @@ class Registrations:
             self._drop_check(check.definition.check_id)
         self._local.drop_service(service_id)
 
-    def _saved(self, service_id: str) -> SavedService | None:
+    def _as_saved(self, service_id: str) -> SavedService | None:
         service = self._local.services.get(service_id)
         if service is None:
             return None
-        own = tuple(check.definition for check in self._local.checks_of(service_id) if not check.own_file)
-        return SavedService(service.definition, own, service.token, service.brought)
+        checks = tuple(check.definition for check in self._local.checks_of(service_id) if not check.standalone)
+        return SavedService(service.definition, checks, service.token, service.origin)
 
-    def _put_back(self, service_id: str, before: SavedService | None) -> None:
+    def _roll_back_memory(self, service_id: str, before: SavedService | None) -> None:
         if before is None:
             self._remove_service(service_id)
         else:
             self._apply_service(before)
 
-    async def _restore(self, service_id: str, before: SavedService | None) -> None:
-        self._put_back(service_id, before)
+    async def _roll_back(self, service_id: str, before: SavedService | None) -> None:
+        self._roll_back_memory(service_id, before)
         if before is None:
             await self._store.forget(SavedService, service_id)
         else:
@@ -241,10 +243,10 @@ class Registrations:
         problem = definition.problem()
         if problem:
             raise BadDefinition(problem)
-        own = self._options.datacenter
-        if definition.proxy is not None and (named := definition.proxy.foreign_datacenter(own)):
+        local = self._options.datacenter
+        if definition.proxy is not None and (foreign := definition.proxy.foreign_datacenter(local)):
             raise BadDefinition(
-                f"an upstream's Datacenter is {named[:80]!r}, but this cluster has only one datacenter, {own!r}"
+                f"an upstream's Datacenter is {foreign[:80]!r}, but this cluster has only one datacenter, {local!r}"
             )
         for check in definition.all_checks():
             self._require_valid_check(check)
@@ -277,15 +279,17 @@ class Registrations:
             raise BadDefinition("Missing check name")
         definition = msgspec.structs.replace(definition, check_id=definition.check_id or definition.name)
         self._require_valid_check(definition)
-        await self._run_shielded(self._put_own_check(definition))
+        await self._run_shielded(self._put_standalone_check(definition))
 
-    async def _put_own_check(self, definition: CheckDefinition) -> None:
-        async with self._lock(self._owner_of(definition.service_id, definition.check_id)):
+    async def _put_standalone_check(self, definition: CheckDefinition) -> None:
+        async with self._lock(self._lock_name(definition.service_id, definition.check_id)):
             if definition.service_id and definition.service_id not in self._local.services:
-                raise Unknown(f'ServiceID "{definition.service_id}" does not exist')
+                raise NotRegistered(f'ServiceID "{definition.service_id}" does not exist')
             await self._store.save(definition.check_id, SavedCheck(definition))
-            self._checks.add(self._local.put_check(definition, own_file=True))
-            rejection = await self._sync.settled(("check", definition.check_id), self._wait_s(definition.service_id))
+            self._checks.add(self._local.put_check(definition, standalone=True))
+            rejection = await self._sync.wait_for_push(
+                ("check", definition.check_id), self._wait_s(definition.service_id)
+            )
             if isinstance(rejection, Refused):
                 await self._store.forget(SavedCheck, definition.check_id)
                 self._drop_check(definition.check_id)
@@ -297,18 +301,18 @@ class Registrations:
         await self._run_shielded(self._deregister_check(check_id))
 
     async def _deregister_check(self, check_id: str) -> None:
-        async with self._lock(self._owner_of(self._check(check_id).row.service_id, check_id)):
+        async with self._lock(self._lock_name(self._check(check_id).row.service_id, check_id)):
             check = self._check(check_id)  # looked up again: it may have been removed while we waited for the lock
-            if check.own_file:
+            if check.standalone:
                 await self._store.forget(SavedCheck, check_id)
-            elif (saved := self._saved(check.row.service_id)) is not None:
+            elif (saved := self._as_saved(check.row.service_id)) is not None:
                 others = tuple(item for item in saved.checks if item.check_id != check_id)
                 await self._store.save(check.row.service_id, msgspec.structs.replace(saved, checks=others))
             self._drop_check(check_id)  # after the disk: if that fails, nothing has changed
-            await self._sync.settled(("check", check_id), self._options.register_wait_s)
+            await self._sync.wait_for_push(("check", check_id), self._options.register_wait_s)
 
     @staticmethod
-    def _owner_of(service_id: str, check_id: str) -> str:
+    def _lock_name(service_id: str, check_id: str) -> str:
         """Return the lock name for a check. A service's checks use its lock, because they are registered with it."""
         return service_id or f"check {check_id}"
 
@@ -318,31 +322,31 @@ class Registrations:
         if status not in STATUSES:
             raise BadDefinition(f"Invalid check status: '{status}'")
         if check.definition.type() != "ttl":
-            raise Unknown(f'CheckID "{check_id}" does not have associated TTL')
+            raise NotRegistered(f'CheckID "{check_id}" does not have associated TTL')
         self._checks.update_ttl(check_id, status, output)
-        await self._sync.settled(("check", check_id), self._options.register_wait_s)
+        await self._sync.wait_for_push(("check", check_id), self._options.register_wait_s)
 
     async def set_maintenance(self, service_id: str, enable: bool, reason: str) -> None:
         """Put a service (or with an empty id the node) in or out of maintenance. Raises Unknown."""
         if service_id and service_id not in self._local.services:
             raise unknown_service(service_id)
         check_id = f"_service_maintenance:{service_id}" if service_id else "_node_maintenance"
-        what = "service" if service_id else "node"
+        scope = "service" if service_id else "node"
         if not enable:
             if check_id in self._local.checks:
                 await self.deregister_check(check_id)
             return
         default = (
-            f"Maintenance mode is enabled for this {what}, but no reason was provided. This is a default message."
+            f"Maintenance mode is enabled for this {scope}, but no reason was provided. This is a default message."
         )
         check = CheckDefinition(
             check_id=check_id,
-            name=f"{what.capitalize()} Maintenance Mode",
+            name=f"{scope.capitalize()} Maintenance Mode",
             notes=reason or default,
             service_id=service_id,
             status=CRITICAL,
         )
-        await self._run_shielded(self._put_own_check(check))
+        await self._run_shielded(self._put_standalone_check(check))
 
     def _check(self, check_id: str) -> LocalCheck:
         check = self._local.checks.get(check_id)

@@ -46,7 +46,7 @@ class Renaming:
         self.token: Callable[[], str] = lambda: ""
         """Returns the ACL token secret to use if the certificate does not authorize the rename."""
         self.done = False
-        self.known_as = ""
+        self.old_name = ""
         """The old name, while the catalog still uses it."""
         self._tasks = Tasks("renaming")
 
@@ -55,21 +55,22 @@ class Renaming:
         """Whether the certificate shows that a rename is needed."""
         return not self.done and self.certificate is not None and self.certificate.has_old_name
 
-    def begin(self, then: Callable[[], None]) -> None:
-        """Start the rename unless it is running. ``then`` is called once the old name is known, and at the end."""
+    def start(self, on_change: Callable[[], None]) -> None:
+        """Start the rename unless it is running. ``on_change`` is called once the old name is known, and at the
+        end."""
         if not self.done and not len(self._tasks):
-            self._tasks.spawn(self._keep_trying(then))
+            self._tasks.spawn(self._retry_loop(on_change))
 
     async def stop(self) -> None:
         """Cancel the rename. The next start resumes it."""
         await self._tasks.close()
 
-    async def _keep_trying(self, then: Callable[[], None]) -> None:
+    async def _retry_loop(self, on_change: Callable[[], None]) -> None:
         logged = ""
         while not self.done:
             try:
-                await self._rename(then)
-                self.done, self.known_as = True, ""
+                await self._rename(on_change)
+                self.done, self.old_name = True, ""
             except (NodeError, OSError) as error:
                 if logged != str(error):
                     logged = str(error)
@@ -79,22 +80,22 @@ class Renaming:
                         logged,
                     )
                 await asyncio.sleep(random.uniform(RETRY_MIN_S, RETRY_MAX_S))
-        then()
+        on_change()
 
-    async def _rename(self, then: Callable[[], None]) -> None:
+    async def _rename(self, on_change: Callable[[], None]) -> None:
         certificate = self.certificate if self.certificate is not None and self.certificate.has_old_name else None
         id = self._node_id()
-        known_as = (await self._backend.query("catalog.node_name", {"id": id})).value or ""
-        if known_as == self._node:
-            known_as = ""
-        if known_as != self.known_as:
-            self.known_as = known_as
-            then()
+        old_name = (await self._backend.query("catalog.node_name", {"id": id})).value or ""
+        if old_name == self._node:
+            old_name = ""
+        if old_name != self.old_name:
+            self.old_name = old_name
+            on_change()
         if certificate is not None:
             await certificate.prepare()
-        if known_as:
+        if old_name:
             with using_token(self.token()):
-                (await self._backend.apply(RenameNode(known_as, self._node, id))).unwrap()
-            log.warning("node %s: renamed in the cluster; its previous name was %s", self._node, known_as)
+                (await self._backend.apply(RenameNode(old_name, self._node, id))).unwrap()
+            log.warning("node %s: renamed in the cluster; its previous name was %s", self._node, old_name)
         if certificate is not None:
             await certificate.change()

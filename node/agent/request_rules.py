@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from node.agent.views import HeldViews, View
+from node.agent.views import View, ViewSet
 from node.reads.views import SEPARATOR
 from raftstate.chain.kinds.request_limits import REQUEST_LIMITS, LimitsEntry, limits_of
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS, TestsEntry, tests_of
@@ -20,10 +20,10 @@ from raftstate.model.request_tests import RequestTests
 class RequestRules:
     """Watches both entry kinds. There are few such entries, so all sidecars of an agent share one view per kind."""
 
-    def __init__(self, held: HeldViews) -> None:
-        self._limits = held.hold("config.list", {"kind": REQUEST_LIMITS.name})
-        self._tests = held.hold("config.list", {"kind": REQUEST_TESTS.name})
-        self._seen: tuple[dict[str, Any], dict[str, Any]] = {}, {}
+    def __init__(self, view_set: ViewSet) -> None:
+        self._limits = view_set.acquire("config.list", {"kind": REQUEST_LIMITS.name})
+        self._tests = view_set.acquire("config.list", {"kind": REQUEST_TESTS.name})
+        self._last_rows: tuple[dict[str, Any], dict[str, Any]] = {}, {}
 
     @property
     def known(self) -> bool:
@@ -32,18 +32,22 @@ class RequestRules:
 
     def changed_services(self) -> list[str]:
         """Return the services whose entries have changed since the last call."""
-        before, self._seen = self._seen, (self._limits.rows, self._tests.rows)
-        keys = (key for old, new in zip(before, self._seen, strict=True) for key in changed_items(old, new))
+        before, self._last_rows = self._last_rows, (self._limits.rows, self._tests.rows)
+        keys = (key for old, new in zip(before, self._last_rows, strict=True) for key in changed_items(old, new))
         return [key.partition(SEPARATOR)[2] for key in keys]
 
     def limits(self, service: str, defaults: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
         """Return a service's rate limits. ``defaults`` is its ``service-defaults`` entry."""
-        shared = [limits_of(service, msgspec.convert(item, LimitsEntry)) for item in _named(self._limits, service)]
+        shared = [
+            limits_of(service, msgspec.convert(item, LimitsEntry)) for item in _entries_for(self._limits, service)
+        ]
         return (*rate_limits(defaults), *(item for item in shared if item.limits))
 
     def tests(self, service: str) -> tuple[RequestTests, ...]:
         """Return the faults and mirrors for a service's requests."""
-        return tuple(tests_of(service, msgspec.convert(item, TestsEntry)) for item in _named(self._tests, service))
+        return tuple(
+            tests_of(service, msgspec.convert(item, TestsEntry)) for item in _entries_for(self._tests, service)
+        )
 
     def mirror_targets(self, service: str, now: float) -> list[str]:
         """Return the services that a service's requests are mirrored to. ``now`` is in seconds since the epoch."""
@@ -55,6 +59,6 @@ class RequestRules:
         return [key.partition(SEPARATOR)[2] for key in self._tests.rows]
 
 
-def _named(entries: View, service: str) -> list[dict[str, Any]]:
+def _entries_for(entries: View, service: str) -> list[dict[str, Any]]:
     found = entries.rows.get(f"{entries.params['kind']}{SEPARATOR}{service}")
     return [found] if isinstance(found, dict) else []

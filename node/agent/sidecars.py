@@ -1,7 +1,7 @@
 """The configuration stream of one sidecar, built from views of the catalog.
 
 A change in a view is sent in the next event loop iteration. A section is sent when it differs from the one sent
-last. Sections that are not known yet, because no server was reached, are left out: the sidecar keeps those it has.
+last. Sections that are not known yet, because no server was reached, are omitted: the sidecar keeps those it has.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from node.agent.key_sets import KeySets
 from node.agent.leaf import LeafEntry, LeafManager
 from node.agent.options import AgentOptions
 from node.agent.request_rules import RequestRules
-from node.agent.traffic import default_protocol, exposed_paths, mode_of, own_config, plain_config, protocol_of
+from node.agent.traffic import default_protocol, exposed_paths, mode_of, normalize_config, protocol_of, sidecar_config
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
-from node.agent.views import HeldViews, View
+from node.agent.views import View, ViewSet
 from node.tasks import set_in_time
 from raftstate.chain.kinds.mesh import normalization_of
 from raftstate.model.address import listen_address
@@ -52,17 +52,17 @@ from raftstate.model.sidecar import (
 )
 from raftstate.model.sidecar_changes import Accepts, DeltaEncoder
 
-ENVOY_HOLDER = "of Envoy"
+ENVOY_PID = "of Envoy"
 """Stands in for the process ID in messages about an Envoy's stream."""
-FIRST_LINE_WAIT_S = 3.0
+FIRST_UPDATE_WAIT_S = 3.0
 """How long the first update waits for all sections; after that it is sent with those that are known."""
 
-DEMANDS_EVERY_S = 0.5
+DEMAND_REPORT_INTERVAL_S = 0.5
 """How often a sidecar reports its demand on shared rate limits."""
 
 
 @dataclass(frozen=True, slots=True)
-class StreamHolder:
+class StreamOwner:
     """The process that holds a sidecar's stream. It is named in the error when a second stream is rejected."""
 
     pid: str
@@ -72,11 +72,11 @@ class StreamHolder:
     @property
     def is_envoy(self) -> bool:
         """Whether the process is an Envoy."""
-        return self.pid == ENVOY_HOLDER
+        return self.pid == ENVOY_PID
 
     def __str__(self) -> str:
-        moment = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.since))
-        return f"pid {self.pid or 'unknown'}, since {moment}"
+        timestamp = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(self.since))
+        return f"pid {self.pid or 'unknown'}, since {timestamp}"
 
 
 class SidecarFeed:
@@ -119,21 +119,21 @@ class SidecarFeed:
         """Probe requests that have yet to be sent to the sidecar."""
         self._wake = asyncio.Event()
         self._closed = False
-        self._registered = True
+        self._is_registered = True
         self.token_error = ""
         """Why the sidecar's ACL token was rejected; empty while it is valid."""
         self._suspended = asyncio.Event()
         self._takes_over = False
         self._version = 0
-        self._configured = 0
+        self._config_version = 0
         """Version of the last update that changed the configuration."""
         self._sent: dict[str, Any] = {}
         self._upstreams: list[UpstreamFeed] = []
-        self._views, self._held_views = views, HeldViews(views, self._wake.set)
-        self._providers = JwtProviders(key_sets, self._held_views, self._wake.set)
+        self._views, self._view_set = views, ViewSet(views, self._wake.set)
+        self._providers = JwtProviders(key_sets, self._view_set, self._wake.set)
 
         def feed_of(upstream: Upstream) -> UpstreamFeed:
-            return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, self._held_views)
+            return UpstreamFeed(upstream, self._identity, self._proxy.local_service_port, options, self._view_set)
 
         self._registered_upstreams, self._mirrors = UpstreamSet(feed_of), UpstreamSet(feed_of)
         """The registered upstreams, and the targets of mirrored requests."""
@@ -142,7 +142,7 @@ class SidecarFeed:
         # Views that `updates` acquires:
         self._roots: View
         self._defaults: View
-        self._everyone: View
+        self._proxy_defaults: View
         self._mesh: View
         self._rules: RequestRules
         self._intentions: View
@@ -166,13 +166,13 @@ class SidecarFeed:
     def limits(self) -> tuple[RequestLimits, ...]:
         """The rate limits sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestLimits, ...] = self._sent.get("limits", ())
-        return (*found, *_of_each(self._sent.get("outside"), "limits"))
+        return (*found, *_collect_field(self._sent.get("outside"), "limits"))
 
     @property
     def tests(self) -> tuple[RequestTests, ...]:
         """The faults and mirrors sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestTests, ...] = self._sent.get("tests", ())
-        return (*found, *_of_each(self._sent.get("outside"), "tests"))
+        return (*found, *_collect_field(self._sent.get("outside"), "tests"))
 
     @property
     def rules(self) -> str:
@@ -212,7 +212,7 @@ class SidecarFeed:
             if upstream.listener is not None
         }
 
-    def tested(self, now: float) -> str:
+    def describe_tests(self, now: float) -> str:
         """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""
         return "; ".join(filter(None, (test.description(now) for test in self.tests)))
 
@@ -223,9 +223,9 @@ class SidecarFeed:
 
     def is_current(self, applied: int) -> bool:
         """Whether a sidecar that has applied this version has the current configuration."""
-        return applied >= self._configured
+        return applied >= self._config_version
 
-    def follow(self, row: ServiceInstance, exposed: tuple[ExposedPath, ...]) -> None:
+    def update(self, row: ServiceInstance, exposed: tuple[ExposedPath, ...]) -> None:
         """Apply a changed registration. The sidecar still belongs to the same instance."""
         if row.proxy is not None:
             self._row, self._proxy, self._exposed = row, row.proxy, exposed
@@ -235,7 +235,7 @@ class SidecarFeed:
         """Send changed sections now."""
         self._wake.set()
 
-    def share(self, shares: tuple[LimitShare, ...]) -> None:
+    def set_shares(self, shares: tuple[LimitShare, ...]) -> None:
         """Send the sidecar its shares of shared rate limits."""
         if shares != self._shares:
             self._shares = shares
@@ -249,7 +249,7 @@ class SidecarFeed:
     def close(self, *, deregistered: bool = False) -> None:
         """End the stream. If ``deregistered``, the last update tells the sidecar that it was deregistered."""
         self._closed = True
-        self._registered = self._registered and not deregistered
+        self._is_registered = self._is_registered and not deregistered
         self._wake.set()
 
     def suspend(self, token_error: str) -> None:
@@ -271,48 +271,48 @@ class SidecarFeed:
         """
         self._views.is_starting, self._takes_over = True, takes_over
 
-    def remember(self, left: Mapping[str, Iterable[Endpoint]]) -> None:
+    def remember(self, departed: Mapping[str, Iterable[Endpoint]]) -> None:
         """Record the instances that the sidecar used before this stream opened, by upstream."""
         for upstream in self._upstreams:
-            if endpoints := left.get(upstream.name):
+            if endpoints := departed.get(upstream.name):
                 upstream.remember(endpoints)
                 self._wake.set()
 
-    def miss_keys(self, providers: Iterable[str]) -> None:
+    def refetch_keys(self, providers: Iterable[str]) -> None:
         """Refetch the JWKS of providers for which the sidecar received JWTs signed by unknown keys."""
-        self._providers.miss(providers)
+        self._providers.request_refetch(providers)
 
     async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
         """Yield the updates: first all sections, then changed ones, and an empty update as a heartbeat."""
         service = self._proxy.destination_service_name
         leaf = self._leaves.entry(service, self._identity.instance)
-        leaf.holders += 1
+        leaf.refcount += 1
         stop_leaf = leaf.listen(self._wake.set)
         try:
-            self._roots = self._held_views.hold("connect.roots")
-            self._defaults = self._held_views.hold("config.get", {"kind": "service-defaults", "name": service})
-            self._everyone = self._held_views.hold("config.get", {"kind": "proxy-defaults", "name": "global"})
-            self._mesh = self._held_views.hold("config.get", {"kind": "mesh", "name": "mesh"})
-            self._rules = RequestRules(self._held_views)
-            self._intentions = self._held_views.hold("intentions.match", self._match("destination"))
-            self._revocations = self._held_views.hold("connect.revocations")
-            self._trust = CallerTrustFeed(service, self._options.datacenter, self._held_views)
+            self._roots = self._view_set.acquire("connect.roots")
+            self._defaults = self._view_set.acquire("config.get", {"kind": "service-defaults", "name": service})
+            self._proxy_defaults = self._view_set.acquire("config.get", {"kind": "proxy-defaults", "name": "global"})
+            self._mesh = self._view_set.acquire("config.get", {"kind": "mesh", "name": "mesh"})
+            self._rules = RequestRules(self._view_set)
+            self._intentions = self._view_set.acquire("intentions.match", self._match_params("destination"))
+            self._revocations = self._view_set.acquire("connect.revocations")
+            self._trust = CallerTrustFeed(service, self._options.datacenter, self._view_set)
             if self._gateway == KIND_TERMINATING_GATEWAY:
-                self._external = ExternalServices(service, self._held_views)
+                self._external = ExternalServices(service, self._view_set)
             elif self._gateway:
                 address = str(settings_of(self._proxy.config).get("bind_address") or "")
                 certificates = self._certificates = GatewayCertificates(
-                    service, self._options.node, self._views.ask, self._held_views, self._wake.set, leaf, self._views
+                    service, self._options.node, self._views.ask, self._view_set, self._wake.set, leaf, self._views
                 )
                 self._listeners = GatewayListeners(
                     self._identity,
                     address,
                     self._options,
-                    self._held_views,
+                    self._view_set,
                     certificates,
                     lambda hosts: self._leaves.require_hosts(leaf, hosts),
                 )
-            deadline = asyncio.get_running_loop().time() + FIRST_LINE_WAIT_S
+            deadline = asyncio.get_running_loop().time() + FIRST_UPDATE_WAIT_S
             while not self._closed:
                 self._wake.clear()
                 sections = self._sections(leaf)
@@ -339,30 +339,30 @@ class SidecarFeed:
                     probes, self._probe_requests = tuple(self._probe_requests), []
                     yield self._update({"trials": probes})
                     continue
-                pause_s = self._options.heartbeat_s
+                delay_s = self._options.heartbeat_s
                 if self.watch is not None:
-                    pause_s = min(pause_s, self.watch.every_s)  # reports arrive with the acknowledgements
+                    delay_s = min(delay_s, self.watch.every_s)  # reports arrive with the acknowledgements
                     if any(limit.shared for limit in self.limits):
-                        pause_s = min(pause_s, DEMANDS_EVERY_S)
-                if not await set_in_time(self._wake, pause_s) and not self._closed:
+                        delay_s = min(delay_s, DEMAND_REPORT_INTERVAL_S)
+                if not await set_in_time(self._wake, delay_s) and not self._closed:
                     yield self._update({})
-            if not self._registered:
+            if not self._is_registered:
                 yield self._update({"registered": False, "token_error": self.token_error or None})
         finally:
             stop_leaf()
-            leaf.holders -= 1
+            leaf.refcount -= 1
             self._providers.close()
-            for following in (*self._upstreams, self._external):
-                if following is not None:
-                    following.close()
-            self._held_views.release_all()
+            for source in (*self._upstreams, self._external):
+                if source is not None:
+                    source.close()
+            self._view_set.release_all()
             if self._listeners is not None:
                 await self._listeners.close()
 
     def _update(self, sections: dict[str, Any]) -> SidecarUpdate:
         self._version += 1
         if sections.keys() - {"watch", "trials", "shares"}:
-            self._configured = self._version
+            self._config_version = self._version
         return SidecarUpdate(version=self._version, **sections)
 
     def _sections(self, leaf: LeafEntry) -> dict[str, Any]:
@@ -373,7 +373,7 @@ class SidecarFeed:
         found: list[SidecarUpstream | None] = [self._upstream(upstream) for upstream in self._upstreams]
         if self._listeners is not None and not self._listeners.known:
             found.append(None)
-        decided = (
+        ordered_intentions = (
             intentions.memo("by precedence", lambda: by_precedence(intentions.typed(Intention)))
             if intentions.known
             else None
@@ -382,22 +382,22 @@ class SidecarFeed:
         egress_jwts = self._external.jwt_requirements() if self._external is not None else ()
         trust = self._trust.current(external.get("outside") or ())
         return {
-            "self": self._self(bundle) if bundle is not None and self._entries_known else None,
+            "self": self._self_section(bundle) if bundle is not None and self._entries_known else None,
             "leaf": leaf.leaf,
             "roots": _bundle(bundle) if bundle is not None and bundle.roots else None,
             # Withhold intentions until the headers to strip are known: without them, a sidecar denies all calls.
-            "intentions": decided if self._trust.known else None,
-            "jwt_providers": self._providers.of(
+            "intentions": ordered_intentions if self._trust.known else None,
+            "jwt_providers": self._providers.for_requirements(
                 (
-                    *required_by_intentions(decided),
+                    *required_by_intentions(ordered_intentions),
                     *egress_jwts,
                     *(required_by_routes(found) if self._listeners else ()),
                 )
             )
-            if decided is not None
+            if ordered_intentions is not None
             else None,
             "default_allow": self._options.default_allow,
-            "mode": mode_of(self._defaults.row, self._everyone.row) if self._entries_known else None,
+            "mode": mode_of(self._defaults.row, self._proxy_defaults.row) if self._entries_known else None,
             "revocations": revocations.typed(Revocation) if revocations.known else None,
             "limits": rules.limits(service, self._defaults.row) if rules is not None else None,
             "tests": rules.tests(service) if rules is not None else None,
@@ -417,10 +417,10 @@ class SidecarFeed:
         if self._external is None:
             return {}
         rules = self._known_rules
-        services = self._external.services(self._everyone.row, rules) if rules is not None else None
+        services = self._external.services(self._proxy_defaults.row, rules) if rules is not None else None
         return {"hosts": self._external.hosts(), "outside": services}
 
-    def _match(self, side: str) -> dict[str, str]:
+    def _match_params(self, side: str) -> dict[str, str]:
         return {"by": side, "name": self._proxy.destination_service_name, "instance": self._identity.instance}
 
     def _current_upstreams(self) -> list[UpstreamFeed]:
@@ -430,30 +430,30 @@ class SidecarFeed:
                 feed.resolve(None)  # its plan names the mirror targets
             return feeds + self._mirror_targets(*(target for feed in feeds for target in feed.mirror_targets))
         if self._sources is None and any(upstream.destination_port for upstream in self._proxy.upstreams):
-            self._sources = self._held_views.hold("intentions.match", self._match("source"))
+            self._sources = self._view_set.acquire("intentions.match", self._match_params("source"))
         port = self._proxy.local_service_port
-        return self._registered_upstreams.follow(self._proxy.upstreams, port) + self._mirror_targets()
+        return self._registered_upstreams.update(self._proxy.upstreams, port) + self._mirror_targets()
 
-    def _mirror_targets(self, *of_routes: str) -> list[UpstreamFeed]:
+    def _mirror_targets(self, *from_routes: str) -> list[UpstreamFeed]:
         """Return the upstreams that receive mirrored requests, including those to a gateway's external services."""
         services = [self._proxy.destination_service_name]
         if self._external is not None:
             services += filter(self._external.includes, self._rules.tested_services())
         from_entries = (target for service in services for target in self._rules.mirror_targets(service, time.time()))
-        targets = sorted({*from_entries, *of_routes})
+        targets = sorted({*from_entries, *from_routes})
         upstreams = [Upstream(target, upstream_name=f"copies for {target}") for target in targets]
-        return self._mirrors.follow(upstreams, self._proxy.local_service_port)
+        return self._mirrors.update(upstreams, self._proxy.local_service_port)
 
     @property
     def _entries_known(self) -> bool:
-        return self._defaults.known and self._everyone.known and self._mesh.known
+        return self._defaults.known and self._proxy_defaults.known and self._mesh.known
 
-    def _self(self, bundle: CARoots) -> SidecarSelf:
+    def _self_section(self, bundle: CARoots) -> SidecarSelf:
         row, proxy = self._row, self._proxy
-        defaults, everyone = self._defaults.row, self._everyone.row
-        config = own_config(plain_config(proxy.config), defaults, everyone)
-        if everyone and (everyone.get("AccessLogs") or {}).get("Enabled"):
-            config = {**config, "access_logs": everyone["AccessLogs"]}
+        defaults, proxy_defaults = self._defaults.row, self._proxy_defaults.row
+        config = sidecar_config(normalize_config(proxy.config), defaults, proxy_defaults)
+        if proxy_defaults and (proxy_defaults.get("AccessLogs") or {}).get("Enabled"):
+            config = {**config, "access_logs": proxy_defaults["AccessLogs"]}
         return SidecarSelf(
             proxy_id=row.id,
             service=proxy.destination_service_name,
@@ -465,11 +465,11 @@ class SidecarFeed:
             public_port=row.port,
             local_address=proxy.local_service_address or "127.0.0.1",
             local_port=proxy.local_service_port,
-            protocol=protocol_of(proxy.config) or default_protocol(defaults, everyone) or "tcp",
+            protocol=protocol_of(proxy.config) or default_protocol(defaults, proxy_defaults) or "tcp",
             zone=row.locality.get("Zone", "") or row.locality.get("zone", "") or self._options.zone,
             config=config,
             listen_address=listen_address(config, row.address, self._options.address),
-            exposed=exposed_paths(self._exposed, defaults, everyone),
+            exposed=exposed_paths(self._exposed, defaults, proxy_defaults),
             normalization=normalization_of(self._mesh.row),
         )
 
@@ -491,6 +491,6 @@ def _bundle(roots: CARoots) -> tuple[str, ...]:
     return tuple(root.root_cert for root in ordered)
 
 
-def _of_each(services: Iterable[ExternalService] | None, field: str) -> Iterable[Any]:
+def _collect_field(services: Iterable[ExternalService] | None, field: str) -> Iterable[Any]:
     """Return the items in a field of all external services."""
     return chain.from_iterable(map(attrgetter(field), services or ()))

@@ -24,7 +24,7 @@ class SavedService(msgspec.Struct, frozen=True):
     checks: tuple[CheckDefinition, ...] = ()
     token: str = ""
     """See `LocalService.token`."""
-    brought: SidecarOrigin = NO_ORIGIN
+    origin: SidecarOrigin = msgspec.field(default=NO_ORIGIN, name="brought")
 
 
 class SavedCheck(msgspec.Struct, frozen=True):

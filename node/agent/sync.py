@@ -19,10 +19,10 @@ from collections.abc import Callable
 from typing import Any
 
 from node.acl_tokens import using_token
-from node.agent.catalog_rows import node_and_services, plain, same_node, under_name, without_output
+from node.agent.catalog_rows import node_and_services, same_node, with_node_name, without_indexes, without_output
 from node.agent.local import NODE_ITEM, Item, LocalState
 from node.agent.renaming import Renaming
-from node.agent.views import HeldViews, View, Views
+from node.agent.views import View, Views, ViewSet
 from node.backend import Applied, Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.tasks import Tasks
@@ -38,7 +38,7 @@ RETRY_MIN_S, RETRY_MAX_S = 0.5, 3.0
 PUSH_TIMEOUT_S = 10.0
 PAUSE_FACTOR = 20
 """Comparisons use at most 5% of a CPU. With many services each takes longer, so they run less often."""
-LATE_S = 3.0
+SETTLE_S = 3.0
 """This long after the last write, the views reflect every write that changed a row."""
 VERSION_DELAY_S = 5.0
 """How long a new version alone waits to be pushed. If the servers were upgraded at the same time, they raise the
@@ -60,7 +60,7 @@ class AntiEntropy:
         interval_s: float = 60.0,
     ) -> None:
         self._backend, self._local, self._node_row, self._renaming = backend, local, node_row, renaming
-        self._views = HeldViews(views, self._compare_soon)
+        self._views = ViewSet(views, self._compare_soon)
         self._interval_s = interval_s
         self.default_token: Callable[[], str] = lambda: ""
         """Returns the secret that is sent for services that were registered without a token."""
@@ -76,25 +76,25 @@ class AntiEntropy:
         self._health: View | None = None
         self._stop_listening: Callable[[], None] = lambda: None
         self._compare_due = False
-        self._strays_due = True
+        self._prune_due = True
         """Whether the next comparison removes rows not registered here. The first one and the periodic ones do."""
-        self._next_at = 0.0
+        self._next_compare_at = 0.0
         """Loop time of the earliest next comparison."""
         self._adopted = self._muted = False
         self._leaving = False
-        self._has_name = False
+        self._owns_name = False
         """Whether the catalog has no other host under this node's name. Not known before the first comparison."""
-        self.waits_for = ""
+        self.conflicting_host_id = ""
         """Id of the other host that has this node's name."""
         self._pushed_at = float("-inf")
         """Loop time of our latest write."""
-        self._late: asyncio.TimerHandle | None = None
+        self._recompare_timer: asyncio.TimerHandle | None = None
         self._version_push: asyncio.TimerHandle | None = None
 
     async def start(self) -> None:
         """Start watching the catalog and pushing changes."""
-        self._catalog = self._views.hold("catalog.node_rows", {"node": self._local.node})
-        self._health = self._views.hold("health.node", {"node": self._local.node})
+        self._catalog = self._views.acquire("catalog.node_rows", {"node": self._local.node})
+        self._health = self._views.acquire("health.node", {"node": self._local.node})
         self._stop_listening = self._local.listen(self.mark)
         if self._catalog.known and self._health.known:
             self._compare_soon()
@@ -103,7 +103,7 @@ class AntiEntropy:
     async def stop(self) -> None:
         """Stop pushing."""
         self._stop_listening()
-        for timer in (self._retry, self._late, self._version_push):
+        for timer in (self._retry, self._recompare_timer, self._version_push):
             if timer is not None:
                 timer.cancel()
         await self._renaming.stop()
@@ -119,7 +119,7 @@ class AntiEntropy:
             await self._backend.apply(commands.DeregisterNode(node=self._local.node), timeout_s=PUSH_TIMEOUT_S)
         except BaseException:
             self._leaving = False
-            self._kick()
+            self._start_pushes()
             raise
 
     @property
@@ -137,18 +137,18 @@ class AntiEntropy:
         if self._muted:
             return
         if item[0] == "check":
-            item = self._carrier(item)
+            item = self._owning_item(item)
         self._rejections.pop(item, None)
         self._dirty[item] = None
-        self._kick()
+        self._start_pushes()
 
     def compare_now(self) -> None:
         """Compare with the catalog now, remove rows not registered here, and retry rejected items."""
         self._rejections.clear()
-        self._strays_due = True
-        self._compare(late=self._is_late())
+        self._prune_due = True
+        self._compare(is_settled=self._is_settled())
 
-    async def settled(self, item: Item, timeout_s: float) -> NodeError | None:
+    async def wait_for_push(self, item: Item, timeout_s: float) -> NodeError | None:
         """Wait until an item has been pushed, and return the error if the catalog rejected it.
 
         On timeout, return None. The push continues in the background.
@@ -163,7 +163,7 @@ class AntiEntropy:
         except TimeoutError:
             return None
 
-    def _carrier(self, item: Item) -> Item:
+    def _owning_item(self, item: Item) -> Item:
         """Return the item whose push includes this check: its service's, while that is being pushed."""
         check = self._local.checks.get(item[1])
         if check is not None and check.row.service_id:
@@ -172,17 +172,17 @@ class AntiEntropy:
                 return service
         return item
 
-    def _kick(self) -> None:
-        if not (self._has_name or self._renaming.known_as) or self._leaving:
+    def _start_pushes(self) -> None:
+        if not (self._owns_name or self._renaming.old_name) or self._leaving:
             return
         for item in tuple(self._dirty):
             if len(self._in_flight) >= PUSHES_MAX:
                 return
-            if item not in self._in_flight and not self._follows_gateway(item):
+            if item not in self._in_flight and not self._waits_for_gateway(item):
                 del self._dirty[item]
                 self._in_flight[item] = self._tasks.spawn(self._push(item))
 
-    def _follows_gateway(self, item: Item) -> bool:
+    def _waits_for_gateway(self, item: Item) -> bool:
         """Whether this item must wait for its gateway's push. Servers accept it only if the gateway exists."""
         service = self._local.services.get(item[1]) if item[0] == "service" else None
         gateway = self._local.gateway_of(service.row) if service is not None else None
@@ -192,8 +192,8 @@ class AntiEntropy:
         return before in self._dirty or before in self._in_flight
 
     async def _push(self, item: Item) -> None:
-        failed: NodeError | None = None
-        name = self._renaming.known_as or self._local.node
+        rejection: NodeError | None = None
+        name = self._renaming.old_name or self._local.node
         try:
             applied = await self._send(item, name)
             self._pushed_index = max(self._pushed_index, applied.index)
@@ -205,8 +205,8 @@ class AntiEntropy:
                 self._retry_later()
                 return
             # A bad request is as final as a rejection: retrying cannot help.
-            failed = error if isinstance(error, Refused) else Refused(str(error))
-            self._record_rejection(item, failed)
+            rejection = error if isinstance(error, Refused) else Refused(str(error))
+            self._record_rejection(item, rejection)
         except NodeError as error:
             log.info("cannot sync %s %s to the catalog: %s; retrying", *item, error)
             self._dirty[item] = None
@@ -217,8 +217,8 @@ class AntiEntropy:
         if item not in self._dirty:
             for waiter in self._waiters.pop(item, ()):
                 if not waiter.done():
-                    waiter.set_result(failed)
-        self._kick()
+                    waiter.set_result(rejection)
+        self._start_pushes()
 
     def _record_rejection(self, item: Item, error: Refused) -> None:
         """Record a rejection. The item is not pushed again until it changes."""
@@ -232,7 +232,7 @@ class AntiEntropy:
     def _retry_later(self) -> None:
         if self._retry is None or self._retry.when() <= asyncio.get_running_loop().time():
             pause_s = random.uniform(RETRY_MIN_S, RETRY_MAX_S)
-            self._retry = asyncio.get_running_loop().call_later(pause_s, self._kick)
+            self._retry = asyncio.get_running_loop().call_later(pause_s, self._start_pushes)
 
     def _has_other_name(self, name: str) -> bool:
         """Whether the catalog may know this host by another name. If so, start the rename."""
@@ -240,13 +240,13 @@ class AntiEntropy:
             return True  # it was renamed meanwhile
         if self._renaming.done:
             return False
-        self._has_name = False
-        self._renaming.begin(self._resume)
+        self._owns_name = False
+        self._renaming.start(self._resume)
         return True
 
     def _resume(self) -> None:
         """Push under the name that the catalog has for this node, and compare once that is the configured name."""
-        self._kick()
+        self._start_pushes()
         self._compare_soon()
 
     async def _send(self, item: Item, node: str) -> Applied:
@@ -254,7 +254,7 @@ class AntiEntropy:
         kind, name = item
         command: Any
         if kind == "node":
-            command = commands.CatalogRegister(node=self._node_row(), checks=self._first_liveness())
+            command = commands.CatalogRegister(node=self._node_row(), checks=self._initial_liveness_check())
         elif kind == "service" and name in self._local.services:
             command = commands.CatalogRegister(
                 node=self._node_row(),
@@ -270,7 +270,7 @@ class AntiEntropy:
         else:
             command = commands.DeregisterCheck(node=node, check_id=name)
         if node != self._local.node and isinstance(command, commands.CatalogRegister):
-            command = under_name(command, node)
+            command = with_node_name(command, node)
         with using_token(self._token_for(item)):
             return await self._backend.apply(command, timeout_s=PUSH_TIMEOUT_S)
 
@@ -281,7 +281,7 @@ class AntiEntropy:
         service = self._local.services.get(check.row.service_id if check is not None else name)
         return (service.token if service is not None else "") or self.default_token()
 
-    def _first_liveness(self) -> tuple[Check, ...]:
+    def _initial_liveness_check(self) -> tuple[Check, ...]:
         """Return serfHealth if the catalog lacks it. After that the servers set its status."""
         if self._health is not None and any(row.check_id == SERF_HEALTH for row in self._health.typed(Check)):
             return ()
@@ -299,47 +299,48 @@ class AntiEntropy:
         """Compare in a later turn of the loop, when all events of this one have been applied."""
         if not self._compare_due:
             self._compare_due = True
-            asyncio.get_running_loop().call_at(self._next_at, self._compare_due_now)
+            asyncio.get_running_loop().call_at(self._next_compare_at, self._compare_due_now)
 
     def _compare_due_now(self) -> None:
-        began = time.perf_counter()
+        started_at = time.perf_counter()
         self._compare()
-        self._next_at = asyncio.get_running_loop().time() + PAUSE_FACTOR * (time.perf_counter() - began)
+        self._next_compare_at = asyncio.get_running_loop().time() + PAUSE_FACTOR * (time.perf_counter() - started_at)
 
     async def _periodic(self) -> None:
         while True:
             await asyncio.sleep(self._interval_s * random.uniform(0.75, 1.25))
             self.compare_now()
 
-    def _compare(self, *, late: bool = False) -> None:
-        """Mark the items that differ. ``late`` means that no write can be in flight, so outputs are compared too."""
+    def _compare(self, *, is_settled: bool = False) -> None:
+        """Mark the items that differ. ``is_settled`` means that no write can be in flight, so outputs are compared
+        too."""
         self._compare_due = False
         catalog, health = self._catalog, self._health
         if catalog is None or health is None or not (catalog.connected and health.connected):
             return
         if self._renaming.is_due:
-            self._renaming.begin(self._resume)
+            self._renaming.start(self._resume)
             return
         if catalog.index >= self._pushed_index and (other := self._other_host(catalog)) is not None:
-            self._has_name = False
-            self._renaming.begin(self._resume)  # keep the rows under this host's old name current
+            self._owns_name = False
+            self._renaming.start(self._resume)  # keep the rows under this host's old name current
             self._wait_for_name(other, health)
             return
         if not self._adopted:
             self._adopt(health)
-        if not self._has_name:
-            self._has_name, self.waits_for = True, ""
-            self._kick()
+        if not self._owns_name:
+            self._owns_name, self.conflicting_host_id = True, ""
+            self._start_pushes()
         fresh = {
-            view for view in (catalog, health) if late or view.index >= self._pushed_index
+            view for view in (catalog, health) if is_settled or view.index >= self._pushed_index
         }  # the other views do not show our own writes yet: a comparison would undo or repeat them
-        if len(fresh) < 2 and self._late is None:
+        if len(fresh) < 2 and self._recompare_timer is None:
             # Compare again later: after a write that changed no row, no event would trigger a comparison.
-            self._late = asyncio.get_running_loop().call_later(LATE_S, self._compare_late)
+            self._recompare_timer = asyncio.get_running_loop().call_later(SETTLE_S, self._recompare)
         found = self._services_that_differ(catalog) if catalog in fresh else []
         if health in fresh:
-            found += self._checks_that_differ(health, with_output=late)
-        self._strays_due = self._strays_due and len(fresh) < 2
+            found += self._checks_that_differ(health, with_output=is_settled)
+        self._prune_due = self._prune_due and len(fresh) < 2
         for item in found:
             if item not in self._dirty and item not in self._in_flight and item not in self._rejections:
                 self.mark(item)
@@ -354,8 +355,8 @@ class AntiEntropy:
         if any(row.check_id == SERF_HEALTH and row.status == CRITICAL for row in health.typed(Check)):
             log.warning("node %s: the host at %s has failed; this host is replacing it", other.node, other.address)
             self._tasks.spawn(self._remove_other_host())
-        elif self.waits_for != other.id:
-            self.waits_for = other.id
+        elif self.conflicting_host_id != other.id:
+            self.conflicting_host_id = other.id
             log.warning(
                 "node %s: another live host, at %s, has this name, so this agent registers nothing until that host "
                 "fails or leaves; to keep both, rename one of them",
@@ -381,19 +382,19 @@ class AntiEntropy:
         finally:
             self._muted = False
 
-    def _is_late(self) -> bool:
-        return asyncio.get_running_loop().time() >= self._pushed_at + LATE_S
+    def _is_settled(self) -> bool:
+        return asyncio.get_running_loop().time() >= self._pushed_at + SETTLE_S
 
-    def _compare_late(self) -> None:
-        self._late = None
-        self._compare(late=self._is_late())
+    def _recompare(self) -> None:
+        self._recompare_timer = None
+        self._compare(is_settled=self._is_settled())
 
     def _node_is_due(self, node: Node | None) -> bool:
         """Whether to push the node's row now. If only the version differs, the first push is scheduled instead."""
-        own = self._node_row()
-        if node is None or not same_except_version(node, own):
+        local_row = self._node_row()
+        if node is None or not same_except_version(node, local_row):
             return True
-        if same_node(node, own):
+        if same_node(node, local_row):
             return False
         loop = asyncio.get_running_loop()
         if self._version_push is None:
@@ -409,10 +410,10 @@ class AntiEntropy:
             remote = services.get(service_id)
             if remote is not None and service.row.enable_tag_override and remote.tags != service.row.tags:
                 self._local.set_tags(service_id, remote.tags)
-            if remote is None or remote != plain(service.row):
+            if remote is None or remote != without_indexes(service.row):
                 found.append(("service", service_id))
-        if self._strays_due:
-            found.extend(("service", gone) for gone in services if gone not in self._local.services)
+        if self._prune_due:
+            found.extend(("service", stray) for stray in services if stray not in self._local.services)
         return found
 
     def _checks_that_differ(self, health: View, *, with_output: bool) -> list[Item]:
@@ -423,17 +424,17 @@ class AntiEntropy:
         for check_id, check in self._local.checks.items():
             row = checks.get(check_id)
             # A new output alone is not worth a write: it is pushed with the next change or periodic comparison.
-            same = plain if with_output else without_output
-            if row is None or same(row) != same(check.row):
+            normalize = without_indexes if with_output else without_output
+            if row is None or normalize(row) != normalize(check.row):
                 found.append(("check", check_id))
-        if not self._strays_due:
+        if not self._prune_due:
             return found
         # The checks of a service that is not registered here are removed with it.
         found.extend(
-            ("check", gone)
-            for gone, row in checks.items()
-            if gone not in self._local.checks
-            and gone != SERF_HEALTH
+            ("check", stray)
+            for stray, row in checks.items()
+            if stray not in self._local.checks
+            and stray != SERF_HEALTH
             and (not row.service_id or row.service_id in self._local.services)
         )
         return found

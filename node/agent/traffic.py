@@ -18,7 +18,7 @@ from raftstate.model.intention import ENFORCE, MODE_KEY, MODES
 from raftstate.model.plan import Plan, RouterNode, Target
 from raftstate.model.sidecar import Endpoint, settings_of
 
-_OWN_CONFIG = {
+_SIDECAR_FIELDS = {
     "MaxInboundConnections": "max_inbound_connections",
     "LocalConnectTimeoutMs": "local_connect_timeout_ms",
     "LocalRequestTimeoutMs": "local_request_timeout_ms",
@@ -37,20 +37,20 @@ _PASSIVE = {
     "BaseEjectionTime": "base_ejection_time",
 }
 """Fields of entries, and their names in an upstream's ``config``."""
-_TIMES = ("interval", "base_ejection_time")
+_DURATION_KEYS = ("interval", "base_ejection_time")
 Entry = Mapping[str, Any]
 
 
-def own_config(config: dict[str, Any], defaults: Entry | None, proxy_defaults: Entry | None) -> dict[str, Any]:
+def sidecar_config(config: dict[str, Any], defaults: Entry | None, proxy_defaults: Entry | None) -> dict[str, Any]:
     """Return the configuration of a service's own sidecar."""
-    values = {name: defaults[field] for field, name in _OWN_CONFIG.items() if defaults and defaults.get(field)}
-    general = proxy_defaults.get("Config") if proxy_defaults else None
-    return {**plain_config(general or {}), **values, **config}
+    values = {name: defaults[field] for field, name in _SIDECAR_FIELDS.items() if defaults and defaults.get(field)}
+    global_config = proxy_defaults.get("Config") if proxy_defaults else None
+    return {**normalize_config(global_config or {}), **values, **config}
 
 
 def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None) -> dict[str, Any]:
     """Return the configuration of an upstream to ``service``. ``defaults`` is the caller's ``service-defaults``."""
-    config = plain_config(config)
+    config = normalize_config(config)
     parts = defaults.get("UpstreamConfig") if defaults else None
     if not isinstance(parts, Mapping):
         return config
@@ -74,7 +74,7 @@ def upstream_overrides(defaults: Entry | None) -> dict[str, dict[str, Any]]:
     return found
 
 
-def plain_config(config: Mapping[str, Any]) -> dict[str, Any]:
+def normalize_config(config: Mapping[str, Any]) -> dict[str, Any]:
     """Normalize a registered configuration, which Consul also decodes loosely.
 
     Single-item lists from HCL blocks become objects, names become lower case, and numeric strings become numbers.
@@ -84,17 +84,17 @@ def plain_config(config: Mapping[str, Any]) -> dict[str, Any]:
         if isinstance(value, list) and len(value) == 1 and isinstance(value[0], Mapping):
             value = value[0]
         if isinstance(value, Mapping):
-            value = plain_config(value)
-        elif isinstance(value, str) and value.isascii() and value.isdigit() and name not in _TIMES:
+            value = normalize_config(value)
+        elif isinstance(value, str) and value.isascii() and value.isdigit() and name not in _DURATION_KEYS:
             value = int(value)
         found[name] = value
     return found
 
 
-def _merged(below: dict[str, Any], above: dict[str, Any]) -> dict[str, Any]:
-    merged = {**below, **above}
-    if isinstance(below.get("limits"), dict) and isinstance(above.get("limits"), dict):
-        merged["limits"] = {**below["limits"], **above["limits"]}
+def _merged(base: dict[str, Any], override: dict[str, Any]) -> dict[str, Any]:
+    merged = {**base, **override}
+    if isinstance(base.get("limits"), dict) and isinstance(override.get("limits"), dict):
+        merged["limits"] = {**base["limits"], **override["limits"]}
     return merged
 
 
@@ -126,8 +126,8 @@ def protocol_of(config: Mapping[str, Any]) -> str:
 
 def default_protocol(defaults: Entry | None, proxy_defaults: Entry | None) -> str:
     """Return a service's protocol from ``service-defaults``, else from ``proxy-defaults``."""
-    general = proxy_defaults.get("Config") if proxy_defaults else None
-    return protocol_of(defaults or {}) or protocol_of(general if isinstance(general, Mapping) else {})
+    global_config = proxy_defaults.get("Config") if proxy_defaults else None
+    return protocol_of(defaults or {}) or protocol_of(global_config if isinstance(global_config, Mapping) else {})
 
 
 def mode_of(defaults: Entry | None, proxy_defaults: Entry | None) -> str:
@@ -159,16 +159,16 @@ def upstream_protocol(config: Mapping[str, Any], instances: str, plan: Plan) -> 
     return (plan.protocol if routes else "") or protocol_of(config) or instances or plan.protocol or "tcp"
 
 
-def endpoint_of(row: InstanceHealth, target: Target | None = None, wanted: str = "") -> Endpoint:
+def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: str = "") -> Endpoint:
     """Convert an instance to an endpoint for a sidecar.
 
-    ``wanted`` is the destination service, which may be behind a terminating gateway. Raises
+    ``destination`` is the destination service, which may be behind a terminating gateway. Raises
     :class:`raftstate.model.filter.BadFilter` for a subset behind a gateway.
     """
     service, proxy = row.service, row.service.proxy
     status = row.status()
     served = proxy.destination_service_name if proxy is not None else service.service
-    is_gateway = bool(wanted) and served != wanted and served.lower() != wanted.lower()
+    is_gateway = bool(destination) and served != destination and served.lower() != destination.lower()
     if is_gateway and target is not None and target.filter:
         raise BadFilter(
             f"the terminating gateway {served} does not support subsets; register each subset as a separate service"
@@ -177,7 +177,7 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, wanted: str =
         node=service.node,
         address=row.dial_address(),
         port=service.port,
-        service=wanted if is_gateway else served,
+        service=destination if is_gateway else served,
         gateway=served if is_gateway else "",
         service_id=proxy.destination_service_id if proxy is not None else service.id,
         weight=service.weights.warning if status == WARNING else service.weights.passing,
@@ -191,8 +191,8 @@ def selector(target: Target) -> Callable[[InstanceHealth], bool]:
     """Return a predicate for a target's instances. Raises :class:`raftstate.model.filter.BadFilter`."""
     if not target.filter:
         return lambda row: True
-    holds = compile_filter(target.filter)
-    return lambda row: bool(holds(msgspec.to_builtins(row)))
+    predicate = compile_filter(target.filter)
+    return lambda row: bool(predicate(msgspec.to_builtins(row)))
 
 
 def endpoint_sort_key(endpoint: Endpoint) -> tuple[str, str, int]:
@@ -201,11 +201,11 @@ def endpoint_sort_key(endpoint: Endpoint) -> tuple[str, str, int]:
 
 
 def endpoints_of(
-    rows: Iterable[InstanceHealth], target: Target | None = None, wanted: str = ""
+    rows: Iterable[InstanceHealth], target: Target | None = None, destination: str = ""
 ) -> tuple[Endpoint, ...]:
-    """Return the instances of a service, or of one target of it. ``wanted`` as for :func:`endpoint_of`. Raises
+    """Return the instances of a service, or of one target of it. ``destination`` as for :func:`endpoint_of`. Raises
     :class:`raftstate.model.filter.BadFilter`."""
-    wanted = wanted or (target.service if target is not None else "")
-    belongs = selector(target) if target is not None else None
-    found = [(endpoint_of(row, target, wanted), row) for row in rows]  # raises for a subset behind a gateway
-    return tuple(sorted([item for item, row in found if belongs is None or belongs(row)], key=endpoint_sort_key))
+    destination = destination or (target.service if target is not None else "")
+    matches = selector(target) if target is not None else None
+    found = [(endpoint_of(row, target, destination), row) for row in rows]  # raises for a subset behind a gateway
+    return tuple(sorted([item for item, row in found if matches is None or matches(row)], key=endpoint_sort_key))

@@ -18,7 +18,7 @@ from node.agent.traffic import (
     upstream_protocol,
 )
 from node.agent.upstreams import Resolution, resolve
-from node.agent.views import HeldViews, View
+from node.agent.views import View, ViewSet
 from proxy.authz import compile_policy
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import CatalogService, ServiceInstance, Upstream
@@ -32,27 +32,27 @@ class UpstreamFeed:
     """One upstream, with the views that resolve it to a service and the views of that service."""
 
     def __init__(
-        self, upstream: Upstream, source: Identity, app_port: int, options: AgentOptions, held: HeldViews
+        self, upstream: Upstream, source: Identity, app_port: int, options: AgentOptions, view_set: ViewSet
     ) -> None:
         """``source`` is the sidecar's identity, and ``app_port`` is the port of its app."""
         self._upstream, self._source, self._app_port = upstream, source, app_port
         self.listener: GatewayListener | None = None
         """Set if the upstream represents a gateway's listener."""
-        self._options, self._held_views = options, held
-        self._named: View | None = None
+        self._options, self._view_set = options, view_set
+        self._by_name: View | None = None
         self._proxies: View | None = None
         """The proxies that serve this name. An external service may have a gateway but no catalog instance."""
         self._on_port: View | None = None
         name = upstream.destination_name or upstream.upstream_name
         if not upstream.destination_name or upstream.destination_port:
-            self._named = held.hold("catalog.service", {"service": name})
-            self._proxies = held.hold("health.connect", {"service": name})
+            self._by_name = view_set.acquire("catalog.service", {"service": name})
+            self._proxies = view_set.acquire("health.connect", {"service": name})
         if upstream.destination_port:
-            self._on_port = held.hold("catalog.services_by_port", {"port": upstream.destination_port})
+            self._on_port = view_set.acquire("catalog.services_by_port", {"port": upstream.destination_port})
         self._resolution = Resolution()
         self._chain: PlanView | None = None
         """The traffic plan (compiled discovery chain) of the service that the upstream resolves to."""
-        self._instances = PlanInstances(held)
+        self._instances = PlanInstances(view_set)
 
     @property
     def name(self) -> str:
@@ -65,7 +65,7 @@ class UpstreamFeed:
         plan = self._chain.plan(flat=False) if self._chain is not None else None
         return plan.mirror_targets if plan is not None else ()
 
-    def use(self, upstream: Upstream, app_port: int) -> None:
+    def update_settings(self, upstream: Upstream, app_port: int) -> None:
         """Update what can change while the destination stays the same: the listener, settings and app port."""
         self._upstream, self._app_port = upstream, app_port
 
@@ -79,16 +79,16 @@ class UpstreamFeed:
         ``sources`` holds the intentions with this sidecar as their source, if an upstream is specified by port.
         """
         upstream = self._upstream
-        awaited = (self._named, self._proxies, self._on_port, sources if upstream.destination_port else None)
+        awaited = (self._by_name, self._proxies, self._on_port, sources if upstream.destination_port else None)
         if any(view is not None and not view.known for view in awaited):
             return False
         resolution = self._resolution_with(sources)
         if resolution != self._resolution or (self._chain is None and resolution.service):
-            self._leave()
+            self._release_plan()
             if resolution.service and not resolution.loopback_port:
                 params = {"service": resolution.service, "datacenter": self._options.datacenter}
                 query = "gateway.plan" if is_listener(resolution.service) else "discovery.chain"
-                self._chain = PlanView(self._held_views.hold(query, params))
+                self._chain = PlanView(self._view_set.acquire(query, params))
                 self._instances.prefetch(resolution.service)
         self._resolution = resolution
         return True
@@ -101,7 +101,7 @@ class UpstreamFeed:
         """
         upstream = self._upstream
         resolution = self._resolution
-        built = SidecarUpstream(
+        result = SidecarUpstream(
             name=self.name,
             service=resolution.service,
             bind_address=upstream.bind_address,
@@ -115,48 +115,50 @@ class UpstreamFeed:
             overrides=upstream_overrides(defaults) if self.listener is not None else {},
         )
         if self._chain is None:
-            return built
+            return result
         plan = self._chain.plan(flat=flat)
-        if plan is None or not self._instances.follow(plan.targets):
+        if plan is None or not self._instances.update(plan.targets):
             return None
-        built = self._planned(plan, built)
-        return msgspec.structs.replace(built, deregistered=self._instances.deregistered(routed=not built.error))
+        result = self._with_plan(plan, result)
+        return msgspec.structs.replace(result, deregistered=self._instances.deregistered(routed=not result.error))
 
-    def _planned(self, plan: Plan, built: SidecarUpstream) -> SidecarUpstream:
+    def _with_plan(self, plan: Plan, result: SidecarUpstream) -> SidecarUpstream:
         """Return the upstream with its service's plan and instances."""
         instances = self._instances
         if plan.error:
-            return msgspec.structs.replace(built, error=plan.error)
+            return msgspec.structs.replace(result, error=plan.error)
         if instances.bad_filter:
-            text = f"a subset of {built.service!r} has no instances: {instances.bad_filter}"
-            return msgspec.structs.replace(built, error=text)
-        protocol = upstream_protocol(built.config, instances.protocol, plan)
+            text = f"a subset of {result.service!r} has no instances: {instances.bad_filter}"
+            return msgspec.structs.replace(result, error=text)
+        protocol = upstream_protocol(result.config, instances.protocol, plan)
         if plan.default:
             (endpoints,) = instances.endpoints.values()
-            return msgspec.structs.replace(built, protocol=protocol, endpoints=endpoints)
+            return msgspec.structs.replace(result, protocol=protocol, endpoints=endpoints)
         if self.listener is not None:
             plan = msgspec.structs.replace(plan, targets=instances.targets)
-        return msgspec.structs.replace(built, protocol=protocol, plan=plan, targets=instances.endpoints)
+        return msgspec.structs.replace(result, protocol=protocol, plan=plan, targets=instances.endpoints)
 
     def close(self) -> None:
         """Release all views."""
-        self._leave()
-        for view in (self._named, self._proxies, self._on_port):
+        self._release_plan()
+        for view in (self._by_name, self._proxies, self._on_port):
             if view is not None:
-                self._held_views.release(view)
+                self._view_set.release(view)
 
-    def _leave(self) -> None:
+    def _release_plan(self) -> None:
         if self._chain is not None:
-            self._held_views.release(self._chain.view)
+            self._view_set.release(self._chain.view)
         self._chain = None
         self._instances.close()
-        self._instances = PlanInstances(self._held_views)
+        self._instances = PlanInstances(self._view_set)
 
     def _resolution_with(self, sources: View | None) -> Resolution:
         upstream = self._upstream
-        named = {row.service_name for row in self._named.typed(CatalogService)} if self._named is not None else set()
+        names = (
+            {row.service_name for row in self._by_name.typed(CatalogService)} if self._by_name is not None else set()
+        )
         if self._proxies is not None and self._proxies.rows:
-            named.add(upstream.destination_name or upstream.upstream_name)
+            names.add(upstream.destination_name or upstream.upstream_name)
         on_port = self._on_port.typed(ServiceInstance) if self._on_port is not None else ()
         if sources is None:
             policy = compile_policy((), self._options.default_allow)
@@ -164,31 +166,31 @@ class UpstreamFeed:
             policy = sources.memo(
                 "policy", lambda: compile_policy(sources.typed(Intention), self._options.default_allow)
             )
-        return resolve(upstream, self._source, self._app_port, named, on_port, policy)
+        return resolve(upstream, self._source, self._app_port, names, on_port, policy)
 
 
 class UpstreamSet:
     """One feed per registered upstream. An upstream keeps its feed while its destination is unchanged."""
 
-    def __init__(self, make: Callable[[Upstream], UpstreamFeed]) -> None:
-        self._make = make
+    def __init__(self, new_feed: Callable[[Upstream], UpstreamFeed]) -> None:
+        self._new_feed = new_feed
         self._feeds: dict[tuple[str, int, str, int], UpstreamFeed] = {}
 
-    def follow(self, wanted: Iterable[Upstream], app_port: int) -> list[UpstreamFeed]:
+    def update(self, upstreams: Iterable[Upstream], app_port: int) -> list[UpstreamFeed]:
         """Return the feeds of these upstreams, and close all others. ``app_port`` is the app's port."""
         before, self._feeds = self._feeds, {}
-        same = Counter[tuple[str, int, str]]()
-        for item in wanted:
+        occurrences = Counter[tuple[str, int, str]]()
+        for item in upstreams:
             destination = item.destination_name, item.destination_port, item.upstream_name
-            same[destination] += 1
-            key = (*destination, same[destination])
-            feed = self._feeds[key] = before.pop(key) if key in before else self._make(item)
-            feed.use(item, app_port)
+            occurrences[destination] += 1
+            key = (*destination, occurrences[destination])
+            feed = self._feeds[key] = before.pop(key) if key in before else self._new_feed(item)
+            feed.update_settings(item, app_port)
         for feed in before.values():
             feed.close()
         return self.feeds
 
     @property
     def feeds(self) -> list[UpstreamFeed]:
-        """The feeds from the last call to `follow`."""
+        """The feeds from the last call to `update`."""
         return list(self._feeds.values())

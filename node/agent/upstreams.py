@@ -59,20 +59,20 @@ def _by_port(label: str, port: int, source: Identity, rows: list[ServiceInstance
     )
     if len(reachable) == 1:
         return Resolution(service=reachable[0])
-    who = source.instance or source.service
+    caller = source.instance or source.service
     if reachable:
-        several = ", ".join(reachable)
+        names = ", ".join(reachable)
         return Resolution(
             error=(
-                f"upstream {label!r}: {who} may reach several services on port {port}: {several}; "
+                f"upstream {label!r}: {caller} may reach several services on port {port}: {names}; "
                 f"specify one, such as {label}={reachable[0]}:{port}"
             )
         )
     if found:
         return Resolution(
             error=(
-                f"upstream {label!r}: port {port} belongs to {', '.join(found)}, but no intention lets {who} "
-                f"reach it; create one: lictor intentions create -from {who} -to {found[0]}"
+                f"upstream {label!r}: port {port} belongs to {', '.join(found)}, but no intention lets {caller} "
+                f"reach it; create one: lictor intentions create -from {caller} -to {found[0]}"
             ),
             denied=found[0],
         )

@@ -1,7 +1,7 @@
 """Views: query results kept current by a stream from the servers, and shared by all readers on this node.
 
-A view is kept while it has a holder, and for :data:`IDLE_S` afterwards. While no server can be reached it keeps its
-last rows. Listeners are called on the event loop after each change, one after the other; they must not block.
+A view is kept while it is in use, and for :data:`IDLE_TIMEOUT_S` afterwards. While no server can be reached it keeps
+its last rows. Listeners are called on the event loop after each change, one after the other; they must not block.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from node.verbs import A, Verb, ask
 
 log = logging.getLogger("lictor.agent.views")
 
-IDLE_S = 60.0
-"""How long a view without a holder is kept for the next reader."""
-RETRY_PAUSE_S = 0.5
-OLDER_QUERIES = {"gateway.plan": "discovery.chain"}
+IDLE_TIMEOUT_S = 60.0
+"""How long an unused view is kept for the next reader."""
+RETRY_DELAY_S = 0.5
+FALLBACK_QUERIES = {"gateway.plan": "discovery.chain"}
 """Fallbacks for queries that 0.3.0 servers do not support. Each has the same parameters and equivalent rows."""
 OPTIONAL_QUERIES = frozenset({"gateway.trust"})
 """Unsupported queries that have no fallback. Their views keep their current rows, initially none."""
-OLDER_QUERY_S = 60.0
+UNSUPPORTED_RETRY_S = 60.0
 """Delay before retrying a query that a server did not support."""
 T = TypeVar("T")
 
@@ -44,19 +44,19 @@ class View(Observable):
         self.rows: Rows = {}
         self.index = 0
         self.connected = False
-        self.holders = 0
-        self._typed: dict[Any, tuple[int, Any]] = {}
+        self.refcount = 0
+        self._memos: dict[Any, tuple[int, Any]] = {}
         self._mapped: dict[Any, dict[str, Any]] = {}
         self._stale: dict[Any, set[str]] = {}
         """For each name in ``_mapped``, the keys of the rows that changed since it was computed."""
         self._revision = 0
-        self.followed = True
-        """False once the view has expired for lack of holders. Its rows are then no longer updated."""
+        self.is_live = True
+        """False once the view has expired because it was unused. Its rows are then no longer updated."""
 
     def unchanged(self) -> Callable[[], bool]:
         """Return a function that tests whether the view is still live and unchanged since this call."""
         revision = self._revision
-        return lambda: self._revision == revision and self.followed
+        return lambda: self._revision == revision and self.is_live
 
     @property
     def known(self) -> bool:
@@ -84,32 +84,32 @@ class View(Observable):
         """Return the rows as model values, by key."""
         return self.mapped(("by key", kind), lambda key, row: _typed(row, kind))
 
-    def mapped(self, name: Any, make: Callable[[str, Any], T]) -> dict[str, T]:
-        """Return ``make(key, row)`` for each row, by key in the query's order.
+    def mapped(self, name: Any, compute: Callable[[str, Any], T]) -> dict[str, T]:
+        """Return ``compute(key, row)`` for each row, by key in the query's order.
 
-        The results are kept under ``name``: ``make`` is called only for rows that have changed.
+        The results are kept under ``name``: ``compute`` is called only for rows that have changed.
         """
         existing, stale = self._mapped.get(name), self._stale.get(name)
         if existing is None or stale is None:
-            existing = {key: make(key, row) for key, row in self.rows.items()}
+            existing = {key: compute(key, row) for key, row in self.rows.items()}
         elif stale:
             rows = self.rows
-            stay = all(key in existing and key in rows for key in stale)
-            existing = existing | {key: make(key, rows[key]) for key in stale if key in rows}
-            if not stay:  # rows were added or removed, so restore the query's order
+            same_keys = all(key in existing and key in rows for key in stale)
+            existing = existing | {key: compute(key, rows[key]) for key in stale if key in rows}
+            if not same_keys:  # rows were added or removed, so restore the query's order
                 existing = dict(zip(rows, map(existing.__getitem__, rows), strict=True))
         self._mapped[name], self._stale[name] = existing, set()
         return cast("dict[str, T]", existing)
 
-    def memo(self, key: Any, make: Callable[[], T]) -> T:
-        """Return the result of ``make``, computed once for each change of the view."""
-        existing = self._typed.get(key)
+    def memo(self, key: Any, compute: Callable[[], T]) -> T:
+        """Return the result of ``compute``, computed once for each change of the view."""
+        existing = self._memos.get(key)
         if existing is None or existing[0] != self._revision:
-            existing = (self._revision, make())
-            self._typed[key] = existing
+            existing = (self._revision, compute())
+            self._memos[key] = existing
         return cast(T, existing[1])
 
-    def take(self, event: ViewEvent) -> None:
+    def apply(self, event: ViewEvent) -> None:
         """Apply one event of the stream, and notify waiters and listeners."""
         rows = merge(self.rows, event)
         changed = not self.known or not event.reset or rows != self.rows
@@ -118,7 +118,7 @@ class View(Observable):
         self.index = max(self.index, event.index, 1)
         if changed:
             self._revision += 1
-            self._typed.clear()
+            self._memos.clear()
             if event.reset:
                 self._stale.clear()
             for stale in self._stale.values():
@@ -135,7 +135,7 @@ def _typed(row: Any, kind: type[T]) -> T:
 class Views:
     """All views of this node."""
 
-    def __init__(self, backend: Backend, *, idle_s: float = IDLE_S) -> None:
+    def __init__(self, backend: Backend, *, idle_s: float = IDLE_TIMEOUT_S) -> None:
         self._backend, self._idle_s = backend, idle_s
         self._views: dict[str, tuple[View, asyncio.Task[Any]]] = {}
         self._expiry: dict[str, asyncio.TimerHandle] = {}
@@ -156,24 +156,24 @@ class Views:
         existing = self._views.get(key)
         if existing is None:
             view = View(name, params or {})
-            existing = (view, self._tasks.spawn(self._follow(view)))
+            existing = (view, self._tasks.spawn(self._watch(view)))
             self._views[key] = existing
-        existing[0].holders += 1
+        existing[0].refcount += 1
         return existing[0]
 
     def release(self, view: View) -> None:
         """Release a view from :meth:`acquire`."""
-        view.holders -= 1
+        view.refcount -= 1
         key = canonical(view.name, view.params)
         existing = self._views.get(key)
-        if view.holders == 0 and existing is not None and existing[0] is view:
+        if view.refcount == 0 and existing is not None and existing[0] is view:
             self._expiry[key] = asyncio.get_running_loop().call_later(self._idle_s, self._expire, key)
 
     @asynccontextmanager
-    async def holding(
+    async def acquired(
         self, name: str, params: Mapping[str, Any] | None = None, *, timeout_s: float = 5.0
     ) -> AsyncIterator[View]:
-        """Hold a view with rows. Raises :class:`node.errors.NodeError` when none arrive in time."""
+        """Acquire a view and wait for its rows. Raises :class:`node.errors.NodeError` when none arrive in time."""
         view = self.acquire(name, params)
         try:
             if not await view.ready(timeout_s):
@@ -193,41 +193,41 @@ class Views:
     def _expire(self, key: str) -> None:
         self._expiry.pop(key, None)
         existing = self._views.get(key)
-        if existing is not None and existing[0].holders == 0:
+        if existing is not None and existing[0].refcount == 0:
             del self._views[key]
-            existing[0].followed = False
+            existing[0].is_live = False
             existing[1].cancel()
 
-    async def _follow(self, view: View) -> None:
+    async def _watch(self, view: View) -> None:
         while True:
             try:
-                await self._follow_newest(view)
+                await self._subscribe_with_fallback(view)
             except NodeError as error:
                 log.warning("view %s %s: %s; keeping the last known data and retrying", view.name, view.params, error)
             view.connected = False
-            await asyncio.sleep(RETRY_PAUSE_S)
+            await asyncio.sleep(RETRY_DELAY_S)
 
-    async def _follow_newest(self, view: View) -> None:
+    async def _subscribe_with_fallback(self, view: View) -> None:
         try:
             await self._subscribe(view, view.name)
         except BadRequest:
             if view.name in OPTIONAL_QUERIES:
                 if not view.known:
-                    view.take(ViewEvent(0, True, {}))
-                await asyncio.sleep(OLDER_QUERY_S)
+                    view.apply(ViewEvent(0, True, {}))
+                await asyncio.sleep(UNSUPPORTED_RETRY_S)
                 return
-            if view.name not in OLDER_QUERIES:
+            if view.name not in FALLBACK_QUERIES:
                 raise
             with suppress(TimeoutError):
-                async with asyncio.timeout(OLDER_QUERY_S):
-                    await self._subscribe(view, OLDER_QUERIES[view.name])
+                async with asyncio.timeout(UNSUPPORTED_RETRY_S):
+                    await self._subscribe(view, FALLBACK_QUERIES[view.name])
 
     async def _subscribe(self, view: View, query: str) -> None:
         # Closing the generator at once ends the stream on the server.
         async with aclosing(cast("Any", self._backend.subscribe(query, view.params))) as stream:
             async for event in stream:
                 view.connected = True
-                view.take(event)
+                view.apply(event)
 
 
 class ViewSource(Protocol):
@@ -240,29 +240,29 @@ class ViewSource(Protocol):
         """Release a view from :meth:`acquire`."""
 
 
-class HeldViews:
-    """The views that one reader holds; ``listener`` is called after each change of one."""
+class ViewSet:
+    """The views that one reader has acquired; ``listener`` is called after each change of one."""
 
     def __init__(self, views: ViewSource, listener: Callable[[], None]) -> None:
         self._views, self._listener = views, listener
-        self._held: dict[View, list[Callable[[], None]]] = {}
-        """One unsubscribe function for each hold on a view."""
+        self._unsubscribers: dict[View, list[Callable[[], None]]] = {}
+        """One unsubscribe function for each time that a view was acquired."""
 
-    def hold(self, name: str, params: dict[str, Any] | None = None) -> View:
-        """Watch a query. A view that is held twice must be released twice."""
+    def acquire(self, name: str, params: dict[str, Any] | None = None) -> View:
+        """Watch a query. A view that is acquired twice must be released twice."""
         view = self._views.acquire(name, params)
-        self._held.setdefault(view, []).append(view.listen(self._listener))
+        self._unsubscribers.setdefault(view, []).append(view.listen(self._listener))
         return view
 
     def release(self, view: View) -> None:
         """Stop watching a view."""
-        if stops := self._held.get(view):
-            stops.pop()()
-            if not stops:
-                del self._held[view]
+        if unsubscribers := self._unsubscribers.get(view):
+            unsubscribers.pop()()
+            if not unsubscribers:
+                del self._unsubscribers[view]
             self._views.release(view)
 
     def release_all(self) -> None:
         """Stop watching all views."""
-        while self._held:
-            self.release(next(reversed(self._held)))
+        while self._unsubscribers:
+            self.release(next(reversed(self._unsubscribers)))

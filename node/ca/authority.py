@@ -17,9 +17,9 @@ import msgspec
 from cryptography import x509
 
 from node.backend import Applied
-from node.ca.policy import LeafRequest, authorize, bounded_ttl_s, parse_csr
+from node.ca.policy import LeafRequest, authorize, clamp_ttl_s, parse_csr
 from node.ca.sealing import seal, unseal
-from node.ca.signing import Signer, cross_sign, make_root, new_key, rfc3339, sign_leaf
+from node.ca.signing import Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
 from node.errors import NoLeader, Refused
 from node.host.x509_parts import key_pem
 from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certified_hosts, ingress_names
@@ -48,8 +48,8 @@ class Apply(Protocol):
         """Write through the leader."""
 
 
-class Authority:
-    """The mesh CA. `ask(name, params)` reads this server's state, `apply` writes through the leader."""
+class MeshCa:
+    """The mesh CA. `run_query(name, params)` reads this server's state, `apply` writes through the leader."""
 
     def __init__(
         self,
@@ -58,7 +58,7 @@ class Authority:
         trust_domain: str,
         cluster_key: bytes,
         leaf_ttl_s: float,
-        ask: Callable[[str, Mapping[str, Any]], Any],
+        run_query: Callable[[str, Mapping[str, Any]], Any],
         instance_of: Callable[[str, str], ServiceInstance | None],
         apply: Apply,
         domains: Iterable[str] = (),
@@ -67,18 +67,18 @@ class Authority:
         self._domains = tuple(dict.fromkeys(filter(None, (CONSUL_DOMAIN, *domains))))
         self._datacenter, self._trust_domain, self._leaf_ttl_s = datacenter, trust_domain, leaf_ttl_s
         self._cluster_key = cluster_key
-        self._ask, self._instance_of, self._apply = ask, instance_of, apply
+        self._run_query, self._instance_of, self._apply = run_query, instance_of, apply
         self._signer: Signer | None = None
-        self._changing = asyncio.Lock()
+        self._roots_lock = asyncio.Lock()
 
     # -- replicated state --------------------------------------------------------------------------------------------
 
     def _config(self) -> CAConfig | None:
-        config: CAConfig | None = self._ask("connect.ca_config", {}).value
+        config: CAConfig | None = self._run_query("connect.ca_config", {}).value
         return config if config is not None and config.trust_domain else None
 
     def _roots(self) -> CARoots:
-        roots: CARoots = self._ask("connect.roots", {}).value
+        roots: CARoots = self._run_query("connect.roots", {}).value
         return roots
 
     def leaf_ttl_s(self) -> float:
@@ -86,7 +86,7 @@ class Authority:
         config = self._config()
         text = config.config.get("LeafCertTTL") if config is not None else None
         try:
-            return bounded_ttl_s(parse_duration_s(text)) if text else self._leaf_ttl_s
+            return clamp_ttl_s(parse_duration_s(text)) if text else self._leaf_ttl_s
         except ValueError:
             return self._leaf_ttl_s
 
@@ -107,7 +107,7 @@ class Authority:
         if active is None:
             raise NoLeader("the certificate authority has no root yet: try again in a moment")
         if self._signer is None or self._signer.root != active:
-            material: SigningMaterial = self._ask("internal.ca_signing_material", {}).value
+            material: SigningMaterial = self._run_query("internal.ca_signing_material", {}).value
             self._signer = Signer.load(active, unseal(material.sealed_key, self._cluster_key, active.id))
         return self._signer
 
@@ -124,7 +124,7 @@ class Authority:
 
     async def ensure_root(self) -> None:
         """Create the trust domain and the first root if they do not exist. Each new leader calls it."""
-        async with self._changing:
+        async with self._roots_lock:
             if self._config() is None:
                 domain = self._trust_domain or f"{uuid.uuid4()}.consul"
                 config = {
@@ -134,7 +134,7 @@ class Authority:
                     "PrivateKeyType": "ec",
                     "PrivateKeyBits": 256,
                 }
-                stored = self._ask("connect.ca_config", {}).value
+                stored = self._run_query("connect.ca_config", {}).value
                 index = stored.modify_index if isinstance(stored, CAConfig) else 0
                 (await self._apply(SetCAConfig(config=config, trust_domain=domain, cas_index=index))).unwrap()
             if any(root.active for root in self._roots().roots):
@@ -148,7 +148,7 @@ class Authority:
         The old root stays trusted until the last leaf that it signed has expired. The call is idempotent for the same
         `request_id`. Raises Refused if another rotation came first.
         """
-        async with self._changing:
+        async with self._roots_lock:
             root = await self._add_root(self._active_signer(), request_id)
             log.warning(
                 "ca: rotated to root %s; the old root stays trusted until its leaf certificates have expired", root.id
@@ -158,10 +158,10 @@ class Authority:
     async def _add_root(self, old: Signer | None, request_id: str | None = None) -> CARoot:
         trust_domain = self._roots().trust_domain
         now, key = utc_now(), new_key()
-        root = make_root(trust_domain, key, now)
+        root = create_root(trust_domain, key, now)
         if old is not None:
-            crossed = cross_sign(root, old, trust_domain, now)
-            root = msgspec.structs.replace(root, intermediate_certs=(crossed,))
+            cross_signed = cross_sign(root, old, trust_domain, now)
+            root = msgspec.structs.replace(root, intermediate_certs=(cross_signed,))
         command = AddCARoot(
             root=root,
             sealed_key=seal(key_pem(key), self._cluster_key, root.id),
@@ -170,8 +170,8 @@ class Authority:
         )
         (await self._apply(command, request_id=request_id)).unwrap()
         roots = self._roots().roots
-        built = next((stored for stored in roots if stored.id == root.id), None)
-        return built or next((stored for stored in roots if stored.active), root)
+        added = next((stored for stored in roots if stored.id == root.id), None)
+        return added or next((stored for stored in roots if stored.active), root)
 
     async def retire_old_roots(self) -> None:
         """Remove roots whose leaves have all expired. The leader calls it from time to time."""
@@ -196,7 +196,7 @@ class Authority:
         """
         signer = self._active_signer()
         roots = self._roots()
-        revocations: tuple[Revocation, ...] = tuple(self._ask("connect.revocations", {}).value)
+        revocations: tuple[Revocation, ...] = tuple(self._run_query("connect.revocations", {}).value)
         registered = self._instance_of(node, instance) if instance else None
         plan = authorize(
             parse_csr(csr_pem),
@@ -205,7 +205,7 @@ class Authority:
             datacenter=self._datacenter,
             registered_service=registered.service if registered is not None else None,
             revocations=revocations,
-            neighbours=() if instance else self._instances(node, service),
+            local_instances=() if instance else self._instances(node, service),
         )
         if registered is not None and registered.kind in GATEWAYS:
             plan = replace(plan, hosts=self._hosts_of(service))
@@ -219,18 +219,19 @@ class Authority:
     def _hosts_of(self, gateway: str) -> tuple[str, ...]:
         """Return the host names of a gateway whose ``ingress-gateway`` entry enables TLS. They come only from the
         entry, so an agent cannot request others."""
-        newer, older = (
-            self._ask("config.get", {"kind": kind, "name": gateway}).value for kind in (API_GATEWAY.name, INGRESS)
+        api_gateway, ingress_gateway = (
+            self._run_query("config.get", {"kind": kind, "name": gateway}).value
+            for kind in (API_GATEWAY.name, INGRESS)
         )
-        hosts = certified_hosts(older) if older is not None and newer is None else None
+        hosts = certified_hosts(ingress_gateway) if ingress_gateway is not None and api_gateway is None else None
         if hosts is None:
             return ()
-        patterns = (name for domain in self._domains for name in ingress_names(domain, self._datacenter))
-        return tuple(dict.fromkeys((*hosts, *patterns)))
+        wildcards = (name for domain in self._domains for name in ingress_names(domain, self._datacenter))
+        return tuple(dict.fromkeys((*hosts, *wildcards)))
 
     def _instances(self, node: str, service: str) -> list[str]:
         """Return the ids of a service's instances on a node."""
-        existing: CatalogNode | None = self._ask("catalog.node", {"node": node}).value
+        existing: CatalogNode | None = self._run_query("catalog.node", {"node": node}).value
         return (
             [row.id for row in existing.services.values() if row.service == service] if existing is not None else []
         )

@@ -23,7 +23,7 @@ CSR_BYTES_MAX = 16 * 1024
 NAME_BYTES_MAX = 255
 
 
-class LeafRefused(Refused):
+class LeafRejected(Refused):
     """A leaf request was rejected; the message names the violated rule."""
 
     def __init__(self, message: str, *, reason: str = "csr", http_status: int = 400) -> None:
@@ -55,11 +55,11 @@ class LeafPlan:
 def parse_csr(csr_pem: str) -> x509.CertificateSigningRequest:
     """Parse a CSR. Raises LeafRefused."""
     if len(csr_pem.encode(errors="replace")) > CSR_BYTES_MAX:
-        raise LeafRefused(f"the CSR is larger than {CSR_BYTES_MAX} bytes: send one P-256 request")
+        raise LeafRejected(f"the CSR is larger than {CSR_BYTES_MAX} bytes: send one P-256 request")
     try:
         return x509.load_pem_x509_csr(csr_pem.encode())
     except (ValueError, UnsupportedAlgorithm, UnicodeEncodeError) as error:
-        raise LeafRefused(f"the CSR cannot be read as PEM: {error}") from None
+        raise LeafRejected(f"the CSR cannot be read as PEM: {error}") from None
 
 
 def authorize(
@@ -70,41 +70,41 @@ def authorize(
     datacenter: str,
     registered_service: str | None,
     revocations: Iterable[Revocation],
-    neighbours: Iterable[str] = (),
+    local_instances: Iterable[str] = (),
 ) -> LeafPlan:
     """Authorize a request, and return the leaf's content. Raises LeafRefused, which names the violated rule.
 
     `registered_service`: the service of `request.instance` on the requesting node; None if there is no such instance.
-    `neighbours`: the service's instances on that node, for a leaf without an instance. Such a request is rejected if
-    one of them is revoked, because the revoked instance could use the leaf.
+    `local_instances`: the service's instances on that node, for a leaf without an instance. Such a request is
+    rejected if one of them is revoked, because the revoked instance could use the leaf.
     """
     _check_name("service", request.service)
     if request.instance:
         _check_name("instance", request.instance)
-    for instance in (request.instance,) if request.instance else ("", *neighbours):
+    for instance in (request.instance,) if request.instance else ("", *local_instances):
         _check_revoked(request.service, instance, revocations)
     _check_registered(request, registered_service)
-    key = key_of(csr)
-    wanted = SpiffeId(trust_domain=trust_domain, service=request.service, datacenter=datacenter)
-    _check_san(csr, wanted)
+    key = verified_public_key(csr)
+    expected = SpiffeId(trust_domain=trust_domain, service=request.service, datacenter=datacenter)
+    _check_san(csr, expected)
     _check_subject(csr, request)
-    return LeafPlan(key, wanted, request.instance)
+    return LeafPlan(key, expected, request.instance)
 
 
-def _check_name(what: str, name: str) -> None:
+def _check_name(kind: str, name: str) -> None:
     if not name or len(name.encode()) > NAME_BYTES_MAX or not name.isprintable() or name == "*":
-        raise LeafRefused(
-            f"{what} name {name[:80]!r} is not valid in a certificate: use at most 255 bytes of printable text"
+        raise LeafRejected(
+            f"{kind} name {name[:80]!r} is not valid in a certificate: use at most 255 bytes of printable text"
         )
 
 
 def _check_revoked(service: str, instance: str, revocations: Iterable[Revocation]) -> None:
     for row in revocations:
-        hit = (row.kind == "service" and row.value == service) or (
+        matches = (row.kind == "service" and row.value == service) or (
             row.kind == "instance" and instance != "" and row.value == instance and row.service in ("", service)
         )
-        if hit:
-            raise LeafRefused(
+        if matches:
+            raise LeafRejected(
                 f"{row.kind} {row.value!r} is revoked ({row.reason or 'no reason given'}): undo this with `lictor "
                 "identity restore`",
                 reason="revoked",
@@ -116,13 +116,13 @@ def _check_registered(request: LeafRequest, registered_service: str | None) -> N
     if not request.instance:
         return
     if registered_service is None:
-        raise LeafRefused(
+        raise LeafRejected(
             f"instance {request.instance!r} is not registered on node {request.node!r}: register it there first",
             reason="not-registered",
             http_status=403,
         )
     if registered_service != request.service:
-        raise LeafRefused(
+        raise LeafRejected(
             f"instance {request.instance!r} on node {request.node!r} belongs to service {registered_service!r}, not "
             f"{request.service!r}",
             reason="not-registered",
@@ -130,42 +130,42 @@ def _check_registered(request: LeafRequest, registered_service: str | None) -> N
         )
 
 
-def key_of(csr: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
+def verified_public_key(csr: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
     """Return the key that signed a CSR. Raises LeafRefused unless it is a P-256 key."""
     try:
         key = csr.public_key()
         valid = csr.is_signature_valid
     except (ValueError, UnsupportedAlgorithm, InvalidSignature) as error:
-        raise LeafRefused(f"the CSR's key cannot be used ({error}): use a P-256 key") from None
+        raise LeafRejected(f"the CSR's key cannot be used ({error}): use a P-256 key") from None
     if not isinstance(key, ec.EllipticCurvePublicKey) or not isinstance(key.curve, ec.SECP256R1):
-        raise LeafRefused("the CSR's key must be ECDSA on curve P-256")
+        raise LeafRejected("the CSR's key must be ECDSA on curve P-256")
     if not valid:
-        raise LeafRefused("the CSR's signature does not match its key: the requester does not hold that key")
+        raise LeafRejected("the CSR's signature does not match its key: the requester does not hold that key")
     return key
 
 
-def _check_san(csr: x509.CertificateSigningRequest, wanted: SpiffeId) -> None:
+def _check_san(csr: x509.CertificateSigningRequest, expected: SpiffeId) -> None:
     try:
         names = csr.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, x509.DuplicateExtension, ValueError):
-        raise LeafRefused(f"the CSR must carry exactly one subject alternative name: URI {wanted.uri()}") from None
+        raise LeafRejected(f"the CSR must carry exactly one subject alternative name: URI {expected.uri()}") from None
     uris = names.get_values_for_type(x509.UniformResourceIdentifier)
     if len(list(names)) != 1 or len(uris) != 1:
-        raise LeafRefused(f"the CSR must carry exactly one subject alternative name: URI {wanted.uri()}")
+        raise LeafRejected(f"the CSR must carry exactly one subject alternative name: URI {expected.uri()}")
     try:
         requested = SpiffeId.parse(uris[0])
     except (InvalidSpiffeId, ValueError) as error:
-        raise LeafRefused(f"the CSR's URI is not the SPIFFE ID of a service: {error}") from None
-    if requested != wanted:
-        raise LeafRefused(f"the CSR is for {requested.uri()}, but the request is for {wanted.uri()}")
+        raise LeafRejected(f"the CSR's URI is not the SPIFFE ID of a service: {error}") from None
+    if requested != expected:
+        raise LeafRejected(f"the CSR is for {requested.uri()}, but the request is for {expected.uri()}")
 
 
 def _check_subject(csr: x509.CertificateSigningRequest, request: LeafRequest) -> None:
     uids = [str(attribute.value) for attribute in csr.subject.get_attributes_for_oid(NameOID.USER_ID)]
     if uids and uids != [request.instance]:
-        raise LeafRefused(f"the CSR's subject has UID {uids}, but the request is for instance {request.instance!r}")
+        raise LeafRejected(f"the CSR's subject has UID {uids}, but the request is for instance {request.instance!r}")
 
 
-def bounded_ttl_s(ttl_s: float) -> float:
+def clamp_ttl_s(ttl_s: float) -> float:
     """Clamp the lifetime to the allowed range; older releases stored values outside it."""
     return min(max(ttl_s, LEAF_TTL_S_MIN), LEAF_TTL_S_MAX)

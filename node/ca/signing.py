@@ -62,11 +62,11 @@ def _ca_builder(
     subject: x509.Name,
     issuer: x509.Name,
     key: ec.EllipticCurvePublicKey,
-    valid: tuple[datetime.datetime, datetime.datetime],
+    validity: tuple[datetime.datetime, datetime.datetime],
     trust_domain: str,
 ) -> x509.CertificateBuilder:
     return (
-        certificate_builder(subject, issuer, key, valid, ca=True)
+        certificate_builder(subject, issuer, key, validity, ca=True)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)
         .add_extension(
             x509.SubjectAlternativeName([x509.UniformResourceIdentifier(f"spiffe://{trust_domain}")]), critical=False
@@ -74,14 +74,14 @@ def _ca_builder(
     )
 
 
-def make_root(trust_domain: str, key: ec.EllipticCurvePrivateKey, now: datetime.datetime) -> CARoot:
+def create_root(trust_domain: str, key: ec.EllipticCurvePrivateKey, now: datetime.datetime) -> CARoot:
     """Create a self-signed root that is not active yet."""
     public = key.public_key()
     key_id = x509.SubjectKeyIdentifier.from_public_key(public).digest
     # The key's id makes the names of successive roots differ, so that verifiers find chains by name.
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Lictor CA {key_id[:6].hex()}")])
-    valid = now - SKEW, now + datetime.timedelta(days=ROOT_DAYS)
-    certificate = _ca_builder(name, name, public, valid, trust_domain).sign(key, hashes.SHA256())
+    validity = now - SKEW, now + datetime.timedelta(days=ROOT_DAYS)
+    certificate = _ca_builder(name, name, public, validity, trust_domain).sign(key, hashes.SHA256())
     return CARoot(
         id=certificate.fingerprint(hashes.SHA1()).hex(":"),  # noqa: S303 - Consul's id of a root, not a protection
         name="Lictor CA Root Cert",
@@ -98,9 +98,9 @@ def cross_sign(new_root: CARoot, old: Signer, trust_domain: str, now: datetime.d
     new = x509.load_pem_x509_certificate(new_root.root_cert.encode())
     key = new.public_key()
     assert isinstance(key, ec.EllipticCurvePublicKey)
-    valid = now - SKEW, min(new.not_valid_after_utc, old.certificate.not_valid_after_utc)
+    validity = now - SKEW, min(new.not_valid_after_utc, old.certificate.not_valid_after_utc)
     certificate = (
-        _ca_builder(new.subject, old.certificate.subject, key, valid, trust_domain)
+        _ca_builder(new.subject, old.certificate.subject, key, validity, trust_domain)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(old.key.public_key()), critical=False)
         .sign(old.key, hashes.SHA256())
     )
@@ -115,10 +115,10 @@ def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: 
     uri = x509.UniformResourceIdentifier(plan.spiffe_id.uri())
     hosts = [x509.IPAddress(ip_address(host)) if is_ip(host) else x509.DNSName(host) for host in plan.hosts]
     ttl = datetime.timedelta(seconds=ttl_s)
-    begin = now - min(SKEW, ttl / 4)
-    valid = begin, min(begin + ttl, signer.certificate.not_valid_after_utc)
+    not_before = now - min(SKEW, ttl / 4)
+    validity = not_before, min(not_before + ttl, signer.certificate.not_valid_after_utc)
     certificate = (
-        certificate_builder(x509.Name(names), signer.certificate.subject, plan.public_key, valid, serial, ca=False)
+        certificate_builder(x509.Name(names), signer.certificate.subject, plan.public_key, validity, serial, ca=False)
         .add_extension(
             x509.ExtendedKeyUsage([ExtendedKeyUsageOID.CLIENT_AUTH, ExtendedKeyUsageOID.SERVER_AUTH]), critical=False
         )

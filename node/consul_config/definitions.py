@@ -7,7 +7,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from node.agent.definition_files import from_file, problems_of, repeated
+from node.agent.definition_files import duplicate_warnings, from_file, validation_errors
 from node.agent.definitions import CheckDefinition, ServiceDefinition
 from node.consul_config.reading import Reading
 from node.input.consul_json import BadJson, convert
@@ -40,7 +40,7 @@ def services_of(reading: Reading) -> Iterator[ConfiguredService]:
     """Yield the services, recording any errors in the `Reading`."""
     for named, definition, token in _definitions(reading, ServiceDefinition, "service", "services"):
         with _prefix_warnings(named):
-            for problem in problems_of(definition):
+            for problem in validation_errors(definition):
                 reading.fault(named, problem)
         yield ConfiguredService(definition, token)
 
@@ -57,8 +57,8 @@ def checks_of(reading: Reading) -> Iterator[ConfiguredCheck]:
 
 def replaced(services: Iterable[ConfiguredService], checks: Iterable[ConfiguredCheck]) -> Iterator[str]:
     """Yield a warning for each definition that is replaced by another with the same ID."""
-    yield from repeated((f"service {service.definition.service_id()!r}", service) for service in services)
-    yield from repeated((f"check {check.check_id()!r}", check) for check in checks)
+    yield from duplicate_warnings((f"service {service.definition.service_id()!r}", service) for service in services)
+    yield from duplicate_warnings((f"check {check.check_id()!r}", check) for check in checks)
 
 
 def _definitions(reading: Reading, kind: type[T], *keys: str) -> Iterator[tuple[str, T, str]]:

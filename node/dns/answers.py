@@ -63,10 +63,10 @@ class Zone:
         """The domain used in our own records when the query does not include one."""
         self.domains = tuple(sorted({*named, *BUILTIN_DOMAINS}, key=lambda item: (-len(item), item)))
 
-    async def answer(self, request: DNSRecord, *, udp: bool, followed: int = 0, client: str = "") -> bytes:
+    async def answer(self, request: DNSRecord, *, udp: bool, is_live: int = 0, client: str = "") -> bytes:
         """Return the reply to a request, within the size limit of its transport.
 
-        ``followed``: the host names in the CNAME chain so far; ``client``: the client's address.
+        ``is_live``: the host names in the CNAME chain so far; ``client``: the client's address.
         """
         reply = Reply(request, udp=udp, recursion_available=self._resolver is not None)
         edns = reply.edns
@@ -91,7 +91,7 @@ class Zone:
             return reply.pack()
         labels = name[: -len(domain)].strip(".").split(".") if name != domain else []
         few = udp and edns.udp_bytes_max <= UDP_PLAIN_MAX
-        question = _Question(reply, request.q.qtype, domain, few, followed, edns.client or client)
+        question = _Question(reply, request.q.qtype, domain, few, is_live, edns.client or client)
         if not labels:
             exists = await self._apex(question)
         else:
@@ -229,10 +229,10 @@ class Zone:
         text = str(name).rstrip(".").lower()
         if not any(text.endswith("." + domain) for domain in self.domains):
             return [] if self._resolver is None else await self._resolver.addresses(name)
-        if question.followed == CNAMES_MAX:
+        if question.is_live == CNAMES_MAX:
             return []
         request = DNSRecord(q=DNSQuestion(name, QTYPE.ANY if question.kind == QTYPE.SRV else question.kind))
-        return addresses_in(await self.answer(request, udp=False, followed=question.followed + 1))
+        return addresses_in(await self.answer(request, udp=False, is_live=question.is_live + 1))
 
     async def _services(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         suffix = wire_name(question.domain)
@@ -302,8 +302,8 @@ class Zone:
 class _Question:
     """A question, and the reply being built for it."""
 
-    def __init__(self, reply: Reply, kind: int, domain: str, few: bool, followed: int, client: str) -> None:
-        self.reply, self.kind, self.domain, self.followed, self.client = reply, kind, domain, followed, client
+    def __init__(self, reply: Reply, kind: int, domain: str, few: bool, is_live: int, client: str) -> None:
+        self.reply, self.kind, self.domain, self.is_live, self.client = reply, kind, domain, is_live, client
         self.few = few
         """Whether to limit the number of addresses for this client."""
 

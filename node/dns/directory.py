@@ -56,7 +56,7 @@ class ViewDirectory:
             return ALLOW_ALL
         access, hashed = self._access, self._access.hash_for("", "dns")
         bearer = await access.bearer("", "dns")
-        depend_on(lambda: access.hash_for("", "dns") == hashed and access.tokens.known_now(hashed) is bearer)
+        depend_on(lambda: access.hash_for("", "dns") == hashed and access.tokens.resolve_nowait(hashed) is bearer)
         return bearer.authorizer
 
     def start(self) -> None:
@@ -81,7 +81,7 @@ class ViewDirectory:
         They are sorted once per change, not once per query.
         """
         query = "health.connect" if connect else "health.service"
-        async with self._views.holding(query, {"service": service}, timeout_s=KNOWN_WAIT_S) as view:
+        async with self._views.acquired(query, {"service": service}, timeout_s=KNOWN_WAIT_S) as view:
             authorizer = await self._authorizer()
             depend_on(view.unchanged())
             visible = _visible_to(authorizer)

@@ -28,7 +28,9 @@ def may_diagnose(ctx: Context) -> bool:
     """Whether the token may read all the data that a diagnosis reveals."""
     reader = ctx.reader
     return reader is None or (
-        reader.may_all("service", "node") and reader.may("mesh", "") and reader.sees_all("intentions.list", {})
+        reader.can_read_all("service", "node")
+        and reader.may("mesh", "")
+        and reader.can_read_result("intentions.list", {})
     )
 
 

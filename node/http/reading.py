@@ -81,7 +81,7 @@ async def read(
         )
     headers = headers_of(result)
     plain = options.mode == "stale" and options.max_stale_s is None and not (options.min_index or by_tags)
-    found = result.raw if result.found is msgspec.UNSET else result.found
+    found = result.raw if result.unfiltered is msgspec.UNSET else result.unfiltered
     return Reading(result.raw, result.index, headers, options, (name, params or {}, found) if plain else None)
 
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from node.access.reading import ReadableBackend, Reader
+from node.access.reading import FilteredBackend, Reader
 from node.acl_tokens import AccessControl, Bearer
 from node.backend import QueryResult, ReadMode, Reads
 from node.errors import Refused
@@ -81,7 +81,7 @@ async def backend_for(
         return await access.tokens.resolve_hash(query.token_hash) if query.token_hash else requester
 
     reader = Reader(await resolve(), resolve)
-    return ReadableBackend(whole, reader), reader
+    return FilteredBackend(whole, reader), reader
 
 
 async def location_near(backend: Reads, near: str, own: Node, address: str) -> Location | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from node.backend import Applied, QueryResult, ReadMode, RefusalInfo
+from node.backend import Applied, QueryResult, ReadMode, Rejection
 from node.protocol import ApplyReply, QueryReply
 from node.reads.views import VALUE_TYPES
 
@@ -13,7 +13,7 @@ SIGN_TIMEOUT_S = 10.0
 
 def as_applied(reply: ApplyReply) -> Applied:
     """Return a write's outcome."""
-    return Applied(reply.index, reply.value, RefusalInfo(*reply.refusal) if reply.refusal else None)
+    return Applied(reply.index, reply.value, Rejection(*reply.refusal) if reply.refusal else None)
 
 
 def as_result(reply: QueryReply, mode: ReadMode, name: str) -> QueryResult:

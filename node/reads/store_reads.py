@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Mapping
 from typing import TYPE_CHECKING, Any
 
-from node.backend import WAIT_S_MAX, Applied, RefusalInfo, ViewEvent
+from node.backend import WAIT_S_MAX, Applied, Rejection, ViewEvent
 from node.errors import BadRequest
 from node.reads.view_hub import ViewHub
 from raftstate.state.answer import Answer
@@ -26,7 +26,7 @@ def outcome(applied: MachineApplied) -> Applied:
     refusal = applied.refusal
     if refusal is None:
         return Applied(applied.index, applied.value)
-    return Applied(applied.index, None, RefusalInfo(refusal.code, refusal.message, refusal.http_status))
+    return Applied(applied.index, None, Rejection(refusal.code, refusal.message, refusal.http_status))
 
 
 class StoreReads:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from node.access.commands import RunQuery, needs_of
 from node.access.needs import first_unmet, lacks
-from node.acl_tokens import Tokens, hash_of
+from node.acl_tokens import TokenResolver, hash_secret
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
@@ -58,11 +58,11 @@ def decode_write(request: WriteAcl, secrets: TokenSecrets) -> AclCommand:
 
 def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> AclCommand:
     match command:
-        case c.UpsertToken(token=row) | c.BootstrapACL(token=row) if hash_of(secret) == row.secret_hash:
+        case c.UpsertToken(token=row) | c.BootstrapACL(token=row) if hash_secret(secret) == row.secret_hash:
             return replace(command, token=replace(row, sealed_secret=secrets.seal(row.accessor_id, secret)))
         case c.UpsertPreparedQuery(query=query):
             sealed = secrets.seal(query_name(query.id), secret)
-            return replace(command, query=replace(query, token_hash=hash_of(secret), sealed_token=sealed))
+            return replace(command, query=replace(query, token_hash=hash_secret(secret), sealed_token=sealed))
         case c.UpsertAuthMethod(method=method):
             sealed = secrets.seal(method_name(method.name), secret)
             return replace(command, method=replace(method, sealed_secret=sealed))
@@ -90,7 +90,7 @@ class AclWrites:
     def __init__(
         self,
         apply: Callable[..., Awaitable[Applied]],
-        tokens: Tokens,
+        tokens: TokenResolver,
         secrets: TokenSecrets,
         data_dir: Path,
         ask: RunQuery,

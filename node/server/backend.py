@@ -30,7 +30,7 @@ from raftstate.errors import RaftError
 from raftstate.model.wire import to_msgpack
 
 if TYPE_CHECKING:
-    from node.ca.authority import Authority
+    from node.ca.authority import MeshCa
     from node.server.operator_verbs import OperatorVerbs
     from raftstate.replica.replica import Replica
     from raftstate.replica.types import ReadStamp
@@ -46,7 +46,7 @@ class ServerBackend:
     def __init__(self, replica: Replica, route: LeaderRoute, *, node: str) -> None:
         self.replica, self.route, self.node = replica, route, node
         self.reads = StoreReads(replica.machine, replica.watches, lambda: replica.applied_index)
-        self.authority: Authority | None = None
+        self.authority: MeshCa | None = None
         self.verbs: OperatorVerbs | None = None
         self.writes = ServerWrites(replica, route)
         self._read_index = 0

@@ -12,7 +12,7 @@ import msgspec
 
 from node.access.commands import RunQuery, needs_of
 from node.access.needs import first_unmet, lacks
-from node.acl_tokens import Tokens
+from node.acl_tokens import TokenResolver
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.server.acl_writes import outcome, value_of
@@ -35,7 +35,7 @@ def decode_batch(request: WriteBatch) -> c.Batch:
 class BatchWrites:
     """Handles the ``batch.write`` RPC on a server. ``tokens`` is None if ACLs are disabled."""
 
-    def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: Tokens | None, ask: RunQuery) -> None:
+    def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: TokenResolver | None, ask: RunQuery) -> None:
         self._apply, self._tokens, self._run_query = apply, tokens, ask
 
     async def run(self, request: WriteBatch) -> Outcome:

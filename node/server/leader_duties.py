@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from node.ca.authority import Authority
+from node.ca.authority import MeshCa
 from node.ca.signing import rfc3339
 from node.config import Liveness
 from node.errors import NodeError
@@ -60,7 +60,7 @@ class LeaderDuties:
         self,
         backend: ServerBackend,
         replica: Replica,
-        authority: Authority,
+        authority: MeshCa,
         liveness: Liveness,
         *,
         first_token: Token | None = None,

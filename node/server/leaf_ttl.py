@@ -10,7 +10,7 @@ import asyncio
 import logging
 from pathlib import Path
 
-from node.ca.authority import Authority
+from node.ca.authority import MeshCa
 from node.errors import NodeError
 from raftstate.errors import RaftError
 from raftstate.model.durations import format_duration
@@ -20,7 +20,7 @@ log = logging.getLogger("lictor.ca")
 RETRY_S = 2.0
 
 
-async def follow_leaf_ttl(authority: Authority, ttl_s: float, data_dir: Path) -> None:
+async def follow_leaf_ttl(authority: MeshCa, ttl_s: float, data_dir: Path) -> None:
     """Return once the configured lifetime has been applied."""
     file, wanted = data_dir / "leaf-ttl", format_duration(ttl_s)
     try:

@@ -21,7 +21,7 @@ from typing import Any
 
 import msgspec
 
-from node.acl_tokens import NOT_FOUND, hash_of
+from node.acl_tokens import NOT_FOUND, hash_secret
 from node.backend import Backend
 from node.errors import BadRequest, Refused
 from node.login.binding import Bindings, bind, check_rule
@@ -127,7 +127,7 @@ class Logins:
     async def logout(self, request: Logout) -> bool:
         """Delete the caller's own token, if it comes from a login. Raises Refused (403)."""
         secret = request.token
-        found = await self._backend.query("acl.token", {"secret_hash": hash_of(secret)})
+        found = await self._backend.query("acl.token", {"secret_hash": hash_secret(secret)})
         if not secret or found.raw is None:
             raise Refused(NOT_FOUND, http_status=403)
         row = found.decode(Token)
@@ -171,7 +171,7 @@ class Logins:
             expires = at.isoformat().replace("+00:00", "Z")
         row = Token(
             accessor_id,
-            hash_of(secret),
+            hash_secret(secret),
             expiration_time=expires,
             description=f"{description}: {json.dumps(dict(meta), sort_keys=True)}" if meta else description,
             policies=tuple(bound.policies),

@@ -12,10 +12,10 @@ from typing import Any
 
 import msgspec
 
-from node.access.agent_calls import AgentCalls
-from node.acl_tokens import first_token_of, tokens_of
+from node.access.agent_calls import RpcAuthorizer
+from node.acl_tokens import create_token_resolver, initial_management_token
 from node.acme.orders import CertificateOrders
-from node.ca.authority import Authority
+from node.ca.authority import MeshCa
 from node.config import SERVER, ClusterConfig, NodeConfig
 from node.errors import NodeError, OlderRelease, PkiError
 from node.external.verbs import AskAssignedChecks, ListExternal, RemoveInstance, TellResult
@@ -182,7 +182,11 @@ class ServerNode:
         verbs.add(OpenKeys, keys.open)
         verbs.add(ShareLimits, SharedLimits().run, on_leader=True)
         self.duties = LeaderDuties(
-            self.backend, self.replica, authority, config.liveness, first_token=first_token_of(config, secrets.seal)
+            self.backend,
+            self.replica,
+            authority,
+            config.liveness,
+            first_token=initial_management_token(config, secrets.seal),
         )
         orders = self._make_orders(secrets, keys)
         verbs.add(RenewAcmeCertificate, orders.renew, on_leader=True)
@@ -271,13 +275,13 @@ class ServerNode:
         replica.announcements.on_cluster_id = self._use_cluster_id
         return replica
 
-    def _make_ca(self, cluster_key: bytes) -> Authority:
-        return Authority(
+    def _make_ca(self, cluster_key: bytes) -> MeshCa:
+        return MeshCa(
             datacenter=self.config.datacenter,
             trust_domain=self.config.trust_domain,
             cluster_key=cluster_key,
             leaf_ttl_s=self.config.leaf_ttl_s,
-            ask=self.backend.reads.run_any_query,
+            run_query=self.backend.reads.run_any_query,
             instance_of=lambda host, instance: self.nodes.store.services.rows.get((host, instance)),
             apply=self.backend.apply,
             domains=(self.config.dns_domain, self.config.dns.alt_domain),
@@ -317,10 +321,10 @@ class ServerNode:
         verbs.add(ListExternal, external.listed)
         return external
 
-    def _make_access(self, verbs: OperatorVerbs, secrets: TokenSecrets) -> AgentCalls | None:
+    def _make_access(self, verbs: OperatorVerbs, secrets: TokenSecrets) -> RpcAuthorizer | None:
         """Add the verbs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
         config, apply = self.config, self.backend.apply
-        tokens = tokens_of(config, self.backend) if config.acl_enabled else None
+        tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
         verbs.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
         if tokens is None:
             return None
@@ -333,7 +337,7 @@ class ServerNode:
         verbs.add(LoginUrl, logins.url)
         verbs.add(LoginCallback, logins.callback)
         self.tokens_required = TokenRequirement(lambda: self.nodes.store, apply)
-        return AgentCalls(tokens, self._query_locally, tokens_required=self.tokens_required.holds)
+        return RpcAuthorizer(tokens, self._query_locally, tokens_required=self.tokens_required.holds)
 
     def _make_orders(self, secrets: TokenSecrets, keys: GatewayKeys) -> CertificateOrders:
         return CertificateOrders(
@@ -441,7 +445,7 @@ class ServerNode:
         self._use_cluster_id(self.replica.cluster_id)
         self.listener.context = server_context(self._files, name)
         self.listener.joining = self._joining()
-        self.certificates.keep_key()
+        self.certificates.save_key()
 
     def _joining(self) -> Joining:
         certificate = read_certificates(self._files.cert(self._member.name))[0]

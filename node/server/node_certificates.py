@@ -109,7 +109,7 @@ class NodeCertificates:
         index = replaced.modify_index if replaced is not None else 0
         return bool((await self._apply(KVCas(KEY, ca.sealed(self._cluster_key), index))).unwrap())
 
-    def keep_key(self) -> None:
+    def save_key(self) -> None:
         """Update the signing key in this server's files, if they contain one; a rotation changes it."""
         ca = self.ca()
         if ca is not None and self._files.ca_key.exists():

@@ -27,7 +27,7 @@ from raftstate.state.snapshot import Restorer, trust_domain_of
 from raftstate.state.store import Store
 
 if TYPE_CHECKING:
-    from node.ca.authority import Authority
+    from node.ca.authority import MeshCa
     from node.server.feature_level import FeatureLevel
 
 OPERATOR_TIMEOUT_S = 30.0
@@ -48,7 +48,7 @@ class OperatorVerbs:
         self,
         replica: Replica,
         route: LeaderRoute,
-        authority: Authority,
+        authority: MeshCa,
         faults: FaultFilter,
         *,
         health: Callable[[], v.AutopilotHealth],

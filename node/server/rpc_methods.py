@@ -12,7 +12,7 @@ from typing import Any, TypeVar, cast
 import msgspec
 
 from node import protocol
-from node.access.agent_calls import AgentCalls
+from node.access.agent_calls import RpcAuthorizer
 from node.backend import READ_MODES, QueryResult, ReadMode
 from node.config import SERVER
 from node.errors import BadRequest, NodeError, Refused
@@ -64,7 +64,7 @@ class ServerRpc:
         verbs: OperatorVerbs,
         duties: LeaderDuties,
         reports: AgentReports,
-        access: AgentCalls | None = None,
+        access: RpcAuthorizer | None = None,
     ) -> None:
         """``access``: authorizes the calls of client agents; None if ACLs are disabled."""
         self._backend, self._verbs, self._duties, self._reports, self._access = (
@@ -152,7 +152,7 @@ class ServerRpc:
             await access.read(call.peer.node, request.token, request.name, request.params)
         return self._backend.reply_of(result)
 
-    async def _query_filtered(self, access: AgentCalls, node: str, request: QueryRequest, mode: ReadMode) -> bytes:
+    async def _query_filtered(self, access: RpcAuthorizer, node: str, request: QueryRequest, mode: ReadMode) -> bytes:
         """Run a query, and remove the rows that its token may not read."""
         if mode == READ_MODES[1]:
             await self._backend.catch_up(request.seen_index)
@@ -165,7 +165,7 @@ class ServerRpc:
             result = replace(result, raw=rows, filtered=len(rows) < len(result.raw or ()), _builtins=msgspec.UNSET)
         return self._backend.reply_of(result)
 
-    def _access_of(self, call: Call) -> AgentCalls | None:
+    def _access_of(self, call: Call) -> RpcAuthorizer | None:
         """Return the authorizer for a call; None if ACLs are off, or if a server has already checked it."""
         return None if call.peer.role == SERVER else self._access
 

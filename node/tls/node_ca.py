@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
-from node.ca.policy import LeafRefused, key_of, parse_csr
+from node.ca.policy import LeafRejected, parse_csr, verified_public_key
 from node.ca.sealing import seal, unseal
 from node.errors import PkiError
 from node.host.x509_parts import key_pem
@@ -73,8 +73,8 @@ class NodeCa(msgspec.Struct, frozen=True):
     def issue(self, csr_pem: str, node: str, role: str, datacenter: str, now: datetime.datetime) -> str:
         """Return a node's certificate for the key in a CSR, as PEM. Raises PkiError."""
         try:
-            public = key_of(parse_csr(csr_pem))
-        except LeafRefused as error:
+            public = verified_public_key(parse_csr(csr_pem))
+        except LeafRejected as error:
             raise PkiError(str(error)) from None
         certificate = sign_node(
             _certificate(self.trusted[0]), self._signing_key(), public, node, role, datacenter, now

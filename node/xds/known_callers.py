@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
-from node.agent.views import HeldViews, View, Views
+from node.agent.views import View, Views, ViewSet
 from raftstate.model.catalog import InstanceHealth
 
 SIDECARS = "-sidecar-proxy"
@@ -20,7 +20,7 @@ class KnownCallers:
     """Instances of selected services, and the names of all services. ``changed`` is called on each change."""
 
     def __init__(self, views: Views, changed: Callable[[], None]) -> None:
-        self._held_views = HeldViews(views, changed)
+        self._held_views = ViewSet(views, changed)
         self._views: dict[str, View] = {}
         """By service. The view of all services has the empty key."""
 
@@ -34,7 +34,7 @@ class KnownCallers:
         for key in self._views.keys() - wanted.keys():
             self._held_views.release(self._views.pop(key))
         for key in wanted.keys() - self._views.keys():
-            self._views[key] = self._held_views.hold(*wanted[key])
+            self._views[key] = self._held_views.acquire(*wanted[key])
 
     def instances(self) -> dict[str, tuple[str, ...]]:
         """Return the known instances by service."""

@@ -22,7 +22,7 @@ from node.access.needs import first_unmet, lacks
 from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
-from node.agent.sidecars import ENVOY_HOLDER, SidecarFeed
+from node.agent.sidecars import ENVOY_PID, SidecarFeed
 from node.agent.streams.manager import StreamInUse
 from node.agent.streams.registration import UnknownTarget
 from node.errors import NodeError, Refused
@@ -148,7 +148,7 @@ class XdsServer:
         try:
             definition = self._definition(first)
             watch_token = await self._permit(_token(context), definition)
-            async with self._agent.streams.hold(definition, ENVOY_HOLDER) as feed:
+            async with self._agent.streams.open(definition, ENVOY_PID) as feed:
                 watch_token()
                 if not first.initial_resource_versions:
                     feed.reset_stream(takes_over=False)
@@ -157,7 +157,7 @@ class XdsServer:
                 if version_warning := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _log_id(first), version_warning)
                 note = functools.partial(
-                    self._agent.streams.health.report_unapplied, first.node.id, remark=version_warning
+                    self._agent.streams.health.report_unapplied, first.node.id, note=version_warning
                 )
                 gone = self._is_gone(first.node.id, feed)
                 stream = _Stream(first, requests, context, feed, session, gone, feed.until_suspended, note)
@@ -198,7 +198,7 @@ class XdsServer:
         while True:
             before = self._agent.streams.traffic.mode(sidecar_id)
             ack = SidecarAck(traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys())
-            self._agent.streams.on_ack(sidecar_id, ENVOY_HOLDER, ack)
+            self._agent.streams.on_ack(sidecar_id, ENVOY_PID, ack)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
                 stream.report_again()
             await asyncio.sleep(COUNTED_EVERY_S)

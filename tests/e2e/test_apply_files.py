@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from cli.main import main
-from node.acl_tokens import AccessControl, AgentTokens, Tokens
+from node.acl_tokens import AccessControl, AgentTokens, TokenResolver
 from node.errors import Refused
 from node.server.batch_writes import write_batch
 from raftstate.model.acl import Policy
@@ -34,7 +34,7 @@ async def _agent(directory: Path) -> AsyncIterator[tuple[Node, str]]:
     async with cluster(directory, servers=1, clients=1, extra="acl_enabled = true\n") as made:
         leader, backend = await made.leader(), made.clients["client-1"].backend
         secret = await token_with(leader.backend, ALL)  # type: ignore[arg-type]  # it writes, and no more
-        access = AccessControl(Tokens(backend), AgentTokens(directory / "acl-tokens.json"))
+        access = AccessControl(TokenResolver(backend), AgentTokens(directory / "acl-tokens.json"))
         async with serving(directory / "api", backend=backend, access=access, node="client-1") as node:  # type: ignore[arg-type]
             yield node, secret
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from node.access.commands import BY_COMMAND, BY_STATE
+from node.access.commands import STATE_DEPENDENT_PERMISSIONS, STATIC_PERMISSIONS
 from node.http.context import OPEN, HttpOptions
 from node.http.endpoints.table import routes_by_name
 from node.protocol import ACL_COMMANDS, SERVERS_ONLY
@@ -274,7 +274,11 @@ def test_what_is_open_is_known() -> None:
 def test_every_command_that_an_agent_may_write_has_its_rule() -> None:
     """Those of servers have no endpoint that writes them; those of access control are checked by the server."""
     kinds = set(handlers())
-    left = {kind.tag() for kind in kinds - {*BY_COMMAND, *BY_STATE} if not write_permission(kind)}
+    left = {
+        kind.tag()
+        for kind in kinds - {*STATIC_PERMISSIONS, *STATE_DEPENDENT_PERMISSIONS}
+        if not write_permission(kind)
+    }
     assert left - SERVERS_ONLY == set()
     assert left >= ACL_COMMANDS
 

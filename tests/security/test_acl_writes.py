@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from node.acl_tokens import Tokens, hash_of
+from node.acl_tokens import TokenResolver, hash_secret
 from node.errors import BadRequest, Refused
 from node.server.acl_writes import RESET_FILE, AclCommand, AclWrites, encode_write, write_acl
 from node.verbs import WriteAcl, ask, decode_verb
@@ -32,7 +32,7 @@ async def _nothing(query: str, params: dict[str, Any]) -> Any:
 
 SECRET = "7d1f1f0e-4c0b-4f6a-9b9b-0f1f2f3f4f5f"
 COMMANDS: list[AclCommand] = [
-    c.UpsertToken(Token("t", hash_of("x"), policies=(MANAGEMENT_ID,))),
+    c.UpsertToken(Token("t", hash_secret("x"), policies=(MANAGEMENT_ID,))),
     c.DeleteToken("t"),
     c.UpsertPolicy(Policy("p", "p")),
     c.DeletePolicy("p"),
@@ -45,16 +45,16 @@ COMMANDS: list[AclCommand] = [
 async def test_each_write_needs_a_token_with_acl_write(tmp_path: Path, command: AclCommand) -> None:
     backend = SigningBackend(TestCa())
     rest = (backend.secrets, tmp_path, _nothing)
-    writes = AclWrites(backend.apply, Tokens(backend, default_allow=False), *rest)
+    writes = AclWrites(backend.apply, TokenResolver(backend, default_allow=False), *rest)
     reader = await token_with(backend, 'acl = "read" operator = "write"')
     writer = await token_with(backend, 'acl = "write"')
     before = backend.machine.digest()
     writes_by_default = AclWrites(
-        backend.apply, Tokens(backend, default_allow=True), backend.secrets, tmp_path, _nothing
+        backend.apply, TokenResolver(backend, default_allow=True), backend.secrets, tmp_path, _nothing
     )
     with pytest.raises(Refused):
         await writes_by_default.run(encode_write("", command, ""))
-    for token in ("", "no-such-token", reader, hash_of(writer)):
+    for token in ("", "no-such-token", reader, hash_secret(writer)):
         with pytest.raises(Refused) as caught:
             await writes.run(encode_write(token, command, ""))
         assert caught.value.http_status == 403
@@ -65,7 +65,7 @@ async def test_each_write_needs_a_token_with_acl_write(tmp_path: Path, command: 
 
 async def test_other_commands_are_refused_by_acl_write(tmp_path: Path) -> None:
     backend = SigningBackend(TestCa())
-    writes = AclWrites(backend.apply, Tokens(backend, default_allow=True), backend.secrets, tmp_path, _nothing)
+    writes = AclWrites(backend.apply, TokenResolver(backend, default_allow=True), backend.secrets, tmp_path, _nothing)
     for command in (c.KVSet("a"), c.RetireCARoot("r"), c.Restore("service", "web")):
         with pytest.raises(BadRequest, match="not an ACL command"):
             await writes.run(encode_write("", command, ""))  # type: ignore[arg-type]
@@ -82,10 +82,10 @@ async def test_other_commands_are_refused_by_acl_write(tmp_path: Path) -> None:
 async def test_bootstrap_is_repeated_only_with_the_reset_file_of_the_server(tmp_path: Path) -> None:
     """What an agent says of the reset index counts for nothing: the file lies on the server's disk."""
     backend = SigningBackend(TestCa())
-    writes = AclWrites(backend.apply, Tokens(backend), backend.secrets, tmp_path, _nothing)
+    writes = AclWrites(backend.apply, TokenResolver(backend), backend.secrets, tmp_path, _nothing)
 
     async def begin(reset_index: int = 0) -> bool:
-        row = Token(str(uuid.uuid4()), hash_of(str(uuid.uuid4())), policies=(MANAGEMENT_ID,))
+        row = Token(str(uuid.uuid4()), hash_secret(str(uuid.uuid4())), policies=(MANAGEMENT_ID,))
         return bool((await writes.run(encode_write("", c.BootstrapACL(row, reset_index), "")))["value"])
 
     assert await begin()
@@ -111,12 +111,12 @@ async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_pa
         leader = await made.leader()
         await eventually(lambda: leader.replica.machine.store.acl_bootstrap.rows)  # type: ignore[attr-defined]
         agent = made.clients["client-1"].backend
-        tokens = Tokens(agent)
+        tokens = TokenResolver(agent)
         assert (await tokens.resolve(SECRET)).authorizer.everything, "the file's token is there from the start"
         follower = await made.follower()
         for number, backend in enumerate((agent, follower.backend, leader.backend)):
             mine = str(uuid.uuid4())
-            row = Token(str(uuid.uuid4()), hash_of(mine), policies=(MANAGEMENT_ID,))
+            row = Token(str(uuid.uuid4()), hash_secret(mine), policies=(MANAGEMENT_ID,))
             told = await ask(backend, encode_write(SECRET, c.UpsertToken(row), f"request-{number}"))
             assert (told["value"], told["refusal"]) == (True, None)
             again = await ask(backend, encode_write(SECRET, c.UpsertToken(row), f"request-{number}"))
@@ -148,17 +148,17 @@ async def test_an_agent_logs_bearers_in_and_out_through_any_server(tmp_path: Pat
         for backend in (agent, (await made.follower()).backend, leader.backend):
             shown = {"method": "ci", "bearer_token": signer.token(), "meta": {}}
             given = await backend.operator("acl.login", shown)
-            bearer = await Tokens(agent).resolve(given["secret"])
+            bearer = await TokenResolver(agent).resolve(given["secret"])
             assert bearer.accessor_id == given["accessor_id"]
             assert bearer.authorizer.allows("service", "web", WRITE)
             assert await backend.operator("acl.logout", {"token": given["secret"]}) is True
-            assert await asyncio.wait_for(_until_refused(Tokens(agent), given["secret"]), PATIENCE_S)
+            assert await asyncio.wait_for(_until_refused(TokenResolver(agent), given["secret"]), PATIENCE_S)
             with pytest.raises(Refused, match="not signed by a known key") as caught:
                 await backend.operator("acl.login", shown | {"bearer_token": Signer().token()})
             assert caught.value.http_status == 403
 
 
-async def _until_refused(tokens: Tokens, secret: str) -> str:
+async def _until_refused(tokens: TokenResolver, secret: str) -> str:
     while True:
         try:
             await tokens.resolve(secret)
@@ -173,7 +173,7 @@ async def test_the_leader_deletes_tokens_that_have_expired(tmp_path: Path) -> No
         now = datetime.datetime.now(datetime.UTC)
         for name, offset_s in (("past", -1), ("future", 3600), ("never", None)):
             ends = "" if offset_s is None else (now + datetime.timedelta(seconds=offset_s)).isoformat()
-            await leader.backend.apply(c.UpsertToken(Token(name, hash_of(name), expiration_time=ends)))
+            await leader.backend.apply(c.UpsertToken(Token(name, hash_secret(name), expiration_time=ends)))
         await leader.duties._delete_expired_tokens()
         rows = leader.replica.machine.store.tokens.rows  # type: ignore[attr-defined]
         await eventually(lambda: set(rows) == {"future", "never"})

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from node.acl_tokens import AccessControl, AgentTokens, Tokens, hash_of
+from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from raftstate.model.acl import ServiceIdentity
 from raftstate.state.commands import DeleteToken
 from tests.support.acl import ROOT, ask, guarded, token_with
@@ -31,7 +31,7 @@ async def test_an_envoy_stands_on_its_token(tmp_path: Path) -> None:
         assert (await ask(node, "PUT", "/v1/agent/service/register", ROOT, json=web))[0] == 200
         right = await token_with(node.backend, "", service_identities=(ServiceIdentity("web"),))
         wrong = await token_with(node.backend, "", service_identities=(ServiceIdentity("db"),))
-        server = XdsServer(node.agent, AccessControl(Tokens(node.backend), AgentTokens()))
+        server = XdsServer(node.agent, AccessControl(TokenResolver(node.backend), AgentTokens()))
         port = await server.start("127.0.0.1", 0)
         channel = grpc.aio.insecure_channel(f"127.0.0.1:{port}")
         delta = channel.stream_stream(
@@ -61,7 +61,7 @@ async def test_an_envoy_stands_on_its_token(tmp_path: Path) -> None:
                 assert told in caught.value.details()
             call = await follow(right)
             assert (await asyncio.wait_for(call.read(), PATIENCE_S)).type_url.endswith("Cluster")
-            row = node.backend.machine.store.tokens.by_secret_hash[hash_of(right)]
+            row = node.backend.machine.store.tokens.by_secret_hash[hash_secret(right)]
             await node.backend.apply(DeleteToken(row.accessor_id))
             async with asyncio.timeout(PATIENCE_S):
                 assert await call.read() is grpc.aio.EOF

@@ -35,11 +35,11 @@ def web(node: Node) -> ServiceInstance:
 
 
 async def csr_for(backend: Backend, service: str) -> str:
-    from node.agent.leaf_keys import make_request
+    from node.agent.leaf_keys import create_csr
     from raftstate.model.identity import SpiffeId
 
     domain = (await backend.query("connect.roots")).value["TrustDomain"]
-    return make_request(SpiffeId(trust_domain=domain, service=service, datacenter="dc1"), "")[1]
+    return create_csr(SpiffeId(trust_domain=domain, service=service, datacenter="dc1"), "")[1]
 
 
 async def restore(backend: Backend) -> None:

@@ -8,7 +8,7 @@ from typing import Any, cast
 import msgspec
 import pytest
 
-from node.access.agent_calls import AgentCalls
+from node.access.agent_calls import RpcAuthorizer
 from node.errors import NodeError, Refused
 from node.external.verbs import AGENT_VERBS
 from node.protocol import ApplyRequest, OperatorRequest, QueryRequest, SubscribeRequest, encode
@@ -104,7 +104,7 @@ async def test_an_agent_speaks_of_external_nodes_for_itself_alone_and_needs_no_t
         raise Reached(query)
 
     anything = cast(Any, Anything())
-    access = AgentCalls(anything, no_state, tokens_required=lambda: True)
+    access = RpcAuthorizer(anything, no_state, tokens_required=lambda: True)
     rpc = ServerRpc(anything, cast(Any, Verbs()), anything, anything, access)
     body = OperatorRequest(verb, {"by": "client-2"}, token="")
     await rpc.operator(Call(AGENT, encode(body), asyncio.get_running_loop().time() + 5))

@@ -17,9 +17,9 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from node.ca.policy import LeafPlan, LeafRefused, LeafRequest, authorize, bounded_ttl_s, parse_csr
+from node.ca.policy import LeafPlan, LeafRejected, LeafRequest, authorize, clamp_ttl_s, parse_csr
 from node.ca.sealing import SealError, seal, unseal
-from node.ca.signing import Signer, SigningError, cross_sign, make_root, new_key, sign_leaf
+from node.ca.signing import Signer, SigningError, create_root, cross_sign, new_key, sign_leaf
 from node.host.x509_parts import key_pem
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
@@ -59,7 +59,7 @@ def decide(
     instance: str = "web-1",
     registered: str | None = "web",
     revocations: tuple[Revocation, ...] = (),
-    neighbours: tuple[str, ...] = (),
+    local_instances: tuple[str, ...] = (),
 ) -> LeafPlan:
     return authorize(
         parse_csr(text),
@@ -68,12 +68,12 @@ def decide(
         datacenter="dc1",
         registered_service=registered,
         revocations=revocations,
-        neighbours=neighbours,
+        local_instances=local_instances,
     )
 
 
 def refusal(text: str, **more: Any) -> str:
-    with pytest.raises(LeafRefused) as caught:
+    with pytest.raises(LeafRejected) as caught:
         decide(text, **more)
     return str(caught.value)
 
@@ -162,23 +162,23 @@ def test_an_instance_revocation_does_not_touch_the_service_leaf() -> None:
 
 @given(st.text(max_size=200))
 def test_any_text_for_a_csr_is_refused_cleanly(text: str) -> None:
-    with pytest.raises(LeafRefused):
+    with pytest.raises(LeafRejected):
         parse_csr(text)
 
 
 def test_an_oversized_csr_is_refused_before_it_is_parsed() -> None:
-    with pytest.raises(LeafRefused, match="larger than"):
+    with pytest.raises(LeafRejected, match="larger than"):
         parse_csr("x" * 20_000)
 
 
 def test_lifetimes_are_bounded() -> None:
-    assert bounded_ttl_s(1) == 60
-    assert bounded_ttl_s(1e12) == 8760 * 3600
+    assert clamp_ttl_s(1) == 60
+    assert clamp_ttl_s(1e12) == 8760 * 3600
 
 
 def make_signer() -> Signer:
     key = new_key()
-    return Signer.load(make_root(DOMAIN, key, NOW), key_pem(key))
+    return Signer.load(create_root(DOMAIN, key, NOW), key_pem(key))
 
 
 def leaf_of(signer: Signer, ttl_s: float = 3600.0) -> x509.Certificate:
@@ -270,11 +270,11 @@ def test_sealing_binds_cluster_key_and_root() -> None:
 def test_a_revoked_instance_gets_no_leaf_under_its_services_name() -> None:
     """A leaf of the service names no instance: no revocation of an instance would ever reach it."""
     row = Revocation(kind="instance", value="web-1")
-    text = refusal(csr(), instance="", registered=None, revocations=(row,), neighbours=("web-2", "web-1"))
+    text = refusal(csr(), instance="", registered=None, revocations=(row,), local_instances=("web-2", "web-1"))
     assert "instance 'web-1' is revoked" in text
     narrowed = Revocation(kind="instance", value="web-1", service="db")
-    decide(csr(), instance="", registered=None, revocations=(narrowed,), neighbours=("web-1",))
-    decide(csr(), instance="", registered=None, revocations=(row,), neighbours=("web-2",))
+    decide(csr(), instance="", registered=None, revocations=(narrowed,), local_instances=("web-1",))
+    decide(csr(), instance="", registered=None, revocations=(row,), local_instances=("web-2",))
 
 
 @pytest.mark.parametrize(("ttl_s", "skew_s"), [(60.0, 15.0), (3600.0, 300.0), (72 * 3600.0, 300.0)])

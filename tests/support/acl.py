@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from node.acl_tokens import AccessControl, AgentTokens, Tokens, hash_of
+from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from raftstate.model.acl import Policy, Token
 from raftstate.state import commands as c
 from tests.support.http_api import Node, SigningBackend, TestCa, serving
@@ -25,7 +25,7 @@ async def guarded(
     """Run an agent whose API asks for tokens; `ROOT` may do everything."""
     backend = SigningBackend(TestCa())
     await backend.use_root()
-    tokens = Tokens(backend, default_allow=default_allow, management_secret=ROOT, clock=clock)
+    tokens = TokenResolver(backend, default_allow=default_allow, management_secret=ROOT, clock=clock)
     access = AccessControl(tokens, AgentTokens(directory / "acl-tokens.json"))
     try:
         async with serving(directory, backend=backend, access=access, **changes) as node:
@@ -42,7 +42,7 @@ async def token_with(backend: SigningBackend, rules: str, **fields: Any) -> str:
         policy_id = str(uuid.uuid4())
         (await backend.apply(c.UpsertPolicy(Policy(policy_id, f"p-{policy_id}", rules=rules)))).unwrap()
         policies = (policy_id,)
-    row = Token(str(uuid.uuid4()), hash_of(secret), policies=policies, **fields)
+    row = Token(str(uuid.uuid4()), hash_secret(secret), policies=policies, **fields)
     (await backend.apply(c.UpsertToken(row))).unwrap()
     return secret
 

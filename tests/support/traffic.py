@@ -71,6 +71,6 @@ class Stage:
             for one in self.endpoints
         }
         followed = {service: by_service.get(service, {}) for service in (*by_service, *self.departures.services)}
-        self.departures.follow(by_key(one for each in targets.values() for one in each), followed)
+        self.departures.update(by_key(one for each in targets.values() for one in each), followed)
         fields["deregistered"] = self.departures.deregistered
         await self.client.route("backend", **fields, **self.fields, protocol=plan.protocol)

@@ -19,7 +19,7 @@ from raftstate.model.wire import to_msgpack
 log = logging.getLogger("lictor.agent")
 T = TypeVar("T")
 
-BATCH = 16
+BATCH_SIZE = 16
 PAUSE_FACTOR = 20
 """Non-urgent writes are spaced out so that at most a twentieth of the time is spent on them."""
 PAUSE_MIN_S, PAUSE_MAX_S = 0.2, 5.0
@@ -35,7 +35,7 @@ class CacheFiles:
         self._directory = directory
         self._pending: dict[Path, Content | None] = {}
         """None: remove the file."""
-        self._due, self._urgent = asyncio.Event(), asyncio.Event()
+        self._dirty, self._urgent = asyncio.Event(), asyncio.Event()
         self._closing = self._failing = False
         self._tasks = Tasks("sidecar cache files")
         self._writer: asyncio.Task[None] | None = None
@@ -59,7 +59,7 @@ class CacheFiles:
         path = (self._directory / folder / file_name(key)).with_suffix(".cache")
         self._pending.pop(path, None)
         self._pending[path] = content
-        self._due.set()
+        self._dirty.set()
         if urgent:
             self._urgent.set()
         if self._writer is None:
@@ -68,7 +68,7 @@ class CacheFiles:
     async def close(self) -> None:
         """Write what is pending."""
         self._closing = True
-        self._due.set()
+        self._dirty.set()
         self._urgent.set()
         if self._writer is not None:
             await asyncio.wait([self._writer])
@@ -76,17 +76,17 @@ class CacheFiles:
 
     async def _run(self) -> None:
         while self._pending or not self._closing:
-            await self._due.wait()
-            self._due.clear()
+            await self._dirty.wait()
+            self._dirty.clear()
             self._urgent.clear()
-            began = time.monotonic()
-            for _ in range(0, len(self._pending), BATCH):
+            started_at = time.monotonic()
+            for _ in range(0, len(self._pending), BATCH_SIZE):
                 # Newest first: a revoked intention must not queue behind the initial files of a large gateway.
-                pending = [self._pending.popitem() for _ in range(min(BATCH, len(self._pending)))]
+                pending = [self._pending.popitem() for _ in range(min(BATCH_SIZE, len(self._pending)))]
                 batch = {path: content() if content is not None else None for path, content in pending}
                 await asyncio.to_thread(self._write, batch)
             if not self._closing:
-                pause_s = PAUSE_FACTOR * (time.monotonic() - began)
+                pause_s = PAUSE_FACTOR * (time.monotonic() - started_at)
                 await set_in_time(self._urgent, min(max(pause_s, PAUSE_MIN_S), PAUSE_MAX_S))
 
     def _write(self, batch: Mapping[Path, msgspec.Struct | None]) -> None:

@@ -13,7 +13,7 @@ from node.backend import ViewEvent
 from node.reads.views import canonical, difference
 
 FOLDER = "views"
-CHANGE_OFTEN = ("health.", "catalog.")
+VOLATILE_QUERY_PREFIXES = ("health.", "catalog.")
 """Queries for instances. Their files may lag by seconds; all others are written immediately."""
 
 
@@ -70,7 +70,7 @@ class SavedView:
             return list(self._restored.rows.values())
         return list(self.live.rows.values()) if self.live.known else None
 
-    def for_start(self) -> View:
+    def startup_view(self) -> View:
         """Return the view for a sidecar that has no configuration yet."""
         if self._restored is None:
             return self.live
@@ -81,15 +81,15 @@ class SavedView:
     def use_file(self) -> None:
         """Serve the cached rows to starting sidecars. Called when no server is reachable."""
         if self._restored is not None and self._fallback is not None and not self._fallback.known:
-            self._fallback.take(ViewEvent(self._restored.index, True, self._restored.rows))
+            self._fallback.apply(ViewEvent(self._restored.index, True, self._restored.rows))
 
-    def trust_servers(self) -> None:
+    def prefer_live_rows(self) -> None:
         """Use the servers' rows even if their index is below the file's. Called once the cluster has a leader."""
         if self._restored is not None and self.live.known:
             self._restored = None
             self._changed()
 
-    def keep_key(self, key: CertificateKey) -> None:
+    def save_key(self, key: CertificateKey) -> None:
         """Cache the private key of this view's certificate."""
         if key != self.key and self._restored is None:
             self.key = key
@@ -113,12 +113,12 @@ class SavedView:
         self._restored = None
         if self.key is not None and self.key.certificate != certificate_of(live):
             self.key = None
-        self._files.put(FOLDER, self.id, self._content, urgent=not live.name.startswith(CHANGE_OFTEN))
+        self._files.put(FOLDER, self.id, self._content, urgent=not live.name.startswith(VOLATILE_QUERY_PREFIXES))
         if (fallback := self._fallback) is not None:
             if list(fallback.rows) == list(live.rows):
-                fallback.take(ViewEvent(live.index, False, *difference(fallback.rows, live.rows)))
+                fallback.apply(ViewEvent(live.index, False, *difference(fallback.rows, live.rows)))
             else:  # row order matters
-                fallback.take(ViewEvent(live.index, True, live.rows))
+                fallback.apply(ViewEvent(live.index, True, live.rows))
 
     def _content(self) -> ViewFile:
         return ViewFile(self.live.name, self.live.params, self.live.index, self.live.rows, self.key)

@@ -99,14 +99,14 @@ class SidecarCache:
 
     def views_for(self, sidecar_id: str, service: str, gateway: str) -> SidecarViews:
         """Return the source of views for one stream of a sidecar."""
-        known = self._sidecars.setdefault(sidecar_id, _Sidecar(SidecarFile(sidecar_id, service, gateway)))
-        known.unused_s = 0.0
+        cached = self._sidecars.setdefault(sidecar_id, _Sidecar(SidecarFile(sidecar_id, service, gateway)))
+        cached.unused_s = 0.0
         return SidecarViews(self, SidecarFile(sidecar_id, service, gateway))
 
     def gateway_kind(self, sidecar_id: str, service: str) -> str:
         """Return the kind that a gateway last ran as; empty if that is not known."""
-        known = self._sidecars.get(sidecar_id)
-        return known.file.gateway if known is not None and known.file.service == service else ""
+        cached = self._sidecars.get(sidecar_id)
+        return cached.file.gateway if cached is not None and cached.file.service == service else ""
 
     def rows(self, name: str, params: Mapping[str, Any]) -> list[Any] | None:
         """Return the last known rows of a query; None if it is not cached."""
@@ -128,12 +128,12 @@ class SidecarCache:
         if not saved.users and not self._stopped:
             self._saved.pop(view_id).remove()
 
-    def keep(self, file: SidecarFile) -> None:
+    def retain(self, file: SidecarFile) -> None:
         """Keep these views for a sidecar, replacing those kept so far. They must already be acquired."""
-        known = self._sidecars.get(file.id)
-        if known is None or known.file == file:
+        cached = self._sidecars.get(file.id)
+        if cached is None or cached.file == file:
             return
-        before, known.file = known.file, file
+        before, cached.file = cached.file, file
         for view_id in file.views - before.views:
             self._saved[view_id].users += 1
         self._files.put(FOLDER, file.id, lambda: file)
@@ -149,7 +149,7 @@ class SidecarCache:
             has_leader = self._backend.contact().known_leader
             for saved in restored:
                 if has_leader:
-                    saved.trust_servers()
+                    saved.prefer_live_rows()
                 elif loop.time() >= use_from:
                     saved.use_file()
             await asyncio.sleep(RESTORING_POLL_S)
@@ -158,18 +158,18 @@ class SidecarCache:
         """Evict deregistered sidecars after a delay, because a restarting sidecar also deregisters. Time without a
         leader does not count.
         """
-        keep_s = self._options.cache_keep_s
+        retention_s = self._options.cache_retention_s
         while True:
-            await asyncio.sleep(keep_s / SWEEPS)
-            for sidecar_id, known in tuple(self._sidecars.items()):
+            await asyncio.sleep(retention_s / SWEEPS)
+            for sidecar_id, cached in tuple(self._sidecars.items()):
                 if sidecar_id in self._local.services:
-                    known.unused_s = 0.0
+                    cached.unused_s = 0.0
                 elif self._backend.contact().known_leader:
-                    known.unused_s += keep_s / SWEEPS
-                if known.unused_s >= keep_s:
-                    self._forget(sidecar_id)
+                    cached.unused_s += retention_s / SWEEPS
+                if cached.unused_s >= retention_s:
+                    self._evict(sidecar_id)
 
-    def _forget(self, sidecar_id: str) -> None:
+    def _evict(self, sidecar_id: str) -> None:
         for view_id in self._sidecars.pop(sidecar_id).file.views:
             self.release(view_id)
         self._files.put(FOLDER, sidecar_id, None)
@@ -184,7 +184,7 @@ class SidecarViews:
         self.is_starting = False
         """Whether the sidecar has no configuration yet, so that even cached data is better than none."""
         self._saved: dict[View, SavedView] = {}
-        self._holds = Counter[View]()
+        self._refcounts = Counter[View]()
         self._changed = False
 
     async def ask(self, verb: Verb[A]) -> A:
@@ -194,18 +194,18 @@ class SidecarViews:
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
         """Return the view, held until :meth:`release`."""
         saved = self._cache.use(name, params or {})
-        view = saved.for_start() if self.is_starting else saved.live
+        view = saved.startup_view() if self.is_starting else saved.live
         self._changed |= view not in self._saved
         self._saved[view] = saved
-        self._holds[view] += 1
+        self._refcounts[view] += 1
         return view
 
     def release(self, view: View) -> None:
         """Release a view from :meth:`acquire`."""
         self._cache.release(self._saved[view].id)
-        self._holds[view] -= 1
-        if not self._holds[view]:
-            del self._holds[view], self._saved[view]
+        self._refcounts[view] -= 1
+        if not self._refcounts[view]:
+            del self._refcounts[view], self._saved[view]
             self._changed = True
 
     def complete(self) -> None:
@@ -213,13 +213,13 @@ class SidecarViews:
         if self._changed:
             self._changed = False
             views = frozenset({saved.id for saved in self._saved.values()})
-            self._cache.keep(msgspec.structs.replace(self._file, views=views))
+            self._cache.retain(msgspec.structs.replace(self._file, views=views))
 
     def private_key(self, view: View, certificate: str) -> str:
         """Return the cached key of the certificate in a view; empty if there is none."""
         key = self._saved[view].key
         return key.private_key if key is not None and key.certificate == certificate else ""
 
-    def keep_private_key(self, view: View, certificate: str, private_key: str) -> None:
+    def save_private_key(self, view: View, certificate: str, private_key: str) -> None:
         """Cache the key of the certificate in a view."""
-        self._saved[view].keep_key(CertificateKey(certificate, private_key))
+        self._saved[view].save_key(CertificateKey(certificate, private_key))

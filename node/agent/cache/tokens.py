@@ -41,7 +41,7 @@ class SidecarTokens:
         self._tokens: dict[str, TokenFile] = {}
         self._errors: dict[str, str] = {}
         """By sidecar: why its token was rejected."""
-        self._watching: dict[str, asyncio.Task[None]] = {}
+        self._watch_tasks: dict[str, asyncio.Task[None]] = {}
         self._tasks = Tasks("sidecar tokens")
 
     async def start(self, access: AccessControl, cached: Container[str]) -> None:
@@ -49,7 +49,7 @@ class SidecarTokens:
         access.tokens.saved_grants = self._saved_grants
         for token in await asyncio.to_thread(self._files.load, FOLDER, TokenFile):
             if token.sidecar_id in cached:
-                self._begin(access, token)
+                self._start_watch(access, token)
             else:
                 self._files.put(FOLDER, token.sidecar_id, None)
 
@@ -63,12 +63,12 @@ class SidecarTokens:
         """Watch the token of a stream that has opened, replacing the sidecar's previous one."""
         hashed = access.hash_for(secret)
         grants = self._saved_grants(hashed)
-        self._begin(access, TokenFile(sidecar_id, hashed, bearer.accessor_id, needs, not secret, grants))
+        self._start_watch(access, TokenFile(sidecar_id, hashed, bearer.accessor_id, needs, not secret, grants))
         self._write(sidecar_id)
 
     def forget(self, sidecar_id: str) -> None:
         """Stop watching a sidecar's token, and remove its file."""
-        if (task := self._watching.pop(sidecar_id, None)) is not None:
+        if (task := self._watch_tasks.pop(sidecar_id, None)) is not None:
             task.cancel()
         self._tokens.pop(sidecar_id, None)
         self._errors.pop(sidecar_id, None)
@@ -84,12 +84,12 @@ class SidecarTokens:
             (token.grants for token in self._tokens.values() if token.secret_hash == hashed and token.grants), None
         )
 
-    def _begin(self, access: AccessControl, token: TokenFile) -> None:
-        if (task := self._watching.get(token.sidecar_id)) is not None:
+    def _start_watch(self, access: AccessControl, token: TokenFile) -> None:
+        if (task := self._watch_tasks.get(token.sidecar_id)) is not None:
             task.cancel()
         self._tokens[token.sidecar_id] = token
         self._errors.pop(token.sidecar_id, None)
-        self._watching[token.sidecar_id] = self._tasks.spawn(self._watch(access, token.sidecar_id))
+        self._watch_tasks[token.sidecar_id] = self._tasks.spawn(self._watch(access, token.sidecar_id))
 
     def _update(self, sidecar_id: str, **fields: object) -> None:
         token = msgspec.structs.replace(self._tokens[sidecar_id], **fields)

@@ -8,11 +8,11 @@ import ssl
 from collections.abc import AsyncIterator
 from functools import cache
 
-from node.agent.checks.resolving import Resolve, reach
+from node.agent.checks.resolving import Resolve, connect_first
 from node.agent.definitions import CheckDefinition
 from proxy.net.tls_client import tls_client_context
 
-CLOSE_S = 0.1
+CLOSE_TIMEOUT_S = 0.1
 """How long to wait for the peer's TLS shutdown. Some peers keep the connection open, which is not a failure."""
 
 
@@ -22,9 +22,9 @@ def tls_context(definition: CheckDefinition, *protocols: str) -> ssl.SSLContext:
 
 
 @cache
-def _context(accepts_any: bool, protocols: tuple[str, ...]) -> ssl.SSLContext:
+def _context(skip_verify: bool, protocols: tuple[str, ...]) -> ssl.SSLContext:
     """Create a context only once: loading the system CAs blocks the event loop for tenths of a second."""
-    if accepts_any:
+    if skip_verify:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     else:
@@ -43,7 +43,7 @@ async def connected(
     ``server_name`` is the name to verify in the certificate, if it differs from the host.
     """
     name = (server_name or host) if tls else None
-    reader, writer = await reach(
+    reader, writer = await connect_first(
         resolve,
         host,
         lambda item: asyncio.open_connection(item, port, ssl=tls, server_hostname=name, limit=line_bytes_max),
@@ -54,6 +54,6 @@ async def connected(
         if not writer.is_closing():  # a TLS transport that is closed twice cannot be aborted
             writer.close()
         with contextlib.suppress(OSError, ssl.SSLError, TimeoutError):
-            async with asyncio.timeout(CLOSE_S):
+            async with asyncio.timeout(CLOSE_TIMEOUT_S):
                 await writer.wait_closed()
         writer.transport.abort()

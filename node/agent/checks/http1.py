@@ -18,7 +18,7 @@ from urllib.parse import unquote, urljoin
 
 from node.agent.check_targets import Target, parse_url
 from node.agent.checks.connections import connected
-from node.agent.checks.resolving import Resolve, unresolved
+from node.agent.checks.resolving import Resolve, no_resolution
 from node.agent.checks.tail import Tail
 from raftstate.model.address import host_port
 
@@ -28,8 +28,8 @@ BODY_WAIT_S = 1.0
 """The body is truncated after this time. Only the status determines the result."""
 READ_BYTES = 65536
 REDIRECTS_MAX = 10
-_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
-_OWN_HOST_ONLY = frozenset({"host", "authorization", "cookie"})
+_HEADER_NAME = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
+_SAME_HOST_HEADERS = frozenset({"host", "authorization", "cookie"})
 """Headers that are not sent to another host after a redirect."""
 
 
@@ -52,22 +52,25 @@ async def request(
     server_name: str = "",
     redirects: bool = True,
     body_max: int = 4096,
-    resolve: Resolve = unresolved,
+    resolve: Resolve = no_resolution,
 ) -> Response:
     """Send a request, follow redirects, and return the final response.
 
     ``context`` creates the TLS context for each https URL, including redirects, and ``resolve`` resolves its host.
     Raises OSError, ValueError.
     """
-    target, sent = parse_url(url), {name.lower(): (name, tuple(values)) for name, values in headers.items()}
+    target, request_headers = (
+        parse_url(url),
+        {name.lower(): (name, tuple(values)) for name, values in headers.items()},
+    )
     for _ in range(REDIRECTS_MAX + 1):
-        response = await _exchange(method, target, sent, body, context, server_name, body_max, resolve)
+        response = await _exchange(method, target, request_headers, body, context, server_name, body_max, resolve)
         if not (redirects and response.location and response.status in (301, 302, 303, 307, 308)):
             return response
         base = f"{'https' if target.tls else 'http'}://{host_port(target.host, target.port)}{target.path}"
         before, target = target, parse_url(urljoin(base, response.location))
         if target.host != before.host:
-            sent = {key: value for key, value in sent.items() if key not in _OWN_HOST_ONLY}
+            request_headers = {key: value for key, value in request_headers.items() if key not in _SAME_HOST_HEADERS}
         if response.status < 304 and method != "HEAD":
             method, body = "GET", b""
     raise ConnectionError(f"stopped after {REDIRECTS_MAX} redirects")
@@ -83,25 +86,27 @@ async def _exchange(
     body_max: int,
     resolve: Resolve,
 ) -> Response:
-    head, tls = _head(method, target, headers, body), context() if target.tls else None
+    head, tls = _encode_head(method, target, headers, body), context() if target.tls else None
     async with connected(resolve, target.host, target.port, tls, server_name, LINE_BYTES_MAX) as (reader, writer):
         writer.write(head + body)
         await writer.drain()
         return await _read_response(reader, method, body_max)
 
 
-def _head(method: str, target: Target, headers: Mapping[str, tuple[str, tuple[str, ...]]], body: bytes) -> bytes:
+def _encode_head(
+    method: str, target: Target, headers: Mapping[str, tuple[str, tuple[str, ...]]], body: bytes
+) -> bytes:
     default = 443 if target.tls else 80
     host = host_port(target.host, target.port).removesuffix(f":{default}")
-    fields = {"host": ("Host", (host,)), **headers, "connection": ("Connection", ("close",))}
+    all_headers = {"host": ("Host", (host,)), **headers, "connection": ("Connection", ("close",))}
     if body:
-        fields["content-length"] = ("Content-Length", (str(len(body)),))
+        all_headers["content-length"] = ("Content-Length", (str(len(body)),))
     if target.user:
         credentials = base64.b64encode(unquote(target.user).encode()).decode()
-        fields.setdefault("authorization", ("Authorization", (f"Basic {credentials}",)))
+        all_headers.setdefault("authorization", ("Authorization", (f"Basic {credentials}",)))
     lines = [f"{method} {target.path} HTTP/1.1"]
-    for name, values in fields.values():
-        if not _NAME.fullmatch(name) or any(mark in value for value in values for mark in "\r\n\0"):
+    for name, values in all_headers.values():
+        if not _HEADER_NAME.fullmatch(name) or any(char in value for value in values for char in "\r\n\0"):
             raise ValueError(f"invalid name or value of header {name[:80]!r}")
         lines += [f"{name}: {value}" for value in values]
     return ("\r\n".join(lines) + "\r\n\r\n").encode()
@@ -115,13 +120,13 @@ async def _read_response(reader: asyncio.StreamReader, method: str, body_max: in
         if not version.upper().startswith("HTTP/") or not (code.isascii() and code.isdigit()):
             raise ConnectionError(f"the response is not HTTP: {version[:80]!r}")
         status = int(code[:4])
-        fields = await _read_headers(reader)
-    body = b"" if method == "HEAD" or status in (204, 304) else await _body(reader, fields, body_max)
-    return Response(status, reason.strip(), fields.get("location", ""), body)
+        headers = await _read_headers(reader)
+    body = b"" if method == "HEAD" or status in (204, 304) else await _read_body(reader, headers, body_max)
+    return Response(status, reason.strip(), headers.get("location", ""), body)
 
 
 async def _read_headers(reader: asyncio.StreamReader) -> dict[str, str]:
-    fields: dict[str, str] = {}
+    headers: dict[str, str] = {}
     size = 0
     while (line := await reader.readline()).strip():
         size += len(line)
@@ -129,14 +134,14 @@ async def _read_headers(reader: asyncio.StreamReader) -> dict[str, str]:
             raise ConnectionError(f"the response headers exceed {HEAD_BYTES_MAX} bytes")
         name, _, value = line.decode("latin-1").partition(":")
         if (key := name.strip().lower()) in ("location", "transfer-encoding", "content-length"):
-            fields[key] = value.strip()
-    return fields
+            headers[key] = value.strip()
+    return headers
 
 
-async def _body(reader: asyncio.StreamReader, fields: Mapping[str, str], limit: int) -> bytes:
+async def _read_body(reader: asyncio.StreamReader, headers: Mapping[str, str], limit: int) -> bytes:
     """Return the tail of the body. The whole body is read, within a timeout, so that the app's writes succeed."""
-    length = fields.get("content-length", "")
-    chunked = "chunked" in fields.get("transfer-encoding", "").lower()
+    length = headers.get("content-length", "")
+    chunked = "chunked" in headers.get("transfer-encoding", "").lower()
     body = Tail(limit)
     with contextlib.suppress(TimeoutError, OSError, asyncio.IncompleteReadError, ValueError):
         async with asyncio.timeout(BODY_WAIT_S):
@@ -145,13 +150,13 @@ async def _body(reader: asyncio.StreamReader, fields: Mapping[str, str], limit: 
                     await _read(reader, size, body)
                     await reader.readline()
             else:
-                known = length.isascii() and length.isdigit()
-                await _read(reader, int(length[:18]) if known else sys.maxsize, body)
-    return body.kept
+                has_length = length.isascii() and length.isdigit()
+                await _read(reader, int(length[:18]) if has_length else sys.maxsize, body)
+    return body.data
 
 
 async def _read(reader: asyncio.StreamReader, size: int, into: Tail) -> None:
     """Read ``size`` bytes, or until the connection closes."""
-    while size and (piece := await reader.read(min(size, READ_BYTES))):
-        into.add(piece)
-        size -= len(piece)
+    while size and (chunk := await reader.read(min(size, READ_BYTES))):
+        into.add(chunk)
+        size -= len(chunk)

@@ -10,12 +10,12 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from node.agent.checks.probes import probe_for
-from node.agent.checks.runner import bounded, captured, run_check
+from node.agent.checks.runner import run_check, truncate, truncate_with_total
 from node.agent.checks.ttl_states import TtlStates
 from node.agent.definitions import SCRIPTS_DISABLED
 from node.agent.local import Item, LocalCheck, LocalState, worst
 from node.agent.options import AgentOptions
-from node.agent.views import HeldViews, Views
+from node.agent.views import Views, ViewSet
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, PASSING, Check
 
@@ -26,13 +26,13 @@ REAP_AFTER_MIN_S = 60.0
 REAP_PERIOD_S = 5.0
 
 
-class AliasedNode(HeldViews):
+class AliasedNode(ViewSet):
     """The checks and services of another node, for an alias check. ``on_change`` is called after each change."""
 
     def __init__(self, views: Views, node: str, on_change: Callable[[], None]) -> None:
         super().__init__(views, on_change)
-        self.checks = self.hold("health.node", {"node": node})
-        self.rows = self.hold("catalog.node_rows", {"node": node})
+        self.checks = self.acquire("health.node", {"node": node})
+        self.rows = self.acquire("catalog.node_rows", {"node": node})
 
 
 class CheckManager:
@@ -83,7 +83,7 @@ class CheckManager:
         if kind == "script" and not self._options.may_run(definition.args):
             self._set_status(check_id, CRITICAL, SCRIPTS_DISABLED)
         elif kind == "ttl":
-            self._arm(check_id, definition.ttl)
+            self._start_ttl_timer(check_id, definition.ttl)
         elif kind == "alias":
             if definition.alias_node and definition.alias_node != self._local.node:
                 self._aliased[check_id] = AliasedNode(
@@ -116,10 +116,10 @@ class CheckManager:
     def update_ttl(self, check_id: str, status: str, output: str) -> None:
         """Store a TTL check's update and restart its timer."""
         check = self._local.checks[check_id]
-        output = captured(output, check.definition.output_max_size)
+        output = truncate_with_total(output, check.definition.output_max_size)
         self._set_status(check_id, status, output)
         self._ttl_states.put(check_id, status, output, check.definition.ttl)
-        self._arm(check_id, check.definition.ttl)
+        self._start_ttl_timer(check_id, check.definition.ttl)
 
     def restore_ttl(self, check_id: str) -> None:
         """Restore a TTL check's last status from before the agent restarted, unless it has expired."""
@@ -133,7 +133,7 @@ class CheckManager:
         if self._local.set_result(check_id, status, output, asyncio.get_running_loop().time()):
             log.info("check %s is now %s", check_id, status)
 
-    def _arm(self, check_id: str, ttl_s: float) -> None:
+    def _start_ttl_timer(self, check_id: str, ttl_s: float) -> None:
         if (timer := self._timers.pop(check_id, None)) is not None:
             timer.cancel()
         self._timers[check_id] = asyncio.get_running_loop().call_later(ttl_s, self._expired, check_id)
@@ -143,7 +143,7 @@ class CheckManager:
         check = self._local.checks.get(check_id)
         if check is not None:
             last = f" (last output before timeout follows): {check.row.output}" if check.row.output else ""
-            self._set_status(check_id, CRITICAL, bounded(f"TTL expired{last}"))
+            self._set_status(check_id, CRITICAL, truncate(f"TTL expired{last}"))
 
     def _changed(self, item: Item) -> None:
         """Update the alias checks that depend on a changed service or check."""
@@ -154,7 +154,7 @@ class CheckManager:
             if (check := self._local.checks.get(name)) is not None:
                 service_id = self._services[name] = check.row.service_id
         groups = [self._aliases.get(service_id, set())] if service_id else self._aliases.values()
-        for check_id in [one for group in groups for one in group if one != name]:
+        for check_id in [alias for group in groups for alias in group if alias != name]:
             self._update_alias(check_id)
 
     def _update_alias(self, check_id: str) -> None:
@@ -182,8 +182,8 @@ class CheckManager:
             # A node always has a liveness check, which is not part of its agent's local state.
             self._set_status(check_id, PASSING, "All checks passing." if rows or node else "No checks found.")
         else:
-            bad = next(row for row in rows if row.status == status)
-            self._set_status(check_id, status, bounded(f"Aliased check {bad.name!r} failing: {bad.output}"))
+            failing = next(row for row in rows if row.status == status)
+            self._set_status(check_id, status, truncate(f"Aliased check {failing.name!r} failing: {failing.output}"))
 
     async def _reap_loop(self) -> None:
         while True:

@@ -12,16 +12,16 @@ import socket
 import struct
 from functools import cache
 
-from node.agent.checks.resolving import Resolve, reach
+from node.agent.checks.resolving import Resolve, connect_first
 from node.agent.checks.runner import CheckResult, Probe
 from node.errors import reason_of
 from raftstate.model.catalog import CRITICAL, PASSING
 
-ALIVE, SILENT = "Node alive or reachable", "Node not live or unreachable"
+ALIVE_OUTPUT, UNREACHABLE_OUTPUT = "Node alive or reachable", "Node not live or unreachable"
 """The same output as consul-esm."""
-TRIES, ANSWER_S = 3, 1.5
+ATTEMPTS, REPLY_TIMEOUT_S = 3, 1.5
 """A single lost packet does not fail the check."""
-_HEAD = struct.Struct("!BBHHH")
+_HEADER = struct.Struct("!BBHHH")
 """Type, code, checksum, identifier, sequence number."""
 
 
@@ -40,10 +40,10 @@ def ping_probe(address: str, resolve: Resolve) -> Probe:
 
     async def probe() -> CheckResult:
         try:
-            await reach(resolve, address, ping)
+            await connect_first(resolve, address, ping)
         except OSError as error:
-            return CheckResult(CRITICAL, f"{SILENT}: {reason_of(error)}")
-        return CheckResult(PASSING, ALIVE)
+            return CheckResult(CRITICAL, f"{UNREACHABLE_OUTPUT}: {reason_of(error)}")
+        return CheckResult(PASSING, ALIVE_OUTPUT)
 
     return probe
 
@@ -55,17 +55,17 @@ async def ping(host: str) -> None:
     with _socket(family) as sock:
         sock.setblocking(False)
         sock.connect(destination)
-        for number in range(TRIES):
+        for number in range(ATTEMPTS):
             await loop.sock_sendall(sock, _request(family, number, token))
             try:
-                async with asyncio.timeout(ANSWER_S):
+                async with asyncio.timeout(REPLY_TIMEOUT_S):
                     # A raw socket also receives the requests when this host pings itself.
                     while not _is_reply(family, await loop.sock_recv(sock, 2048), token):
                         pass
             except TimeoutError:
                 continue
             return
-    raise OSError(f"no reply from {host} after {TRIES} pings")
+    raise OSError(f"no reply from {host} after {ATTEMPTS} pings")
 
 
 def _socket(family: int) -> socket.socket:
@@ -78,15 +78,17 @@ def _socket(family: int) -> socket.socket:
 
 def _request(family: int, number: int, token: bytes) -> bytes:
     kind = 128 if family == socket.AF_INET6 else 8
-    packet = _HEAD.pack(kind, 0, 0, os.getpid() & 0xFFFF, number) + token
+    packet = _HEADER.pack(kind, 0, 0, os.getpid() & 0xFFFF, number) + token
     # The kernel sets the checksum, except on raw IPv4 sockets.
-    return _HEAD.pack(kind, 0, _checksum(packet), os.getpid() & 0xFFFF, number) + token
+    return _HEADER.pack(kind, 0, _checksum(packet), os.getpid() & 0xFFFF, number) + token
 
 
 def _is_reply(family: int, packet: bytes, token: bytes) -> bool:
     before, found, _ = packet.partition(token)
     return (
-        bool(found) and len(before) >= _HEAD.size and before[-_HEAD.size] == (129 if family == socket.AF_INET6 else 0)
+        bool(found)
+        and len(before) >= _HEADER.size
+        and before[-_HEADER.size] == (129 if family == socket.AF_INET6 else 0)
     )
 
 

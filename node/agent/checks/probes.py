@@ -17,7 +17,7 @@ from typing import BinaryIO
 from node.agent.check_targets import split_host_port
 from node.agent.checks.connections import connected, tls_context
 from node.agent.checks.http1 import request
-from node.agent.checks.resolving import Resolve, reach, unresolved
+from node.agent.checks.resolving import Resolve, connect_first, no_resolution
 from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
 from node.agent.checks.tail import Tail
 from node.agent.definitions import CheckDefinition
@@ -30,7 +30,7 @@ _WARNING_STATUS = 429
 USER_AGENT = "Lictor Health Check"
 
 
-def http_probe(definition: CheckDefinition, resolve: Resolve = unresolved) -> Probe:
+def http_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe:
     """Send an HTTP request: 2xx passes, 429 warns."""
     headers: dict[str, list[str]] = dict(definition.header)
     provided = {name.lower() for name, values in headers.items() if any(values)}
@@ -61,7 +61,7 @@ def http_probe(definition: CheckDefinition, resolve: Resolve = unresolved) -> Pr
     return probe
 
 
-def tcp_probe(definition: CheckDefinition, resolve: Resolve = unresolved) -> Probe:
+def tcp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe:
     """Test whether the port accepts connections. With TLS, also complete a handshake."""
     host, port = split_host_port(definition.tcp)
 
@@ -70,13 +70,13 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve = unresolved) -> Pro
             async with connected(resolve, host, port, tls_context(definition), definition.tls_server_name):
                 pass
         else:
-            await reach(resolve, host, lambda item: try_port(item, port))
+            await connect_first(resolve, host, lambda item: try_port(item, port))
         return CheckResult(PASSING, f"TCP connect {definition.tcp}: Success")
 
     return probe
 
 
-UDP_SILENCE_S = 1.0
+UDP_WAIT_S = 1.0
 """A closed port triggers an ICMP error.
 
 As in Consul, a port that stays silent for this long counts as open. The wait is at most half the check's timeout, so
@@ -84,7 +84,7 @@ that a busy host does not report silence as a timeout.
 """
 
 
-def udp_probe(definition: CheckDefinition, resolve: Resolve = unresolved) -> Probe:
+def udp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe:
     """Send a datagram; only an ICMP error fails the check."""
     host, port = split_host_port(definition.udp)
 
@@ -93,7 +93,7 @@ def udp_probe(definition: CheckDefinition, resolve: Resolve = unresolved) -> Pro
         with await connected_datagrams((await resolve(host))[0], port) as sock:
             await loop.sock_sendall(sock, b"lictor health check")
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(min(UDP_SILENCE_S, (definition.timeout or 2 * UDP_SILENCE_S) / 2)):
+                async with asyncio.timeout(min(UDP_WAIT_S, (definition.timeout or 2 * UDP_WAIT_S) / 2)):
                     await loop.sock_recv(sock, 1)
         return CheckResult(PASSING, f"UDP connect {definition.udp}: Success")
 
@@ -105,22 +105,22 @@ def script_probe(definition: CheckDefinition) -> Probe:
     timeout_s = definition.timeout or SCRIPT_TIMEOUT_S
 
     async def probe() -> CheckResult:
-        async with _pipe() as (written, end):
+        async with _pipe() as (stdout, write_end):
             process = await asyncio.create_subprocess_exec(
                 *definition.args,
                 stdin=asyncio.subprocess.DEVNULL,
-                stdout=end,
+                stdout=write_end,
                 stderr=asyncio.subprocess.STDOUT,
                 start_new_session=True,
             )
-            end.close()
-            return await result_of(process, written)
+            write_end.close()
+            return await result_of(process, stdout)
 
-    async def result_of(process: asyncio.subprocess.Process, written: asyncio.StreamReader) -> CheckResult:
+    async def result_of(process: asyncio.subprocess.Process, stdout: asyncio.StreamReader) -> CheckResult:
         output, code = Tail(min(definition.output_max_size, OUTPUT_BYTES_MAX)), None
         try:
             async with asyncio.timeout(timeout_s):
-                while chunk := await written.read(65536):
+                while chunk := await stdout.read(65536):
                     output.add(chunk)
                 code = await process.wait()
         except TimeoutError:
@@ -143,19 +143,19 @@ async def _pipe() -> AsyncIterator[tuple[asyncio.StreamReader, BinaryIO]]:
     With asyncio's own subprocess pipes, waiting for the script would also wait for any background process that
     inherited the pipe.
     """
-    near, far = os.pipe()
-    with os.fdopen(far, "wb") as end:
+    read_fd, write_fd = os.pipe()
+    with os.fdopen(write_fd, "wb") as write_end:
         reader = asyncio.StreamReader()
         transport, _ = await asyncio.get_running_loop().connect_read_pipe(
-            lambda: asyncio.StreamReaderProtocol(reader), os.fdopen(near, "rb", buffering=0)
+            lambda: asyncio.StreamReaderProtocol(reader), os.fdopen(read_fd, "rb", buffering=0)
         )
         try:
-            yield reader, end
+            yield reader, write_end
         finally:
             transport.close()
 
 
-def probe_for(definition: CheckDefinition, resolve: Resolve = unresolved) -> Probe | None:
+def probe_for(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe | None:
     """Return the probe of a periodic check, or None for other types (TTL, alias, sidecar).
 
     ``resolve`` resolves the target's host. Raises ValueError if the target is malformed.

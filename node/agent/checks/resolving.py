@@ -21,7 +21,7 @@ Resolve = Callable[[str], Awaitable[list[str]]]
 """Returns the addresses to try for a host, in order. Raises OSError."""
 
 
-async def unresolved(host: str) -> list[str]:
+async def no_resolution(host: str) -> list[str]:
     """Return the host unchanged, so that it is resolved on connect."""
     return [host]
 
@@ -43,12 +43,12 @@ async def external_addresses(host: str) -> list[str]:
     return allowed
 
 
-async def reach(resolve: Resolve, host: str, connect: Callable[[str], Awaitable[T]]) -> T:
+async def connect_first(resolve: Resolve, host: str, connect: Callable[[str], Awaitable[T]]) -> T:
     """Call ``connect`` on each resolved address, and return the first success. Raises OSError."""
     failure: OSError | None = None
-    for item in await resolve(host):
+    for address in await resolve(host):
         try:
-            return await connect(item)
+            return await connect(address)
         except OSError as error:
             failure = failure or error
     raise failure or OSError(errno.EADDRNOTAVAIL, f"{host[:300]} does not resolve to any address")

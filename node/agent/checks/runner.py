@@ -37,42 +37,44 @@ Report = Callable[[str, str], None]
 """Called with a status and its output after each run that reaches a threshold."""
 
 
-def bounded(text: str, limit: int = OUTPUT_BYTES_MAX) -> str:
+def truncate(text: str, limit: int = OUTPUT_BYTES_MAX) -> str:
     """Return at most the first ``limit`` bytes of a text."""
     data = text.encode(errors="replace")
     return text if len(data) <= limit else data[:limit].decode(errors="ignore")
 
 
-def captured(text: str, limit: int) -> str:
+def truncate_with_total(text: str, limit: int) -> str:
     """Truncate a client's text to ``limit`` bytes, and append the total size in Consul's format."""
     limit = min(limit, OUTPUT_BYTES_MAX)
-    kept = bounded(text, limit)
+    truncated = truncate(text, limit)
     total = len(text.encode(errors="replace"))
-    return kept if kept == text else f"{kept} ... (captured {limit} of {total} bytes)"
+    return truncated if truncated == text else f"{truncated} ... (captured {limit} of {total} bytes)"
 
 
 class Thresholds:
     """Success and failure thresholds: how many results in a row change a check's status. Pure.
 
-    As in Consul the first result counts at once, unless ``is_known``, and a warning counts as a success.
+    As in Consul the first result counts at once, unless ``has_status``, and a warning counts as a success.
     """
 
-    def __init__(self, definition: CheckDefinition, *, is_known: bool = False) -> None:
-        """``is_known`` means that the check already has a status, set by another agent."""
-        self._to_passing = definition.success_before_passing
-        self._to_critical = definition.failures_before_critical
-        self._to_warning = definition.failures_before_warning or definition.failures_before_critical
-        self._successes, self._failures = (0, 0) if is_known else (self._to_passing, self._to_critical)
+    def __init__(self, definition: CheckDefinition, *, has_status: bool = False) -> None:
+        """``has_status`` means that the check already has a status, set by another agent."""
+        self._passing_threshold = definition.success_before_passing
+        self._critical_threshold = definition.failures_before_critical
+        self._warning_threshold = definition.failures_before_warning or definition.failures_before_critical
+        self._successes, self._failures = (
+            (0, 0) if has_status else (self._passing_threshold, self._critical_threshold)
+        )
 
-    def take(self, status: str) -> str | None:
+    def record(self, status: str) -> str | None:
         """Count one result. Return the check's new status, or None to leave it unchanged."""
         if status != CRITICAL:
             self._successes, self._failures = self._successes + 1, 0
-            return status if self._successes >= self._to_passing else None
+            return status if self._successes >= self._passing_threshold else None
         self._successes, self._failures = 0, self._failures + 1
-        if self._failures >= self._to_critical:
+        if self._failures >= self._critical_threshold:
             return CRITICAL
-        return WARNING if self._failures >= self._to_warning else None
+        return WARNING if self._failures >= self._warning_threshold else None
 
 
 async def run_probe(probe: Probe, definition: CheckDefinition) -> CheckResult:
@@ -85,23 +87,23 @@ async def run_probe(probe: Probe, definition: CheckDefinition) -> CheckResult:
         async with asyncio.timeout(None if definition.args else timeout_s):
             result = await probe()
     except TimeoutError:
-        return CheckResult(CRITICAL, bounded(f"{definition.target()}: timed out after {timeout_s:g} s"))
+        return CheckResult(CRITICAL, truncate(f"{definition.target()}: timed out after {timeout_s:g} s"))
     except Exception as error:  # noqa: BLE001 - a probe that fails in any way is a critical check, not a dead runner
-        return CheckResult(CRITICAL, bounded(f"{definition.target()}: {reason_of(error)}"))
-    return CheckResult(result.status, bounded(result.output, RESULT_BYTES_MAX))
+        return CheckResult(CRITICAL, truncate(f"{definition.target()}: {reason_of(error)}"))
+    return CheckResult(result.status, truncate(result.output, RESULT_BYTES_MAX))
 
 
-async def run_check(definition: CheckDefinition, probe: Probe, report: Report, *, is_known: bool = False) -> None:
+async def run_check(definition: CheckDefinition, probe: Probe, report: Report, *, has_status: bool = False) -> None:
     """Repeat a probe until cancelled. The interval starts when a run ends, so runs never overlap.
 
-    ``is_known``: see `Thresholds`.
+    ``has_status``: see `Thresholds`.
     """
     interval_s = max(definition.interval, MIN_INTERVAL_S)
     await asyncio.sleep(random.uniform(0.0, min(FIRST_RUN_MAX_S, interval_s)))
-    thresholds = Thresholds(definition, is_known=is_known)
+    thresholds = Thresholds(definition, has_status=has_status)
     while True:
         result = await run_probe(probe, definition)
         _RUNS.labels(definition.type() or "ping", result.status).add()
-        if (status := thresholds.take(result.status)) is not None:
+        if (status := thresholds.record(result.status)) is not None:
             report(status, result.output)
         await asyncio.sleep(interval_s * random.uniform(1.0 - JITTER, 1.0 + JITTER))

@@ -8,17 +8,17 @@ class Tail:
 
     def __init__(self, limit: int) -> None:
         self._limit = limit
-        self.kept = b""
+        self.data = b""
         self.total = 0
 
     def add(self, data: bytes) -> None:
         """Append data."""
         self.total += len(data)
-        self.kept = (self.kept + data)[-self._limit :]
+        self.data = (self.data + data)[-self._limit :]
 
     def text(self) -> str:
         """Return the kept text. If it was truncated, prefix the total size in Consul's format."""
-        kept = self.kept.decode(errors="replace")
-        if self.total == len(self.kept):
-            return kept
-        return f"Captured {len(self.kept)} of {self.total} bytes\n...\n{kept}"
+        text = self.data.decode(errors="replace")
+        if self.total == len(self.data):
+            return text
+        return f"Captured {len(self.data)} of {self.total} bytes\n...\n{text}"

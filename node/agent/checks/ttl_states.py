@@ -14,7 +14,7 @@ from node.tasks import Tasks
 
 log = logging.getLogger("lictor.agent.checks")
 
-SAVE_EVERY_S = 1.0
+SAVE_INTERVAL_S = 1.0
 """Applications may report many times a second. An agent crash loses at most this many seconds of updates."""
 
 
@@ -65,7 +65,7 @@ class TtlStates:
             await self._changed.wait()
             self._changed.clear()
             await asyncio.to_thread(self._save, dict(self._states))
-            await asyncio.sleep(SAVE_EVERY_S)
+            await asyncio.sleep(SAVE_INTERVAL_S)
 
     def _save(self, states: dict[str, TtlState]) -> None:
         try:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from node.agent.definitions import ServiceDefinition
-from node.agent.sidecars import SidecarFeed, StreamHolder
+from node.agent.sidecars import SidecarFeed, StreamOwner
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import ProxyObservations
@@ -21,38 +21,38 @@ class ConnectedSidecar:
 
     id: str
     feed: SidecarFeed
-    holder: StreamHolder
+    owner: StreamOwner
     instance: str
     service: str
     requested: ServiceDefinition
     """The registration as the sidecar sent it, without what it inherits from its instance."""
     acked_at: float
     """Loop time of the last acknowledgement."""
-    silent: bool = False
+    unresponsive: bool = False
     draining: bool = False
     """Whether the sidecar is shutting down and accepts no new calls."""
-    trouble: str = ""
+    config_error: str = ""
     """The configuration that the sidecar reports as not applied."""
     mode: str = ENFORCE
     """The intention mode that the sidecar reports. Sidecars of older releases always enforce."""
     applied: int = 0
     """Version of the last configuration update that the sidecar has applied; 0 if not reported."""
-    left_out: tuple[EjectedInstance, ...] = ()
+    ejected: tuple[EjectedInstance, ...] = ()
     """Upstream instances that it has ejected."""
     demands: tuple[Demand, ...] = ()
     """Demand on shared rate limits since the last report to the leader."""
-    outside: tuple[ExternalState, ...] = ()
+    external: tuple[ExternalState, ...] = ()
     """The state of the external services that it routes to."""
-    copied: tuple[MirrorCounts, ...] = ()
+    mirrored: tuple[MirrorCounts, ...] = ()
     """Outcomes of its mirrored requests."""
     observations: ProxyObservations | None = None
     """None until its first report, and for Envoy and sidecars of releases before 0.4.0."""
 
 
-Connected = Mapping[str, ConnectedSidecar]
+ConnectedSidecars = Mapping[str, ConnectedSidecar]
 """By sidecar id."""
 
 
-def for_instance(connected: Connected, instance: str) -> ConnectedSidecar | None:
+def for_instance(connected: ConnectedSidecars, instance: str) -> ConnectedSidecar | None:
     """Return the connected sidecar of an instance."""
     return next((item for item in connected.values() if item.instance == instance), None)

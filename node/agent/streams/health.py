@@ -12,7 +12,7 @@ import logging
 from node.agent.definitions import CheckDefinition
 from node.agent.local import LocalState
 from node.agent.options import AgentOptions
-from node.agent.streams.connected import Connected, ConnectedSidecar
+from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from raftstate.model.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
 from raftstate.model.intention import AUDIT
 from raftstate.model.sidecar import SidecarAck
@@ -21,11 +21,11 @@ log = logging.getLogger("lictor.agent")
 
 CONNECTED_OUTPUT = "the sidecar is connected"
 AUDIT_OUTPUT = "audit mode: calls that intentions deny are allowed"
-SILENCE_CHECKS = 5
-"""How many times acknowledgements are checked within the silence timeout."""
+ACK_CHECKS_PER_TIMEOUT = 5
+"""How many times acknowledgements are checked within the acknowledgement timeout."""
 
 
-def stream_check(sidecar_id: str) -> str:
+def stream_check_id(sidecar_id: str) -> str:
     """Return the ID of a sidecar's stream check."""
     return f"service:{sidecar_id}"
 
@@ -33,7 +33,7 @@ def stream_check(sidecar_id: str) -> str:
 class StreamHealth:
     """Sets the status of the stream checks of this node."""
 
-    def __init__(self, options: AgentOptions, local: LocalState, connected: Connected) -> None:
+    def __init__(self, options: AgentOptions, local: LocalState, connected: ConnectedSidecars) -> None:
         self._options, self._local, self._connected = options, local, connected
         self._grace: dict[str, asyncio.TimerHandle] = {}
         """By check id."""
@@ -41,8 +41,8 @@ class StreamHealth:
 
     def opened(self, sidecar_id: str) -> None:
         """Record that a sidecar's stream has opened."""
-        self.end_grace(stream_check(sidecar_id))
-        self._local.drop_check(_token_check(sidecar_id))
+        self.end_grace(stream_check_id(sidecar_id))
+        self._local.drop_check(_token_check_id(sidecar_id))
         self._set(sidecar_id, PASSING, CONNECTED_OUTPUT)
 
     def ended(self, sidecar_id: str) -> None:
@@ -55,19 +55,19 @@ class StreamHealth:
         if sidecar_id not in self._local.services:
             return
         log.warning("sidecar %s gets no more configuration: %s", sidecar_id, error)
-        check_id = _token_check(sidecar_id)
+        check_id = _token_check_id(sidecar_id)
         self._local.put_check(CheckDefinition(check_id=check_id, name="Sidecar ACL Token", service_id=sidecar_id))
         self._set_check(check_id, CRITICAL, error)
-        self.end_grace(stream_check(sidecar_id))
-        self._set_check(stream_check(sidecar_id), CRITICAL, f"the sidecar gets no configuration: {error}")
+        self.end_grace(stream_check_id(sidecar_id))
+        self._set_check(stream_check_id(sidecar_id), CRITICAL, f"the sidecar gets no configuration: {error}")
         self._publish(sidecar_id)
 
     def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
         """Update the check from an acknowledgement."""
-        if sidecar.silent:
-            sidecar.silent = False
+        if sidecar.unresponsive:
+            sidecar.unresponsive = False
             log.info("sidecar %s is responding again", sidecar.id)
-            self.report_unapplied(sidecar.id, sidecar.trouble)
+            self.report_unapplied(sidecar.id, sidecar.config_error)
         if ack.traffic is not None and ack.traffic.mode != sidecar.mode:
             sidecar.mode = ack.traffic.mode
             self._set(sidecar.id, PASSING, _healthy_output(sidecar))
@@ -75,41 +75,41 @@ class StreamHealth:
         problem = ack.error
         if sidecar.feed.is_older and (text := sidecar.feed.unsupported_configuration):
             problem = f"{text}, because this sidecar runs an older release; restart it"
-        if problem != sidecar.trouble:
-            sidecar.trouble = problem
+        if problem != sidecar.config_error:
+            sidecar.config_error = problem
             self.report_unapplied(sidecar.id, problem)
             self._publish(sidecar.id)
         if ack.draining:
             sidecar.draining = True
             self._set(sidecar.id, CRITICAL, "the sidecar is shutting down and accepts no new calls")
 
-    def report_unapplied(self, sidecar_id: str, trouble: str, remark: str = "") -> None:
-        """Report in a sidecar's check which configuration it rejects, if any. ``remark`` is always appended."""
+    def report_unapplied(self, sidecar_id: str, config_error: str, note: str = "") -> None:
+        """Report in a sidecar's check which configuration it rejects, if any. ``note`` is always appended."""
         if (sidecar := self._connected.get(sidecar_id)) is not None:
-            text = f"{CONNECTED_OUTPUT} but rejected part of its configuration: {trouble}"
-            output = "; ".join(filter(None, (text if trouble else _healthy_output(sidecar), remark)))
-            self._set(sidecar_id, WARNING if trouble else PASSING, output)
+            text = f"{CONNECTED_OUTPUT} but rejected part of its configuration: {config_error}"
+            output = "; ".join(filter(None, (text if config_error else _healthy_output(sidecar), note)))
+            self._set(sidecar_id, WARNING if config_error else PASSING, output)
 
-    async def watch_silence(self, sidecar: ConnectedSidecar) -> None:
+    async def monitor_acks(self, sidecar: ConnectedSidecar) -> None:
         """Set the check to critical while the sidecar does not acknowledge updates. Runs until cancelled."""
         loop = asyncio.get_running_loop()
-        allowed_s = self._options.sidecar_silence_s
-        pause_s = allowed_s / SILENCE_CHECKS
+        timeout_s = self._options.sidecar_ack_timeout_s
+        interval_s = timeout_s / ACK_CHECKS_PER_TIMEOUT
         sidecar.acked_at = checked_at = loop.time()
         while True:
-            await asyncio.sleep(pause_s)
+            await asyncio.sleep(interval_s)
             now = loop.time()
             # If this process was stopped or starved, acknowledgements may be waiting unread.
-            sidecar.acked_at += max(0.0, now - checked_at - 2 * pause_s)
+            sidecar.acked_at += max(0.0, now - checked_at - 2 * interval_s)
             checked_at = now
-            silent_s = now - sidecar.acked_at
-            if not sidecar.silent and silent_s > allowed_s:
-                sidecar.silent = True
-                log.warning("sidecar %s (%s) has not responded for %.0f s", sidecar.id, sidecar.holder, silent_s)
+            idle_s = now - sidecar.acked_at
+            if not sidecar.unresponsive and idle_s > timeout_s:
+                sidecar.unresponsive = True
+                log.warning("sidecar %s (%s) has not responded for %.0f s", sidecar.id, sidecar.owner, idle_s)
                 self._set(
                     sidecar.id,
                     CRITICAL,
-                    f"{CONNECTED_OUTPUT} but has not responded for {silent_s:.0f} s; its process is stopped or hung",
+                    f"{CONNECTED_OUTPUT} but has not responded for {idle_s:.0f} s; its process is stopped or hung",
                 )
 
     def start_grace(self, check_id: str) -> None:
@@ -135,19 +135,19 @@ class StreamHealth:
         self._grace.clear()
 
     def _set(self, sidecar_id: str, status: str, output: str) -> None:
-        if _token_check(sidecar_id) not in self._local.checks:
-            self._set_check(stream_check(sidecar_id), status, output)
+        if _token_check_id(sidecar_id) not in self._local.checks:
+            self._set_check(stream_check_id(sidecar_id), status, output)
 
     def _set_check(self, check_id: str, status: str, output: str) -> None:
         self._local.set_result(check_id, status, output, asyncio.get_running_loop().time())
 
     def _publish(self, sidecar_id: str) -> None:
         """Sync the check to the catalog now. Otherwise a change of only its output would take minutes to sync."""
-        self._local.changed(("check", stream_check(sidecar_id)))
+        self._local.changed(("check", stream_check_id(sidecar_id)))
 
 
-def _token_check(sidecar_id: str) -> str:
-    return stream_check(sidecar_id) + TOKEN_CHECK_SUFFIX
+def _token_check_id(sidecar_id: str) -> str:
+    return stream_check_id(sidecar_id) + TOKEN_CHECK_SUFFIX
 
 
 def _healthy_output(sidecar: ConnectedSidecar) -> str:

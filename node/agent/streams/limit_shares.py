@@ -7,7 +7,7 @@ import logging
 
 import msgspec
 
-from node.agent.streams.connected import Connected, ConnectedSidecar
+from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.verbs import ProxyDemands, ShareLimits, ask
@@ -17,15 +17,15 @@ from raftstate.model.sidecar import SidecarAck
 Shares = dict[str, tuple[LimitShare, ...]]
 log = logging.getLogger("lictor.agent")
 
-EVERY_S = 0.5
-UNKNOWN_RETRY_S = 60.0
+REPORT_INTERVAL_S = 0.5
+UNSUPPORTED_RETRY_S = 60.0
 """Delay after a server rejects a report. Servers of older releases do not support shared limits."""
 
 
 class LimitShares:
     """Reports demand and receives shares. While no server is reachable, the last shares stay in use."""
 
-    def __init__(self, connected: Connected) -> None:
+    def __init__(self, connected: ConnectedSidecars) -> None:
         self._connected = connected
 
     def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
@@ -36,19 +36,19 @@ class LimitShares:
     async def run(self, backend: Backend, node: str) -> None:
         """Report demand and distribute shares until cancelled."""
         while True:
-            pause_s = EVERY_S
+            delay_s = REPORT_INTERVAL_S
             if demands := self._collect():
                 try:
                     response = await ask(backend, ShareLimits(node, demands))
                 except (BadRequest, Refused) as error:
                     log.debug("agent: the servers do not support shared rate limits: %s", error)
-                    pause_s = UNKNOWN_RETRY_S
+                    delay_s = UNSUPPORTED_RETRY_S
                 except NodeError as error:
                     log.debug("agent: cannot update shared rate limits, keeping the last shares: %s", error)
                 else:
                     self._distribute(msgspec.convert(response["shares"], Shares))
-                    pause_s = response["every_s"]
-            await asyncio.sleep(pause_s)
+                    delay_s = response["every_s"]
+            await asyncio.sleep(delay_s)
 
     def _collect(self) -> dict[str, ProxyDemands]:
         """Return the demand by sidecar, and reset it."""
@@ -60,6 +60,6 @@ class LimitShares:
         return found
 
     def _distribute(self, shares: Shares) -> None:
-        for sidecar_id, own in shares.items():
+        for sidecar_id, sidecar_shares in shares.items():
             if (sidecar := self._connected.get(sidecar_id)) is not None:
-                sidecar.feed.share(own)
+                sidecar.feed.set_shares(sidecar_shares)

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from node.agent.definitions import ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
 from node.agent.options import AgentOptions
-from node.agent.sidecars import SidecarFeed, StreamHolder
+from node.agent.sidecars import SidecarFeed, StreamOwner
 from node.agent.streams.connected import ConnectedSidecar, for_instance
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.limit_shares import LimitShares
@@ -58,10 +58,10 @@ class SidecarStreams:
         return len(self._connected)
 
     @asynccontextmanager
-    async def hold(
+    async def open(
         self, definition: ServiceDefinition, pid: str = "", *, acks: bool = False, replaces: str = ""
     ) -> AsyncIterator[SidecarFeed]:
-        """Register a sidecar and hold its configuration stream.
+        """Register a sidecar and open its configuration stream.
 
         Its check is passing inside the context, and critical as soon as the context exits. With ``acks``, the
         sidecar acknowledges each line (:meth:`on_ack`), and its check is critical while it does not. ``replaces``
@@ -70,17 +70,17 @@ class SidecarStreams:
         """
         sidecar_id = definition.service_id()
         before = self._connected.get(sidecar_id)
-        if before is None or not (before.draining or (replaces and before.holder.pid == replaces)):
+        if before is None or not (before.draining or (replaces and before.owner.pid == replaces)):
             before = None
             self._require_free(sidecar_id, definition)
         requested, origin = self.definitions.latest(definition)
-        holder = StreamHolder(pid, time.time())
-        definition = self.definitions.complete(requested, is_envoy=holder.is_envoy)
+        owner = StreamOwner(pid, time.time())
+        definition = self.definitions.complete(requested, is_envoy=owner.is_envoy)
         assert definition.proxy is not None, "a complete registration has a Proxy"
         sidecar = self._connected[sidecar_id] = ConnectedSidecar(
             sidecar_id,
             self._new_feed(definition),
-            holder,
+            owner,
             definition.proxy.destination_service_id,
             definition.proxy.destination_service_name,
             requested,
@@ -88,32 +88,32 @@ class SidecarStreams:
         )
         if before is not None:
             before.feed.close()
-        watching: asyncio.Task[None] | None = None
+        monitor: asyncio.Task[None] | None = None
         try:
             await self._register(definition, origin)
             self.health.opened(sidecar_id)
             if acks:
                 self.traffic.subscribe(sidecar)
-                watching = self._tasks.spawn(self.health.watch_silence(sidecar))
+                monitor = self._tasks.spawn(self.health.monitor_acks(sidecar))
             yield sidecar.feed
         finally:
-            if watching is not None:
-                watching.cancel()
+            if monitor is not None:
+                monitor.cancel()
             if self._connected.get(sidecar_id) is sidecar:
                 del self._connected[sidecar_id]
                 self.traffic.ledger.end(sidecar_id)
                 self.health.ended(sidecar_id)
 
     @asynccontextmanager
-    async def lend(self, sidecar_id: str) -> AsyncIterator[SidecarFeed]:
+    async def open_draining(self, sidecar_id: str) -> AsyncIterator[SidecarFeed]:
         """Stream the configuration to a replaced process that is still draining, so that revocations reach it.
 
         Raises UnknownTarget.
         """
-        known = self._local.services.get(sidecar_id)
-        if known is None or known.definition.proxy is None:
+        registered = self._local.services.get(sidecar_id)
+        if registered is None or registered.definition.proxy is None:
             raise UnknownTarget(f'unknown service ID: "{sidecar_id}"')
-        feed = self._new_feed(known.definition)
+        feed = self._new_feed(registered.definition)
         draining_feed = sidecar_id, feed
         self._draining_feeds.append(draining_feed)
         try:
@@ -124,45 +124,45 @@ class SidecarStreams:
     def _require_free(self, sidecar_id: str, definition: ServiceDefinition) -> None:
         if (existing := self._connected.get(sidecar_id)) is not None:
             raise StreamInUse(
-                f"sidecar {sidecar_id} is already connected ({existing.holder}); stop that process first"
+                f"sidecar {sidecar_id} is already connected ({existing.owner}); stop that process first"
             )
         instance = definition.proxy.destination_service_id if definition.proxy is not None else ""
         if (other := for_instance(self._connected, instance)) is not None:
             raise StreamInUse(
-                f"instance {instance} already has a sidecar: {other.id} ({other.holder}); stop that process before "
+                f"instance {instance} already has a sidecar: {other.id} ({other.owner}); stop that process before "
                 f"starting {sidecar_id}"
             )
 
     def require_ended(self, service_id: str, pid: str) -> None:
         """Raise StreamInUse if a process other than ``pid`` runs this sidecar, or this instance's sidecar."""
         for item in self._connected.values():
-            if service_id in (item.id, item.instance) and item.holder.pid != pid:
-                raise StreamInUse(f"{service_id} stays registered: another sidecar has taken over ({item.holder})")
+            if service_id in (item.id, item.instance) and item.owner.pid != pid:
+                raise StreamInUse(f"{service_id} stays registered: another sidecar has taken over ({item.owner})")
 
     def on_ack(self, sidecar_id: str, pid: str, ack: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
         """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""
         sidecar = self._connected.get(sidecar_id)
-        if sidecar is None or sidecar.holder.pid != pid:
+        if sidecar is None or sidecar.owner.pid != pid:
             return False
         sidecar.acked_at = asyncio.get_running_loop().time()
         sidecar.applied = ack.version or sidecar.applied
         sidecar.feed.remember(ack.left)
-        sidecar.feed.miss_keys(ack.unknown_keys)
+        sidecar.feed.refetch_keys(ack.unknown_keys)
         self.probes.record_ack(ack)
         self.limit_shares.record_ack(sidecar, ack)
         self.traffic.record_ack(sidecar, ack)
         self.health.record_ack(sidecar, ack)
         return True
 
-    def follow(self, sidecar_id: str) -> None:
+    def update_registration(self, sidecar_id: str) -> None:
         """Send a connected sidecar its current registration."""
-        sidecar, known = self._connected.get(sidecar_id), self._local.services.get(sidecar_id)
-        if sidecar is None or known is None or (proxy := known.definition.proxy) is None:
+        sidecar, registered = self._connected.get(sidecar_id), self._local.services.get(sidecar_id)
+        if sidecar is None or registered is None or (proxy := registered.definition.proxy) is None:
             return
-        if known.brought.overruled:
-            sidecar.requested = known.definition
+        if registered.origin.overruled:
+            sidecar.requested = registered.definition
         if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
-            sidecar.feed.follow(known.row, proxy.expose.paths)
+            sidecar.feed.update(registered.row, proxy.expose.paths)
         else:
             sidecar.feed.close()  # the next stream has the other service's certificate
 

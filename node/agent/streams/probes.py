@@ -7,7 +7,7 @@ import uuid
 from collections.abc import Sequence
 
 from node.agent.listener_probes import probe_listener
-from node.agent.streams.connected import Connected, for_instance
+from node.agent.streams.connected import ConnectedSidecars, for_instance
 from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck
 
 PROBE_WAIT_S = 5.0
@@ -17,7 +17,7 @@ PROBE_WAIT_S = 5.0
 class SidecarProbes:
     """Sends probe requests on a sidecar's stream and waits for the results in its acknowledgements."""
 
-    def __init__(self, connected: Connected) -> None:
+    def __init__(self, connected: ConnectedSidecars) -> None:
         self._connected = connected
         self._pending: dict[str, asyncio.Future[tuple[ProbeResult, ...]]] = {}
         """By request id."""
@@ -39,7 +39,7 @@ class SidecarProbes:
         finally:
             del self._pending[request.id]
 
-    async def of_listeners(self, instance: str, names: Sequence[str]) -> tuple[ProbeResult, ...]:
+    async def probe_listeners(self, instance: str, names: Sequence[str]) -> tuple[ProbeResult, ...]:
         """Connect to the listeners of a gateway on this host. There are no results if one of them is unknown."""
         gateway = for_instance(self._connected, instance)
         addresses = gateway.feed.listener_addresses() if gateway is not None else {}

@@ -8,8 +8,8 @@ import msgspec
 
 from node.agent.definitions import BadDefinition, CheckDefinition, ServiceDefinition
 from node.agent.local import LocalState, SidecarOrigin
-from node.agent.streams.connected import Connected, for_instance
-from node.agent.streams.health import stream_check
+from node.agent.streams.connected import ConnectedSidecars, for_instance
+from node.agent.streams.health import stream_check_id
 from node.errors import NodeError
 from raftstate.model.catalog import ENVOY_NOTE, KIND_CONNECT_PROXY, PASSING, SIDECAR_SUFFIX
 
@@ -23,7 +23,7 @@ class UnknownTarget(NodeError):
 class SidecarDefinitions:
     """Derives a sidecar's registration from what it sends, what is registered already, and its instance."""
 
-    def __init__(self, local: LocalState, connected: Connected) -> None:
+    def __init__(self, local: LocalState, connected: ConnectedSidecars) -> None:
         self._local, self._connected = local, connected
 
     def latest(self, definition: ServiceDefinition) -> tuple[ServiceDefinition, SidecarOrigin]:
@@ -32,13 +32,17 @@ class SidecarDefinitions:
         This is the definition that it sends, unless that is unchanged and another registration has overridden it.
         """
         digest = hashlib.sha256(msgspec.json.encode(definition)).hexdigest()
-        known = self._local.services.get(definition.service_id())
-        if known is None or known.brought.digest != digest or known.definition.proxy is None:
-            return definition, SidecarOrigin(digest, declared=known is not None and known.brought.is_declared)
-        if known.brought.overruled:
-            return known.definition, known.brought
-        port = known.definition.proxy.local_service_port  # the app's port may have changed since the process started
-        return _with_app_port(definition, port), known.brought
+        registered = self._local.services.get(definition.service_id())
+        if registered is None or registered.origin.digest != digest or registered.definition.proxy is None:
+            return definition, SidecarOrigin(
+                digest, declared=registered is not None and registered.origin.is_declared
+            )
+        if registered.origin.overruled:
+            return registered.definition, registered.origin
+        port = (
+            registered.definition.proxy.local_service_port
+        )  # the app's port may have changed since the process started
+        return _with_app_port(definition, port), registered.origin
 
     def complete(self, definition: ServiceDefinition, *, is_envoy: bool = False) -> ServiceDefinition:
         """Return the registration with its kind and two checks: the stream check, and an alias check for the app."""
@@ -82,7 +86,7 @@ class SidecarDefinitions:
     def checks_of(self, sidecar_id: str) -> tuple[CheckDefinition, ...]:
         """Return a connected sidecar's checks; none for one that is not connected."""
         sidecar = self._connected.get(sidecar_id)
-        return () if sidecar is None else _checks(sidecar_id, sidecar.instance, sidecar.holder.is_envoy)
+        return () if sidecar is None else _checks(sidecar_id, sidecar.instance, sidecar.owner.is_envoy)
 
     def updated_sidecar(self, instance: str, port_before: int) -> tuple[ServiceDefinition, SidecarOrigin] | None:
         """Return the updated registration of an instance's sidecar, without checks.
@@ -92,11 +96,11 @@ class SidecarDefinitions:
         """
         sidecar = for_instance(self._connected, instance)
         sidecar_id = sidecar.id if sidecar is not None else instance + SIDECAR_SUFFIX
-        known = self._local.services.get(sidecar_id)
-        if known is None or not known.brought.digest or known.definition.proxy is None:
+        registered = self._local.services.get(sidecar_id)
+        if registered is None or not registered.origin.digest or registered.definition.proxy is None:
             return None
-        requested = sidecar.requested if sidecar is not None else known.definition
-        if known.definition.proxy.local_service_port == port_before:
+        requested = sidecar.requested if sidecar is not None else registered.definition
+        if registered.definition.proxy.local_service_port == port_before:
             requested = _with_app_port(requested, self._local.services[instance].row.port)
         try:
             updated = msgspec.structs.replace(self.complete(requested), checks=())
@@ -104,8 +108,8 @@ class SidecarDefinitions:
             return None  # the instance now belongs to another service, so this is not its sidecar
         if sidecar is not None:
             sidecar.requested = requested
-        changed = updated.to_row(self._local.node) != known.definition.to_row(self._local.node)
-        return (updated, known.brought) if changed else None
+        changed = updated.to_row(self._local.node) != registered.definition.to_row(self._local.node)
+        return (updated, registered.origin) if changed else None
 
 
 def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinition:
@@ -118,7 +122,7 @@ def _with_app_port(definition: ServiceDefinition, port: int) -> ServiceDefinitio
 
 def _checks(sidecar_id: str, instance: str, is_envoy: bool) -> tuple[CheckDefinition, ...]:
     """Return the checks of a connected sidecar: the stream check, and an alias check for its app."""
-    check_id, notes = stream_check(sidecar_id), ENVOY_NOTE if is_envoy else ""
+    check_id, notes = stream_check_id(sidecar_id), ENVOY_NOTE if is_envoy else ""
     return (
         CheckDefinition(check_id=check_id, name="Sidecar Stream", notes=notes, status=PASSING, sidecar=True),
         CheckDefinition(

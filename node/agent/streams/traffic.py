@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from node.agent.streams.connected import Connected, ConnectedSidecar
+from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.mesh.ledger import Ledger
 from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, SidecarState
 from raftstate.model.external import STATES_MAX
@@ -16,14 +16,14 @@ from raftstate.model.observations import merged_observations
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import TappedCall
 
-REPORT_EVERY_S = 15.0
+REPORT_INTERVAL_S = 15.0
 """How often sidecars report their traffic while nobody is watching."""
 
 
 class TrafficReports:
     """Collects the reports of this node's sidecars."""
 
-    def __init__(self, connected: Connected) -> None:
+    def __init__(self, connected: ConnectedSidecars) -> None:
         self._connected = connected
         self.ledger = Ledger()
         """The calls that the sidecars have reported."""
@@ -31,7 +31,7 @@ class TrafficReports:
         """Receives the calls that taps capture."""
         self.on_failure: Callable[[], None] = lambda: None
         """Called when calls begin to fail or to be denied."""
-        self._watch = Watch(REPORT_EVERY_S)
+        self._watch = Watch(REPORT_INTERVAL_S)
         self._complete: set[str] = set()
         """Sidecars whose reports cover all their calls."""
 
@@ -54,10 +54,10 @@ class TrafficReports:
         """Record the report in an acknowledgement."""
         if ack.calls:
             self.on_calls(ack.calls)
-        sidecar.copied, sidecar.outside = ack.mirrored, ack.outside
+        sidecar.mirrored, sidecar.external = ack.mirrored, ack.outside
         if ack.traffic is None:
             return
-        sidecar.left_out = ack.traffic.ejected
+        sidecar.ejected = ack.traffic.ejected
         if ack.traffic.observations is not None:
             sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
         if self.ledger.take(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
@@ -81,7 +81,7 @@ class TrafficReports:
         """How many sidecars are in audit mode."""
         return sum(sidecar.mode == AUDIT for sidecar in self._connected.values())
 
-    def described(self, sidecar_id: str, state: SidecarState) -> SidecarState:
+    def with_reported_state(self, sidecar_id: str, state: SidecarState) -> SidecarState:
         """Return a sidecar's state, completed with what its process has reported."""
         state = msgspec.structs.replace(state, counts=sidecar_id in self._complete)
         if (sidecar := self._connected.get(sidecar_id)) is None:
@@ -91,11 +91,11 @@ class TrafficReports:
             state,
             mode=sidecar.mode,
             configuration="" if not sidecar.applied else "present" if is_current else "old",
-            left_out=sidecar.left_out[:EJECTED_MAX],
-            tested=sidecar.feed.tested(time.time())[:MESSAGE_CHARS_MAX],
+            left_out=sidecar.ejected[:EJECTED_MAX],
+            tested=sidecar.feed.describe_tests(time.time())[:MESSAGE_CHARS_MAX],
             tested_by=next((test.name for test in reversed(sidecar.feed.tests) if test.description(time.time())), ""),
-            copied=sidecar.copied,
-            outside=sidecar.outside[:STATES_MAX],
+            copied=sidecar.mirrored,
+            outside=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
             dependencies=sidecar.feed.dependencies(),
         )

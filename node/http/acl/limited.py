@@ -6,8 +6,8 @@ from collections.abc import Iterator, Mapping
 from copy import copy
 from typing import Any, TypeVar
 
-from node.access.readable import sees_instance
-from node.access.reading import ReadableBackend, Reader
+from node.access.readable import can_read_instance
+from node.access.reading import FilteredBackend, Reader
 from node.agent.local import LocalCheck, LocalService, LocalState
 from node.http.context import Context
 from node.mesh.view import MeshView
@@ -20,7 +20,7 @@ def filtered_context(ctx: Context, reader: Reader) -> Context:
     """Return a context that exposes only what the request's token may read."""
     built = copy(ctx)
     built.reader = reader
-    built.backend = ReadableBackend(ctx.unfiltered, reader)
+    built.backend = FilteredBackend(ctx.unfiltered, reader)
     built.local = ReadableLocal(ctx.agent.local, reader)
     built.mesh = ReadableTraffic(ctx.mesh, reader)
     return built
@@ -35,7 +35,7 @@ class _Readable(Mapping[str, T]):
     def _may_read(self, one: T) -> bool:
         row = one.row
         if isinstance(row, Check):
-            return sees_instance(self._reader.bearer.authorizer, row.node, row.service_name)
+            return can_read_instance(self._reader.bearer.authorizer, row.node, row.service_name)
         return self._reader.may("service", row.service)
 
     def __getitem__(self, id: str) -> T:
@@ -95,7 +95,7 @@ class ReadableTraffic(MeshView):
     def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return a sidecar's state. Its failures and dependencies may name any service, node or entry."""
         seen = row | {"LeftOut": [item for item in row["LeftOut"] if self._may_read("service", item["Service"])]}
-        is_unrestricted = self._reader.may_all("service", "node") and self._reader.may("mesh", "")
+        is_unrestricted = self._reader.can_read_all("service", "node") and self._reader.may("mesh", "")
         return seen if is_unrestricted else seen | {"Observations": None, "Dependencies": None}
 
     def _may_read(self, resource: str, *names: str) -> bool:

@@ -104,7 +104,10 @@ async def _decide(ctx: Context, source: SpiffeId, body: Authorize) -> tuple[bool
     if trust is not None and trust.trust_domain and source.trust_domain != trust.trust_domain.lower():
         return False, f"Identity from an external trust domain: {source.trust_domain}"
     params = {"by": "destination", "name": body.target}
-    async with views.holding("intentions.match", params) as intentions, views.holding("connect.revocations") as gone:
+    async with (
+        views.acquired("intentions.match", params) as intentions,
+        views.acquired("connect.revocations") as gone,
+    ):
         serial = body.client_cert_serial.replace("-", ":").lower()
         for row in gone.typed(Revocation):
             if (row.kind, row.value) in (("service", source.service), ("serial", serial)):
@@ -129,10 +132,10 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     streams = ctx.agent.streams
     is_replaced = request.headers.get(REPLACED_HEADER, "") == "1"
     if is_replaced:
-        holding = streams.lend(sidecar_id)
+        acquired = streams.open_draining(sidecar_id)
     else:
-        holding = streams.hold(definition, _pid(request), acks=acks, replaces=replaces)
-    async with holding as feed:
+        acquired = streams.open(definition, _pid(request), acks=acks, replaces=replaces)
+    async with acquired as feed:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
         feed.is_older = not feed.supports_gateways

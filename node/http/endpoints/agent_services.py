@@ -122,8 +122,8 @@ async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
     With ``?holder=PID`` (Lictor extension), the request fails if another process has taken over the sidecar.
     """
     service_id = path_part(request, "id", "service ID")
-    if holder := request.query.get("holder", ""):
-        ctx.agent.streams.require_ended(service_id, holder)
+    if owner := request.query.get("holder", ""):
+        ctx.agent.streams.require_ended(service_id, owner)
     await ctx.agent.registrations.deregister_service(service_id)
     return empty()
 

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 import msgspec
 from aiohttp import web
 
-from node.agent.traffic import default_protocol, own_config, protocol_of, upstream_config
+from node.agent.traffic import default_protocol, protocol_of, sidecar_config, upstream_config
 from node.http.context import Context
 from raftstate.model.catalog import CatalogService, InstanceHealth, ServiceInstance, ServiceProxy, Upstream
 
@@ -44,7 +44,7 @@ def _proxy(
 ) -> ServiceProxy | None:
     proxy = registered or ServiceProxy()
     own = defaults.get(proxy.destination_service_name or service)
-    config = _with_protocol(own_config(proxy.config, own, everyone), protocol_of(proxy.config), own, everyone)
+    config = _with_protocol(sidecar_config(proxy.config, own, everyone), protocol_of(proxy.config), own, everyone)
     if registered is None and not config:
         return None
 

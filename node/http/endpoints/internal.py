@@ -162,7 +162,7 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
         "Upstreams": upstreams,
         "Downstreams": downstreams,
         # Based only on the token's permissions, because the body must not reveal whether hidden data exists.
-        "FilteredByACLs": ctx.reader is not None and not ctx.reader.may_all("service", "node"),
+        "FilteredByACLs": ctx.reader is not None and not ctx.reader.can_read_all("service", "node"),
         "Instances": [health_shape(row) for row in own],
     }
     reading.headers |= filtered_by_acls(hidden)

@@ -259,7 +259,7 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         backend, reader = await backend_for(ctx.unfiltered, ctx.access, row, request[BEARER])
         if not reader.may("service", row.service.service) and not await _may_read(ctx, row):
             raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
-        limited = not reader.may_all("service", "node")
+        limited = not reader.can_read_all("service", "node")
     found, result = await instances(backend, row.service, mode, connect=connect)
     near = request.query.get("near", "") or row.service.near
     here = await location_near(backend, near, ctx.agent.node_row(), request.remote or "")

@@ -26,7 +26,7 @@ async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
     for item in agent.local.services.values():
         proxy = item.row.proxy
         if proxy and proxy.destination_service_name == service and proxy.destination_service_id == instance:
-            declared |= item.row.id == sidecar_id and item.brought.is_declared
+            declared |= item.row.id == sidecar_id and item.origin.is_declared
         else:
             reserved |= {item.row.port, *(item.local_bind_port for item in (proxy.upstreams if proxy else ()))}
     defaults = agent.cache.rows("config.get", {"kind": "proxy-defaults", "name": "global"})

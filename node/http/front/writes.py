@@ -120,7 +120,7 @@ class Writes:
             return False  # the anonymous token, or the agent's own one, which may change
         now = self._loop.time()
         if fields.looked_up_at != now:  # once per event loop iteration
-            fields.bearer, fields.looked_up_at = access.tokens.known_now(fields.token_hash), now
+            fields.bearer, fields.looked_up_at = access.tokens.resolve_nowait(fields.token_hash), now
         return fields.bearer is not None and always_permits(fields.bearer.authorizer, command)
 
     def _done(self, connection: Client, head: Head, path: str, body: bytes, outcome: Applied | NodeError) -> None:

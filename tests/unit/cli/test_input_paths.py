@@ -14,7 +14,7 @@ from cli.commands.apply_rows import rows_of
 from cli.commands.files import read_object
 from cli.errors import CliError
 from cli.main import main
-from node.agent.definition_files import problems_of
+from node.agent.definition_files import validation_errors
 from node.agent.definitions import ServiceDefinition
 from node.consul_config.merge import merge
 from node.consul_config.translate import DEV, Host, translate
@@ -83,7 +83,7 @@ def by_agent(file: Path) -> ServiceDefinition:
 def registered(body: bytes) -> ServiceDefinition:
     """Return the definition that an agent registers for a body."""
     definition = loads(body, ServiceDefinition)
-    if problems := list(problems_of(definition)):
+    if problems := list(validation_errors(definition)):
         raise ValueError("; ".join(problems))
     return definition
 

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from cli.main import main
 from node.access.commands import needs_of
 from node.access.needs import Need
-from node.access.reading import ReadableBackend, Reader
+from node.access.reading import FilteredBackend, Reader
 from node.acl_tokens import Bearer
 from node.errors import Refused
 from node.levels import needed_by_encoded
@@ -55,13 +55,13 @@ async def test_it_is_guarded_and_shown() -> None:
     (await backend.apply(SetPeer(Peer("eu")))).unwrap()
     assert await needs_of(SetPeer(Peer("eu")), lambda query, params: pytest.fail(query)) == (Need("mesh", WRITE),)
 
-    def reader(rules: str) -> ReadableBackend:
+    def reader(rules: str) -> FilteredBackend:
         bearer = Bearer("a", compile_rules(parse_rules(rules), DENY))
 
         async def same() -> Bearer:
             return bearer
 
-        return ReadableBackend(backend, Reader(bearer, same))
+        return FilteredBackend(backend, Reader(bearer, same))
 
     with pytest.raises(Refused, match="operator:read"):
         await reader('mesh = "write"').query("peers.list")

@@ -12,7 +12,7 @@ from typing import Never
 import msgspec
 from aiohttp import web
 
-from node.acl_tokens import NOT_FOUND, hash_of, using_token
+from node.acl_tokens import NOT_FOUND, hash_secret, using_token
 from node.http.acl.middleware import request_token
 from node.http.context import ACL_READ, ACL_WRITE, OPEN, OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.families import (
@@ -74,7 +74,7 @@ async def bootstrap(ctx: Context, request: web.Request) -> web.StreamResponse:
     secret = _uuid(body.bootstrap_secret, "BootstrapSecret") if body.bootstrap_secret else str(uuid.uuid4())
     row = Token(
         new_id(request, "acl token"),
-        hash_of(secret),
+        hash_secret(secret),
         description="Bootstrap Token (Global Management)",
         policies=(MANAGEMENT_ID,),
     )
@@ -208,7 +208,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     secret = _uuid(body.secret_id, "SecretID") if body.secret_id else str(uuid.uuid4())
     if body.auth_method:
         raise BadRequest("AuthMethod field is disallowed outside of login: POST /v1/acl/login")
-    row = await _row(ctx, body, accessor, hash_of(secret), local=body.local is True)
+    row = await _row(ctx, body, accessor, hash_secret(secret), local=body.local is True)
     row = msgspec.structs.replace(row, expiration_time=_expiration(body))
     if not await write(ctx, request, c.UpsertToken(row, cas_index=0), secret):
         raise HttpError(400, f"Invalid Token: AccessorID {accessor} is already in use")
@@ -304,7 +304,7 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
     row = msgspec.structs.replace(
         old,
         accessor_id=new_id(request, "acl token"),
-        secret_hash=hash_of(secret),
+        secret_hash=hash_secret(secret),
         sealed_secret=b"",
         description=old.description if body.description is None else body.description,
         create_time="",
@@ -330,7 +330,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
     if body.accessor_id and body.accessor_id.lower() != accessor.lower():
         raise BadRequest("Token Accessor ID in URL and payload do not match")
     secret = "" if body.secret_id in (HIDDEN, "anonymous") else body.secret_id
-    if secret and hash_of(secret) != old.secret_hash:
+    if secret and hash_secret(secret) != old.secret_hash:
         raise BadRequest("Changing a token's SecretID is not permitted")
     _require_unchanged(body, old)
     row = await _row(ctx, body, accessor, old.secret_hash, local=old.local)

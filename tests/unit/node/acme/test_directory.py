@@ -67,10 +67,10 @@ async def test_an_account_is_made_once_and_orders_by_each_challenge_and_kind_of_
 async def test_a_refusal_says_which_host_and_why(pebble: LocalPebble) -> None:
     with pytest.raises(OrderError, match=r"blocked\.example") as caught:
         await issued(form(pebble, "www.blocked.example"), new_account_key())
-    assert caught.value.refused
+    assert caught.value.rejected
     with pytest.raises(OrderError) as caught:
         await issued(replace(form(pebble, "a.example"), external_account=ExternalAccount("kid-2")), new_account_key())
-    assert caught.value.refused
+    assert caught.value.rejected
 
 
 async def test_a_directory_that_cannot_be_asked_is_told_from_one_that_refuses(
@@ -83,7 +83,7 @@ async def test_a_directory_that_cannot_be_asked_is_told_from_one_that_refuses(
     ):
         with pytest.raises(OrderError, match=why) as caught:
             await issued(wanted, new_account_key())
-        assert not caught.value.refused
+        assert not caught.value.rejected
         assert "object at 0x" not in str(caught.value)
 
 

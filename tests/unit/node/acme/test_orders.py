@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from node.acme import directory, orders, self_check
 from node.acme.orders import CertificateOrders
-from node.acme.schedule import hosts_failed, seconds_of
+from node.acme.schedule import hosts_failed, parse_timestamp
 from node.errors import Refused
 from node.server.gateway_keys import key_problem
 from node.server.token_secrets import TokenSecrets
@@ -104,7 +104,7 @@ async def leader(pebble: LocalPebble, monkeypatch: pytest.MonkeyPatch) -> AsyncI
     made = Leader(pebble)
     server = await asyncio.start_server(answer, "127.0.0.1", 0)
     monkeypatch.setattr(self_check, "HTTP_PORT", server.sockets[0].getsockname()[1])
-    monkeypatch.setattr(self_check, "addresses_of", loopback)
+    monkeypatch.setattr(self_check, "resolve_host", loopback)
     monkeypatch.setattr(orders, "POLL_S", 0.02)
     async with server:
         yield made
@@ -118,7 +118,7 @@ async def test_a_certificate_is_ordered_kept_and_replaced(leader: Leader) -> Non
         assert not first.problem
         assert not first.challenges
         assert key_problem(first.certificate, SECRETS.opened(issued_name("shop"), first.sealed_key)) == ""
-        assert seconds_of(first.renew_at) < seconds_of(first.expires_at)
+        assert parse_timestamp(first.renew_at) < parse_timestamp(first.expires_at)
         leader.want("shop.example", "www.shop.example")
         await eventually(lambda: leader.row.certificate != first.certificate)
         assert len(leader.log.machine.store.of(AcmeAccounts).rows) == 1
@@ -147,7 +147,7 @@ async def test_a_failure_leaves_the_old_one_and_a_changed_entry_is_tried_at_once
         leader.want("shop.example", "www.blocked.example")
         await eventually(lambda: leader.row.failures == 1)
         assert "blocked.example" in leader.row.problem
-        assert seconds_of(leader.row.retry_at) > time.time() + 290
+        assert parse_timestamp(leader.row.retry_at) > time.time() + 290
         assert leader.row.certificate == first.certificate
         leader.want("shop.example", "www.shop.example")
         await eventually(lambda: leader.row.certificate != first.certificate)
@@ -158,17 +158,17 @@ async def test_hosts_that_lead_nowhere_are_told_of_and_awaited(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(orders, "PROPAGATION_S", 0.0)
-    found = self_check.addresses_of
+    found = self_check.resolve_host
 
     async def nowhere(host: str) -> None:
         return None
 
-    monkeypatch.setattr(self_check, "addresses_of", nowhere)
+    monkeypatch.setattr(self_check, "resolve_host", nowhere)
     leader.want("later.example")
     async with leader.leading():
         await eventually(lambda: leader.row.problem == "later.example has no address in DNS")
         assert leader.row.failures == 0
-        monkeypatch.setattr(self_check, "addresses_of", found)
+        monkeypatch.setattr(self_check, "resolve_host", found)
         await eventually(lambda: bool(leader.row.certificate))
         assert leader.row.problem == ""
 
@@ -242,7 +242,7 @@ async def test_entries_with_the_same_hosts_are_ordered_in_turn(
         steps.append("end")
         raise RaftError("not issued")
 
-    monkeypatch.setattr(CertificateOrders, "_ordered", ordered)
+    monkeypatch.setattr(CertificateOrders, "_obtain_certificate", ordered)
     references = [{"Kind": "acme-certificate", "Name": name} for name in ("one", "two")]
     listener = {"Name": "web", "Port": 443, "TLS": {"Certificates": references}}
     leader.log.do(SetConfigEntry("api-gateway", "edge", {"Listeners": [listener]}))
@@ -302,7 +302,7 @@ async def test_renew_replaces_a_certificate_that_is_not_due_even_if_the_leader_c
     assert leader.row.certificate == first.certificate
     async with leader.leading():
         await eventually(lambda: leader.row.certificate != first.certificate)
-    assert seconds_of(leader.row.renew_at) > time.time()
+    assert parse_timestamp(leader.row.renew_at) > time.time()
 
 
 async def test_renew_skips_the_backoff_without_reissuing_for_the_other_hosts(leader: Leader) -> None:

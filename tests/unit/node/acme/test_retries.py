@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from node.acme import directory, transport
 from node.acme.directory import Directory, certificate_id, new_account_key, signing_request
-from node.acme.schedule import OrderError, pause_s, retry_after_s
+from node.acme.schedule import OrderError, backoff_s, retry_after_s
 from raftstate.chain.kinds.acme_certificate import HTTP_01, AcmeEntry
 from tests.support.scripted_ca import ScriptedCa, problem, scripted_ca
 
@@ -104,7 +104,7 @@ async def test_a_long_retry_after_schedules_the_next_attempt(ca: ScriptedCa, wai
     ca.script["newOrder"] = [problem(429, "rateLimited", retry_after="86400")]
     with pytest.raises(OrderError) as caught:
         await issue(ca, rfc_certificate(ca))
-    assert pause_s(caught.value, 1, 0.0) == 86_400
+    assert backoff_s(caught.value, 1, 0.0) == 86_400
     assert (waits, len(ca.payloads["newOrder"])) == ([], 1)
 
 

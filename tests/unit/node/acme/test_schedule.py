@@ -6,13 +6,13 @@ import pytest
 from msgspec.structs import replace
 
 from node.acme.schedule import (
-    PAUSE_MAX_S,
+    BACKOFF_MAX_S,
     OrderError,
+    backoff_s,
     due_s,
-    life_of,
-    ordered_as,
-    pause_s,
-    seconds_of,
+    order_parameters,
+    parse_timestamp,
+    renewal_and_expiry,
 )
 from node.errors import NodeError
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
@@ -21,9 +21,9 @@ from raftstate.model.times import time_of
 from tests.support.gateways import certificate_for
 
 ENTRY = AcmeEntry(hosts=("shop.example",))
-HELD = AcmeCertificate("shop", "PEM", ordered=ordered_as(ENTRY), renew_at=time_of(5000), tried_index=7)
+HELD = AcmeCertificate("shop", "PEM", ordered=order_parameters(ENTRY), renew_at=time_of(5000), tried_index=7)
 DAY_S = 86_400
-REFUSED = OrderError("shop.example: no answer", refused=True)
+REFUSED = OrderError("shop.example: no answer", rejected=True)
 
 
 @pytest.mark.parametrize(
@@ -46,16 +46,16 @@ def test_when_a_certificate_is_due(entry: AcmeEntry, index: int, row: AcmeCertif
 
 def test_it_is_renewed_after_two_thirds_of_its_life_or_a_little_earlier() -> None:
     chain = certificate_for("shop.example", days=89, age=1).certificate
-    (latest, ends), (earliest, _) = life_of(chain, 0), life_of(chain, 1)
+    (latest, ends), (earliest, _) = renewal_and_expiry(chain, 0), renewal_and_expiry(chain, 1)
     assert ends - latest == pytest.approx(30 * DAY_S, abs=5)
     assert ends - earliest == pytest.approx(34.5 * DAY_S, abs=5)
-    assert seconds_of(time_of(1_700_000_000)) == 1_700_000_000
+    assert parse_timestamp(time_of(1_700_000_000)) == 1_700_000_000
 
 
 def test_pauses_grow_and_stay_within_what_authorities_allow() -> None:
     begun = [0.0]
     for failures in range(1, 8):
-        begun.append(begun[-1] + pause_s(REFUSED, failures, 0))
+        begun.append(begun[-1] + backoff_s(REFUSED, failures, 0))
     assert all(sum(at <= one < at + 3600 for one in begun) <= 5 for at in begun), "failures of a host in an hour"
-    assert pause_s(REFUSED, 50, 0) == pause_s(NodeError("no directory"), 50, 0) == PAUSE_MAX_S
-    assert pause_s(OrderError("too many", refused=True, retry_after_s=7 * DAY_S), 1, 0) == 7 * DAY_S
+    assert backoff_s(REFUSED, 50, 0) == backoff_s(NodeError("no directory"), 50, 0) == BACKOFF_MAX_S
+    assert backoff_s(OrderError("too many", rejected=True, retry_after_s=7 * DAY_S), 1, 0) == 7 * DAY_S

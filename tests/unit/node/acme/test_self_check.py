@@ -27,7 +27,7 @@ async def test_a_gateway_is_seen_to_answer_once_it_knows_the_challenge(
     async def loopback(host: str) -> list[str]:
         return ["127.0.0.1"]
 
-    monkeypatch.setattr(self_check, "addresses_of", loopback)
+    monkeypatch.setattr(self_check, "resolve_host", loopback)
     name = "HTTP_PORT" if kind == HTTP_01 else "HTTPS_PORT"
     async with Mesh() as mesh, gateway(mesh, secure=kind == TLS_ALPN_01) as edge:
         monkeypatch.setattr(self_check, name, edge.port)
@@ -47,5 +47,5 @@ async def test_addresses_that_lead_inside_are_not_dialled(monkeypatch: pytest.Mo
 
     monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", inside, raising=False)
     monkeypatch.setattr(self_check, "HTTP_PORT", port)
-    assert await self_check.addresses_of("shop.example") == []
+    assert await self_check.resolve_host("shop.example") == []
     assert await self_check.challenge_problems([ASKED], HTTP_01) == ""

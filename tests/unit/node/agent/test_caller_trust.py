@@ -155,7 +155,7 @@ async def test_a_terminating_gateway_gets_the_trust_of_its_services(tmp_path: Pa
 async def test_sidecars_work_without_trust_until_the_servers_are_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(views, "OLDER_QUERY_S", 0.05)
+    monkeypatch.setattr(views, "UNSUPPORTED_RETRY_S", 0.05)
     async with serving(tmp_path) as node:
         subscribe = node.backend.subscribe
 

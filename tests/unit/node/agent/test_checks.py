@@ -208,13 +208,13 @@ def test_thresholds_are_numbers_of_equal_results_in_a_row_and_the_first_counts_a
         failed = [one == CRITICAL for one in results[: position + 1]]
         row = next(len(list(same)) for _, same in itertools.groupby(reversed(failed)))
         reached = row == position + 1 or row >= (failures if failed[-1] else successes)
-        assert thresholds.take(result) == (result if reached else None)
+        assert thresholds.record(result) == (result if reached else None)
 
 
 def test_a_check_warns_before_it_is_critical() -> None:
     thresholds = Thresholds(CheckDefinition(failures_before_warning=2, failures_before_critical=3))
     results = [PASSING, CRITICAL, CRITICAL, CRITICAL, WARNING, CRITICAL]
-    assert [thresholds.take(result) for result in results] == [PASSING, None, WARNING, CRITICAL, WARNING, None]
+    assert [thresholds.record(result) for result in results] == [PASSING, None, WARNING, CRITICAL, WARNING, None]
 
 
 async def test_runs_never_overlap() -> None:

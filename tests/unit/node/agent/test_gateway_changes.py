@@ -204,7 +204,7 @@ async def test_a_gateway_of_the_last_release_gets_one_router_and_whole_sections(
 async def test_an_agent_follows_servers_of_the_last_release_until_they_are_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(views, "OLDER_QUERY_S", 0.05)
+    monkeypatch.setattr(views, "UNSUPPORTED_RETRY_S", 0.05)
     async with serving(tmp_path) as node:
         subscribe = node.backend.subscribe
 

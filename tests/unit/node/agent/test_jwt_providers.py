@@ -109,16 +109,16 @@ async def test_keys_stay_while_their_source_is_away_also_after_a_restart(tmp_pat
     async with provider() as okta:
         source = KeySource(remote=RemoteKeys(f"{okta.url}/keys"))
         before = KeySets(tmp_path)
-        held = before.hold(source)
-        assert before.hold(source) is held, "sidecars share it"
+        held = before.acquire(source)
+        assert before.acquire(source) is held, "sidecars share it"
         await eventually(lambda: held.text)
         await eventually(lambda: list(tmp_path.glob("*.json")))
         await before.close()
     after = KeySets(tmp_path)
-    again = after.hold(source)
+    again = after.acquire(source)
     await eventually(lambda: again.text)
     assert again.text == held.text
-    again.miss()
+    again.request_refetch()
     await asyncio.sleep(0)
     assert again.text == held.text
     await after.close()
@@ -127,7 +127,7 @@ async def test_keys_stay_while_their_source_is_away_also_after_a_restart(tmp_pat
 async def test_a_file_is_read_anew_and_one_that_is_damaged_changes_nothing(tmp_path: Path) -> None:
     path, old, new = tmp_path / "keys", Signer(), Signer()
     sets = KeySets(tmp_path)
-    held = sets.hold(KeySource(local=LocalKeys(filename=str(path))))
+    held = sets.acquire(KeySource(local=LocalKeys(filename=str(path))))
     changes: list[str] = []
     held.listen(lambda: changes.append(held.problem))
     await eventually(lambda: "No such file" in held.problem)

@@ -444,7 +444,7 @@ async def test_a_host_with_the_name_of_a_living_one_waits_and_replaces_it_once_i
     async with serving(tmp_path, backend=made) as node:
         node.agent.options.register_wait_s = 0.0
         await node.put("/v1/agent/service/register", {"Name": "web", "Port": 1})
-        await eventually(lambda: node.agent.sync.waits_for)
+        await eventually(lambda: node.agent.sync.conflicting_host_id)
         assert made.applied == []
         await other_is("critical")
 

@@ -50,10 +50,10 @@ async def test_sidecars_lose_the_key_and_a_restart_does_not_bring_it_back(tmp_pa
         return any(OLD.id in path.read_text() for path in tmp_path.glob("*.json"))
 
     async with answering(issuer.respond) as url:
-        held = sets.hold(KeySource(remote=RemoteKeys(str(url))))
+        held = sets.acquire(KeySource(remote=RemoteKeys(str(url))))
         await eventually(on_disk)
         issuer.document = {"keys": keys}
-        held.miss()
+        held.request_refetch()
         await eventually(lambda: OLD.id not in held.text and not on_disk())
         assert bool(held.text) != bool(held.problem)
         await sets.close()
@@ -64,10 +64,10 @@ async def test_a_response_that_is_no_key_set_withdraws_nothing(tmp_path: Path) -
     private = json.loads(jwt.algorithms.RSAAlgorithm.to_jwk(OLD.key))
     issuer.document = {"keys": [OLD.jwk() | private]}
     async with answering(issuer.respond) as url:
-        held = sets.hold(KeySource(remote=RemoteKeys(str(url))))
+        held = sets.acquire(KeySource(remote=RemoteKeys(str(url))))
         await eventually(lambda: held.text)
         issuer.document = {"error": "maintenance"}
-        await eventually(lambda: held.miss() or issuer.requests > 2)
+        await eventually(lambda: held.request_refetch() or issuer.requests > 2)
         assert OLD.id in held.text
         assert private["d"] not in held.text
         await sets.close()

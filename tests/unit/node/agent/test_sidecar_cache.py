@@ -66,7 +66,7 @@ class Servers(SigningBackend):
 
 @pytest.fixture
 async def servers(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Servers]:
-    monkeypatch.setattr(sidecars, "FIRST_LINE_WAIT_S", 0.05)
+    monkeypatch.setattr(sidecars, "FIRST_UPDATE_WAIT_S", 0.05)
     made = Servers()
     await made.use_root()
     yield made
@@ -128,7 +128,7 @@ async def run_once(node: Node, servers: Servers, kind: str = "inline-certificate
     await node.put("/v1/connect/intentions/exact", {"Action": "allow"}, params=PAIR)
     stream = await opened(node, **STARTING)
     await presents(stream, made)
-    await eventually(lambda: node.agent.leaves.known("edge", "edge"))
+    await eventually(lambda: node.agent.leaves.cached("edge", "edge"))
     await sections(stream, 2)
     stream.close()
     await eventually(lambda: not len(node.agent.streams))
@@ -190,7 +190,7 @@ async def test_a_running_sidecar_gets_nothing_from_the_files(tmp_path: Path, ser
 
 
 async def test_keys_are_removed_when_they_are_no_longer_needed(tmp_path: Path, servers: Servers) -> None:
-    async with agent(tmp_path, servers, cache_keep_s=0.1) as node:
+    async with agent(tmp_path, servers, cache_retention_s=0.1) as node:
         made = await run_once(node, servers)
         await eventually(lambda: has_key(tmp_path, made))
         stream = await opened(node)

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from node.agent.definitions import CheckDefinition
-from node.agent.registrations import Unknown
+from node.agent.registrations import NotRegistered
 from node.agent.store import AgentStore
 from tests.support.http_api import Node, eventually, serving
 from tests.unit.node.http.test_walkthrough import SERVER_SIDECAR, register
@@ -30,7 +30,7 @@ def status(node: Node) -> tuple[str, str]:
 
 
 async def test_a_sidecar_that_does_not_acknowledge_its_lines_is_critical_until_it_does(tmp_path: Path) -> None:
-    async with serving(tmp_path, sidecar_silence_s=2.0, heartbeat_s=0.05) as node:
+    async with serving(tmp_path, sidecar_ack_timeout_s=2.0, heartbeat_s=0.05) as node:
         await register(node)
         stream = await opened(node)
         answer = f"/v1/agent/connect/answer/{SIDECAR}"
@@ -86,7 +86,7 @@ async def test_a_sidecar_tells_whether_it_has_the_present_configuration(tmp_path
 
 
 async def test_a_sidecar_that_sends_no_acknowledgements_is_passing_while_it_is_connected(tmp_path: Path) -> None:
-    async with serving(tmp_path, sidecar_silence_s=0.1, heartbeat_s=0.05) as node:
+    async with serving(tmp_path, sidecar_ack_timeout_s=0.1, heartbeat_s=0.05) as node:
         await register(node)
         stream = await opened(node, answers=False)
         for _ in range(8):
@@ -182,7 +182,7 @@ async def test_a_check_is_deregistered_in_order_with_changes_of_its_service(
         gate.set()
         await adding
         await asyncio.gather(*removing)
-        with pytest.raises(Unknown):
+        with pytest.raises(NotRegistered):
             await node.agent.registrations.deregister_check("own")
     async with serving(tmp_path) as node:
         assert set(node.agent.local.checks) == set()

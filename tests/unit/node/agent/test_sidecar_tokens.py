@@ -11,7 +11,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from node.acl_tokens import AccessControl, AgentTokens, Tokens, hash_of
+from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from node.errors import NoLeader, Refused
 from node.http.context import CONTEXT
 from raftstate.model.acl import Token
@@ -42,7 +42,7 @@ async def last_line(stream: aiohttp.ClientResponse) -> dict[str, Any]:
 
 
 def row_of(node: Node, secret: str) -> Token:
-    return node.backend.machine.store.tokens.by_secret_hash[hash_of(secret)]
+    return node.backend.machine.store.tokens.by_secret_hash[hash_secret(secret)]
 
 
 def access_of(node: Node) -> AccessControl:
@@ -85,7 +85,7 @@ async def test_the_agents_default_token_can_be_rotated_and_is_named_when_it_is_g
         assert await access.own_tokens_warning() == ""
         accessor = row_of(node, new).accessor_id
         await node.backend.apply(commands.DeleteToken(row_of(node, old).accessor_id))
-        await eventually(lambda: node.agent.sidecar_tokens._saved_grants(hash_of(new)))
+        await eventually(lambda: node.agent.sidecar_tokens._saved_grants(hash_secret(new)))
         await node.backend.apply(commands.DeleteToken(accessor))
         named = f"the agent's default ACL token (accessor ID {accessor}) was deleted"
         assert (await last_line(stream))["TokenError"] == named
@@ -106,7 +106,7 @@ async def test_a_restarted_agent_knows_only_the_tokens_of_its_sidecars_until_the
         accessor = row_of(servers, secret).accessor_id
         async with serving(tmp_path, node="n2", backend=backend, access=access_of(servers)) as node:
             await opened(node, secret)
-        access = AccessControl(Tokens(backend), AgentTokens())
+        access = AccessControl(TokenResolver(backend), AgentTokens())
         async with serving(tmp_path, node="n2", backend=backend, access=access) as node:
             with monkeypatch.context() as outage:
                 outage.setattr(backend, "query", unreachable)

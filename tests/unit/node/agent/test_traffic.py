@@ -16,7 +16,7 @@ from cli.client import Api
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.former_instances import FormerInstances
 from node.agent.departures import DEPARTED_SERVICES_MAX, DEREGISTERED_MAX, Departures
-from node.agent.traffic import default_protocol, endpoints_of, own_config, upstream_config, upstream_protocol
+from node.agent.traffic import default_protocol, endpoints_of, sidecar_config, upstream_config, upstream_protocol
 from raftstate.chain import compile_plan
 from raftstate.model.catalog import CRITICAL, WARNING, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from raftstate.model.plan import Target
@@ -97,13 +97,13 @@ def test_a_target_has_the_instances_that_its_filter_takes() -> None:
 def test_settings_are_read_in_any_case() -> None:
     everyone = {"Config": {"Protocol": "http", "Local_Request_Timeout_Ms": 1}}
     assert default_protocol(None, everyone) == "http"
-    assert own_config({}, None, everyone) == {"protocol": "http", "local_request_timeout_ms": 1}
+    assert sidecar_config({}, None, everyone) == {"protocol": "http", "local_request_timeout_ms": 1}
 
 
 def test_configuration_of_the_registration_takes_precedence() -> None:
     everyone = {"Config": {"protocol": "grpc", "local_request_timeout_ms": 1}}
-    assert own_config({}, {"LocalRequestTimeoutMs": 2}, everyone)["local_request_timeout_ms"] == 2
-    assert own_config({"local_request_timeout_ms": 3}, {"LocalRequestTimeoutMs": 2}, None) == {
+    assert sidecar_config({}, {"LocalRequestTimeoutMs": 2}, everyone)["local_request_timeout_ms"] == 2
+    assert sidecar_config({"local_request_timeout_ms": 3}, {"LocalRequestTimeoutMs": 2}, None) == {
         "local_request_timeout_ms": 3
     }
     defaults = {
@@ -146,22 +146,22 @@ def test_instances_no_longer_routed_to_are_followed_until_they_are_deregistered(
 
     web1, web2, api = at("web", 1), at("web", 2), at("api", 3)
     departures = Departures()
-    departures.follow(by_key([web1, web2]), {"web": by_key([web1, web2])})
-    departures.follow(by_key([api]), {"web": by_key([web1, web2]), "api": by_key([api])})
+    departures.update(by_key([web1, web2]), {"web": by_key([web1, web2])})
+    departures.update(by_key([api]), {"web": by_key([web1, web2]), "api": by_key([api])})
     assert (departures.services, departures.deregistered) == ({"web"}, ())
-    departures.follow(by_key([api]), {"api": by_key([api])})
+    departures.update(by_key([api]), {"api": by_key([api])})
     assert (departures.services, departures.deregistered) == ({"web"}, ()), "nothing is known of it, so it stays"
-    departures.follow(by_key([api]), {"web": by_key([web2]), "api": by_key([api])})
+    departures.update(by_key([api]), {"web": by_key([web2]), "api": by_key([api])})
     assert (departures.services, departures.deregistered) == ({"web"}, (web1,))
-    departures.follow(by_key([api, web2]), {"web": by_key([web2]), "api": by_key([api])})
+    departures.update(by_key([api, web2]), {"web": by_key([web2]), "api": by_key([api])})
     assert departures.services == set(), "it is led to again"
-    departures.follow(by_key([api]), {"web": by_key([]), "api": by_key([api])})
+    departures.update(by_key([api]), {"web": by_key([]), "api": by_key([api])})
     assert departures.deregistered == (web1, web2)
-    departures.follow(by_key([web1]), {"web": by_key([web1])})
+    departures.update(by_key([web1]), {"web": by_key([web1])})
     assert departures.deregistered == (web2,), "it is back"
     for port in range(1000, 1600):
-        departures.follow(by_key([at("web", port)]), {"web": by_key([at("web", port)])})
-    departures.follow(by_key([]), {"web": by_key([])})
+        departures.update(by_key([at("web", port)]), {"web": by_key([at("web", port)])})
+    departures.update(by_key([]), {"web": by_key([])})
     assert len(departures.deregistered) == DEREGISTERED_MAX
 
 
@@ -270,13 +270,13 @@ async def test_a_sidecar_that_takes_changes_gets_only_those(tmp_path: Path) -> N
 def test_the_former_targets_that_a_sidecar_may_name_are_limited() -> None:
     departures = Departures()
     led_to = Endpoint("n", "10.0.0.1", 1, "web", "web-1")
-    departures.follow(by_key([led_to]), {"web": by_key([led_to])})
+    departures.update(by_key([led_to]), {"web": by_key([led_to])})
     services = [Endpoint("n", "10.0.0.1", 2, f"s{n}", f"s{n}") for n in range(DEPARTED_SERVICES_MAX + 5)]
     departures.remember([led_to, *services])
     assert len(departures.services) == DEPARTED_SERVICES_MAX
     assert "web" not in departures.services, "it is led to"
     departures.remember(Endpoint("n", "10.0.0.1", n, "s1", "s1") for n in range(2 * FORMER_ENDPOINTS_MAX))
-    departures.follow(by_key([led_to]), {"s1": by_key([])})
+    departures.update(by_key([led_to]), {"s1": by_key([])})
     assert len(departures.deregistered) == DEREGISTERED_MAX
 
 
@@ -302,7 +302,7 @@ def test_a_deregistration_during_a_restart_of_the_agent_is_noticed(
         for reminded in (False, True):  # the first line of a stream; then what follows the sidecar's answer
             if reminded:
                 departures.remember(left.by_upstream().get("web", ()))
-            departures.follow(by_key(everyone[n] for n in led_to), {"web": by_key(everyone[n] for n in there)})
+            departures.update(by_key(everyone[n] for n in led_to), {"web": by_key(everyone[n] for n in there)})
             endpoints = tuple(everyone[n] for n in led_to)
             spec = SidecarUpstream("web", "web", "", 0, endpoints=endpoints, deregistered=departures.deregistered)
             left.follow([spec])

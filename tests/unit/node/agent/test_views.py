@@ -97,6 +97,6 @@ async def test_unchanged_rows_are_not_made_again() -> None:
 async def test_holding_says_when_nothing_is_known() -> None:
     views = Views(Feed())  # type: ignore[arg-type]
     with pytest.raises(NodeError, match="No cluster leader"):
-        async with views.holding("catalog.nodes", timeout_s=0.01):
+        async with views.acquired("catalog.nodes", timeout_s=0.01):
             pass
     await views.close()

@@ -10,11 +10,11 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from node.acme.schedule import ordered_as
+from node.acme.schedule import order_parameters
 from node.agent.gateway_certificates import GatewayCertificates
 from node.agent.gateway_challenges import GatewayChallenges
 from node.agent.leaf import LeafEntry
-from node.agent.views import HeldViews, Views
+from node.agent.views import Views, ViewSet
 from node.certificate_keys import with_sealed_keys, without_key
 from node.errors import BadRequest, Refused
 from node.server.token_secrets import TokenSecrets
@@ -69,12 +69,12 @@ async def test_a_key_is_sealed_kept_and_opened_for_its_gateway(tmp_path: Path) -
         (await one.apply(CatalogRegister(node, gateway))).unwrap()
         changed = asyncio.Event()
         views = Views(one)
-        held = HeldViews(views, changed.set)
+        held = ViewSet(views, changed.set)
         certificates = GatewayCertificates(
             "edge", "client-1", views.ask, held, changed.set, LeafEntry("edge", "edge")
         )
         async with asyncio.timeout(PATIENCE_S):
-            while (found := certificates.of(LISTENER)) is None:
+            while (found := certificates.for_listener(LISTENER)) is None:
                 changed.clear()
                 await changed.wait()
         assert found == (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem),)
@@ -90,7 +90,7 @@ async def test_gateways_show_what_the_leader_has_ordered(tmp_path: Path) -> None
     ref = {"Kind": "acme-certificate", "Name": "site"}
     nobody = f"https://127.0.0.1:{free_ports(1)[0]}/dir"
     entry = {"Hosts": ["site.example"], "TermsAgreed": True, "Directory": nobody}
-    held_long = {"ordered": ordered_as(msgspec.convert(entry, AcmeEntry)), "renew_at": "2999-01-01T00:00:00Z"}
+    held_long = {"ordered": order_parameters(msgspec.convert(entry, AcmeEntry)), "renew_at": "2999-01-01T00:00:00Z"}
     listener = Listener("web", 8443, tls=ListenerTls((CertificateRef(kind=ref["Kind"], name=ref["Name"]),)))
     async with cluster(tmp_path, servers=1, clients=1) as running:
         leader, one = await running.leader(), running.clients["client-1"].backend
@@ -101,7 +101,7 @@ async def test_gateways_show_what_the_leader_has_ordered(tmp_path: Path) -> None
         secrets = TokenSecrets(load_cluster_key(leader._files.cluster_key))
         changed = asyncio.Event()
         views = Views(one)
-        held = HeldViews(views, changed.set)
+        held = ViewSet(views, changed.set)
         certificates = GatewayCertificates(
             "edge", "client-1", views.ask, held, changed.set, LeafEntry("edge", "edge")
         )
@@ -114,7 +114,7 @@ async def test_gateways_show_what_the_leader_has_ordered(tmp_path: Path) -> None
             await write(one, {"Listeners": [web]}, "api-gateway", "edge")  # nothing is ordered any more
             wanted = ((ListenerCertificate(leaf.cert_pem, leaf.private_key_pem),), (asked,))
             async with asyncio.timeout(PATIENCE_S):
-                while (certificates.of(listener), challenges.open()) != wanted:
+                while (certificates.for_listener(listener), challenges.pending()) != wanted:
                     changed.clear()
                     await changed.wait()
         assert listener.tls is not None

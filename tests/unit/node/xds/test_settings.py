@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.agent.traffic import own_config, upstream_config
+from node.agent.traffic import sidecar_config, upstream_config
 from node.xds import messages, types
 from node.xds.resources import Resources, resources
 from node.xds.settings import ClusterSettings
@@ -90,7 +90,7 @@ def test_what_is_not_said_is_not_bound() -> None:
 
 def test_the_apps_own_limits_are_those_of_its_cluster_and_route() -> None:
     defaults = {"MaxInboundConnections": 2, "LocalConnectTimeoutMs": 1500, "LocalRequestTimeoutMs": 2500}
-    found = made(own=own_config({}, defaults, None), protocol="http")
+    found = made(own=sidecar_config({}, defaults, None), protocol="http")
     app = found[types.CLUSTER][types.LOCAL_APP]
     assert app["circuit_breakers"]["thresholds"][0]["max_connections"] == 2
     assert app["connect_timeout"] == "1.5s"
@@ -181,7 +181,7 @@ def test_threads_and_handshakes_as_the_entries_say() -> None:
         "BalanceInboundConnections": "exact_balance",
         "UpstreamConfig": {"Defaults": {"BalanceOutboundConnections": "exact_balance"}},
     }
-    listeners = made(web(upstream_config({}, "web", defaults)), own=own_config({}, defaults, everyone))[
+    listeners = made(web(upstream_config({}, "web", defaults)), own=sidecar_config({}, defaults, everyone))[
         types.LISTENER
     ]
     assert len(listeners) == 2

@@ -13,7 +13,7 @@ import aiohttp
 import pytest
 from dnslib import RCODE, DNSRecord
 
-from node.acl_tokens import AccessControl, AgentTokens, Tokens, hash_of
+from node.acl_tokens import AccessControl, AgentTokens, TokenResolver, hash_secret
 from node.dns.server import DnsServer
 from node.errors import NoLeader
 from node.http.endpoints.table import routes_by_name
@@ -148,7 +148,7 @@ async def test_a_blocking_query_is_judged_again_when_it_wakes(tmp_path: Path) ->
         *_, headers = await ask(node, "GET", "/v1/kv/a", secret)
         path = f"/v1/kv/a?index={headers['X-Consul-Index']}&wait=10s"
         waiting = asyncio.ensure_future(ask(node, "GET", path, secret))
-        row = node.backend.machine.store.tokens.by_secret_hash[hash_of(secret)]
+        row = node.backend.machine.store.tokens.by_secret_hash[hash_secret(secret)]
         await node.backend.apply(c.DeleteToken(row.accessor_id))
         await put(node, "/v1/kv/a", "2")
         assert (await waiting)[:2] == (403, "ACL not found")
@@ -180,7 +180,7 @@ async def test_a_stream_ends_with_its_token(tmp_path: Path) -> None:
         async with node.http.post(node.url + path, json=body, headers=headers) as stream:
             assert stream.status == 200
             assert json.loads(await stream.content.readline())["Leaf"]
-            row = node.backend.machine.store.tokens.by_secret_hash[hash_of(secret)]
+            row = node.backend.machine.store.tokens.by_secret_hash[hash_secret(secret)]
             await node.backend.apply(c.DeleteToken(row.accessor_id))
             await _until_cut(stream)
         assert (await ask(node, "POST", path, secret, json=body))[:2] == (403, "ACL not found")
@@ -236,7 +236,7 @@ async def test_the_agents_default_token_stands_in_for_none(tmp_path: Path) -> No
         await put(node, "/v1/agent/token/default", {"Token": secret})
         assert [row["Node"] for row in await get(node, "/v1/catalog/nodes", "")] == ["n1"]
         assert (tmp_path / "acl-tokens.json").stat().st_mode & 0o077 == 0
-        assert AgentTokens(tmp_path / "acl-tokens.json").hash_for("dns") == hash_of(secret)
+        assert AgentTokens(tmp_path / "acl-tokens.json").hash_for("dns") == hash_secret(secret)
         assert AgentTokens(tmp_path / "acl-tokens.json").secret_for("dns") == secret
         status, text, _ = await ask(node, "PUT", "/v1/agent/token/nonsense", ROOT, json={"Token": secret})
         assert (status, "default, dns" in text) == (404, True)
@@ -259,7 +259,7 @@ async def test_dns_tells_what_the_agents_token_may_see(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         await put(node, "/v1/agent/service/register", {"Name": "web", "Port": 80, "Address": "10.1.1.1"})
         tokens = AgentTokens()
-        server = DnsServer(node.backend, node.agent, access=AccessControl(Tokens(node.backend), tokens))
+        server = DnsServer(node.backend, node.agent, access=AccessControl(TokenResolver(node.backend), tokens))
         await server.start("127.0.0.1", 0)
         try:
 
@@ -282,7 +282,7 @@ async def test_dns_tells_what_the_agents_token_may_see(tmp_path: Path) -> None:
 async def test_without_servers_the_known_keep_what_they_had_and_others_get_nothing(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         secret = await token_with(node.backend, READ_ALL)
-        tokens = Tokens(node.backend, default_allow=True)
+        tokens = TokenResolver(node.backend, default_allow=True)
         known = await tokens.resolve(secret)
 
         async def away(*_: Any, **__: Any) -> Any:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from node.acl_tokens import hash_of
+from node.acl_tokens import hash_secret
 from node.http.front.heads import BODY_BYTES_MAX
 from raftstate.model.acl import Policy, Token
 from raftstate.state.commands import DeleteToken, UpsertPolicy
@@ -177,7 +177,7 @@ async def test_a_stored_answer_is_repeated_only_while_its_token_has_the_right(
             return answer.status, b"web-1" in answer.body, answer.header("X-Consul-Results-Filtered-By-ACLs")
 
         def row_of(token: str) -> Token:
-            return node.backend.machine.store.tokens.by_secret_hash[hash_of(token)]
+            return node.backend.machine.store.tokens.by_secret_hash[hash_secret(token)]
 
         shown, hidden = (200, True, ""), (200, False, "true")
         for token, expected in (("", (200, False, "")), (ROOT, shown), (seeing, shown), (other, shown)) * 3:

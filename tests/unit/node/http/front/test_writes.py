@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from aiohttp import web
 
-from node.backend import Applied, RefusalInfo
+from node.backend import Applied, Rejection
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, TimedOut, UnknownOutcome
 from node.http.app import create_app, make_runner
 from node.http.context import HttpOptions
@@ -146,7 +146,7 @@ async def test_a_write_with_parameters_or_headers_runs_its_handler(tmp_path: Pat
 
 OUTCOMES: list[Applied | NodeError] = [
     Applied(7, True), Applied(7, False), Applied(7, {"a": 1}),
-    Applied(7, None, RefusalInfo("conflict", "there is another", 409)), NoLeader(), NoLeader("who knows"),
+    Applied(7, None, Rejection("conflict", "there is another", 409)), NoLeader(), NoLeader("who knows"),
     UnknownOutcome(), Busy("too much"), TimedOut("too late"), BadRequest("no"), Refused("no", http_status=418),
 ]  # fmt: skip
 
