@@ -56,6 +56,8 @@ ENVOY_PID = "of Envoy"
 """Stands in for the process ID in messages about an Envoy's stream."""
 FIRST_UPDATE_WAIT_S = 3.0
 """How long the first update waits for all sections; after that it is sent with those that are known."""
+PROVIDERS_WAIT_S = 0.25
+"""How long an update waits for the JWT providers that it requires. Without them, valid JWTs are rejected."""
 
 DEMAND_REPORT_INTERVAL_S = 0.5
 """How often a sidecar reports its demand on shared rate limits."""
@@ -313,6 +315,7 @@ class SidecarFeed:
                     lambda hosts: self._leaves.require_hosts(leaf, hosts),
                 )
             deadline = asyncio.get_running_loop().time() + FIRST_UPDATE_WAIT_S
+            providers_deadline: float | None = None
             while not self._closed:
                 self._wake.clear()
                 sections = self._sections(leaf)
@@ -326,6 +329,13 @@ class SidecarFeed:
                         continue
                     if self._takes_over:
                         sections = {}
+                if self._sent and sections.get("intentions") is not None and sections["jwt_providers"] is None:
+                    providers_deadline = providers_deadline or now + PROVIDERS_WAIT_S
+                    if now < providers_deadline:
+                        await set_in_time(self._wake, providers_deadline - now)
+                        continue
+                else:
+                    providers_deadline = None
                 changed = {
                     name: value
                     for name, value in sections.items()

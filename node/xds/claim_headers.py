@@ -4,7 +4,7 @@ This requires Lua: Envoy's header filters cannot both depend on the caller's ide
 ``jwt_authn`` filter removes its own providers' payload headers from every request. A gateway's claim headers are
 therefore saved before that filter and restored after it, unless they are set from a JWT.
 
-The same filter removes the headers that intentions match on if they are spelled with dots, which PHP reads as ``-``.
+The same filter removes other spellings of the headers that intentions match on, because PHP reads ``.`` as ``-``.
 """
 
 from __future__ import annotations
@@ -12,9 +12,10 @@ from __future__ import annotations
 from node.xds import jwt_forwarding, lua, rbac, types
 from node.xds.snapshot import Snapshot
 from node.xds.types import Rule
+from raftstate.model.header_names import folded_name
 
 _REMOVE = """
-local protected, gateways, matched = %s, %s, %s
+local protected, gateways, matched, matched_folded = %s, %s, %s, %s
 function envoy_on_request(handle)
   local tls = handle:streamInfo():downstreamSslConnection()
   local uri = tls and tls:uriSanPeerCertificate()[1] or ""
@@ -24,7 +25,7 @@ function envoy_on_request(handle)
     local folded = name:gsub("[_.]", "-")
     if protected[folded] then
       if allowed[folded] then saved[name] = value else forged[name] = true end
-    elseif matched[folded] and not matched[name] and name:find(".", 1, true) then
+    elseif matched_folded[folded] and not matched[name] and not name:find("_", 1, true) then
       forged[name] = true
     end
   end
@@ -71,14 +72,20 @@ def filters(snapshot: Snapshot) -> dict[str, Rule]:
     """Return the configurations of the filters that are needed, by name."""
     found: dict[str, Rule] = {}
     if removes_headers(snapshot):
-        names, matched = protected(snapshot), lua.set_of(rbac.matched_headers(snapshot))
+        names, matched = protected(snapshot), rbac.matched_headers(snapshot)
         gateways = snapshot.trust.gateways if snapshot.trust is not None else ()
         allowed = [
             (gateway.name.lower(), lua.set_of(own))
             for gateway in gateways
             if (own := names & set(gateway.claim_headers))
         ]
-        found[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % (lua.set_of(names), lua.table(allowed), matched))
+        tables = (
+            lua.set_of(names),
+            lua.table(allowed),
+            lua.set_of(matched),
+            lua.set_of(set(map(folded_name, matched))),
+        )
+        found[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % tables)
     if edits_after_verification(snapshot):
         found[types.RESTORE_CLAIMS] = lua.filter_config(jwt_forwarding.code(snapshot.jwt_providers) + _RESTORE)
     return found

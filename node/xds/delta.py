@@ -143,24 +143,38 @@ class Subscriber:
         item = self._types.get(type_url)
         return set() if item is None else set(item.sent)
 
+    def subscribed(self, type_url: str) -> set[str]:
+        """Return the names that the subscriber has subscribed to."""
+        item = self._types.get(type_url)
+        return set() if item is None else set(item.names)
+
     def _awaits(self, type_url: str, name: str) -> bool:
         return any(url == type_url and name in names for (url, _), names in self._pending.items())
 
     def push(
-        self, type_url: str, versions: Mapping[str, str], *, hold: Collection[str] = (), removing: bool = True
+        self,
+        type_url: str,
+        versions: Mapping[str, str],
+        *,
+        hold: Collection[str] = (),
+        keep: Collection[str] = (),
+        removing: bool = True,
     ) -> Push | None:
         """Return the push that brings the subscriber up to date, or None; it counts as sent.
 
-        ``hold``: names not to be sent yet. ``removing``: whether resources that no longer exist are removed by this
-        push, or by a later one.
+        Resources are sent in the order of ``versions``.
+        ``hold``: names not to be sent yet. ``keep``: names not to be removed yet. ``removing``: whether resources
+        that no longer exist are removed by this push, or by a later one.
         """
         item = self._types.get(type_url)
         if item is None:
             return None
-        wanted = versions if item.wildcard else {name: versions[name] for name in item.names if name in versions}
+        wanted = versions if item.wildcard else {name: versions[name] for name in versions if name in item.names}
         send = tuple(name for name in wanted if item.sent.get(name) != wanted[name] and name not in hold)
         missing = {name for name in item.names if name not in versions and name not in item.absent}
         gone = {name for name in item.sent if name not in versions}
+        gone.difference_update(keep)
+        missing.difference_update(keep)
         if not removing:
             missing -= gone
         removed = tuple(sorted(gone | missing if removing else missing))

@@ -38,7 +38,11 @@ provider it would treat a JWT as missing, which ``AllowMissing`` lets through.""
 
 def verification(providers: Iterable[SidecarJwtProvider]) -> Rule:
     """Return the ``jwt_authn`` filter's configuration."""
-    known = {provider.name: _provider(provider) for provider in providers}
+    return filter_config({provider.name: _provider(provider) for provider in providers})
+
+
+def filter_config(known: dict[str, Rule]) -> Rule:
+    """Return the filter's configuration for providers in Envoy's form, by name."""
     item = [
         {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
         for name in known

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Sequence
 
-from node.xds import access_logs, claim_headers, denied_calls, http1, jwt, rbac, types
+from node.xds import access_logs, claim_headers, denied_calls, forged_headers, http1, jwt, rbac, types
 from node.xds.callers import Chain
 from node.xds.clusters import common_tls, exposed_cluster, peer_of, secret
 from node.xds.logins import OWN_CONNECTION
@@ -195,7 +195,10 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
             stat_prefix=name,
             max_connections=EXPOSED_CONNECTIONS_MAX,
         )
-        filters = [limit, _http(name, {"route_config": _routes(name, routes)}, [], more)]
+        filters = [
+            limit,
+            _http(name, {"route_config": _routes(name, routes)}, [forged_headers.removal_filter()], more),
+        ]
         found[name] = {
             "name": name,
             "address": address(own.listen_address or own.public_address, port),
@@ -247,7 +250,9 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     instantiates them per chain, which would be slow for hundreds of chains with hundreds of policies each.
     """
     network, http = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
-    found: dict[str, Rule] = {}
+    suffix = variant(snapshot, access)
+    # The filters that precede RBAC come first, so that they are also updated first.
+    found = {name + suffix: config for name, config in _filters_before_rbac(snapshot).items()}
     for service in services:
         policies = rbac.policies_for(service, access.decisions, snapshot) if service else access.policies
         allow: Rule = {"rules": {"action": "ALLOW", "policies": policies}}
@@ -256,26 +261,35 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
             allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
         deny = {"action": "DENY", "policies": rbac.revoked(snapshot, service)}
         found[_qualified(types.REVOKED_RBAC, service)] = {"@type": network, "stat_prefix": "revoked", "rules": deny}
-        found[_qualified(_http_rbac(access), service)] = {"@type": http, **allow}
+        found[_qualified(types.HTTP_RBAC + suffix, service)] = {"@type": http, **allow}
         if not access.http:
             config = {"@type": network, "stat_prefix": "intentions", **allow}
             found[_qualified(types.NETWORK_RBAC, service)] = config
-    if headers := rbac.matched_headers(snapshot):
-        found[types.JOINED_HEADERS] = joined_headers(headers)
+    return {name: {"name": name, "typed_config": config} for name, config in found.items()}
+
+
+def _filters_before_rbac(snapshot: Snapshot) -> dict[str, Rule]:
+    """Return the configurations of the HTTP filters that prepare a request for RBAC, by name."""
+    found = claim_headers.filters(snapshot)
     if snapshot.jwt_providers:
         found[types.TOKENS] = jwt.verification(snapshot.jwt_providers)
-    found |= claim_headers.filters(snapshot)
-    return {name: {"name": name, "typed_config": config} for name, config in found.items()}
+    if headers := rbac.matched_headers(snapshot):
+        found[types.JOINED_HEADERS] = joined_headers(headers)
+    return found
 
 
 def _qualified(name: str, service: str) -> str:
     return f"{name}:{service}" if service else name
 
 
-def _http_rbac(access: rbac.Access) -> str:
-    """Return the filter's name. Policies on headers have a filter of their own, because they need a listener that
-    does not treat ``_`` as ``-``."""
-    return f"{types.HTTP_RBAC}-headers" if access.headers else types.HTTP_RBAC
+def variant(snapshot: Snapshot, access: rbac.Access) -> str:
+    """Return the suffix of the HTTP filters' names, which identifies what their filter chain provides.
+
+    Envoy applies a filter's configuration before the listener that was sent with it. Under an unchanged name, new
+    policies would run in the previous chain, which might not verify JWTs or reject ``_`` in header names.
+    """
+    features = {"headers": access.headers, "joined": rbac.matched_headers(snapshot), "jwt": snapshot.jwt_providers}
+    return "".join(f"-{name}" for name, used in features.items() if used)
 
 
 def _peer_state() -> Rule:
@@ -371,15 +385,19 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
         options["max_connection_duration"] = SHARED_CONNECTION_LIFETIME
         more["http1_safe_max_connection_duration"] = True
     more["common_http_protocol_options"] = options
-    filters = [_discovered(_qualified(_http_rbac(access), service), types.HTTP_RBAC_TYPE), OWN_CONNECTION]
-    if rbac.matched_headers(snapshot):
-        filters.insert(0, _discovered(types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE))
-    if claim_headers.edits_after_verification(snapshot):
-        filters.insert(0, _discovered(types.RESTORE_CLAIMS, types.LUA_TYPE))
-    if snapshot.jwt_providers:
-        filters.insert(0, _discovered(types.TOKENS, types.TOKENS_TYPE))
-    if claim_headers.removes_headers(snapshot):
-        filters.insert(0, _discovered(types.REMOVE_CLAIMS, types.LUA_TYPE))
+    optional = (
+        (types.REMOVE_CLAIMS, types.LUA_TYPE, claim_headers.removes_headers(snapshot)),
+        (types.TOKENS, types.TOKENS_TYPE, snapshot.jwt_providers),
+        (types.RESTORE_CLAIMS, types.LUA_TYPE, claim_headers.edits_after_verification(snapshot)),
+        (types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE, rbac.matched_headers(snapshot)),
+    )
+    suffix = variant(snapshot, access)
+    filters = [
+        forged_headers.removal_filter(trailers=trailers),
+        *(_discovered(name + suffix, type_url) for name, type_url, needed in optional if needed),
+        _discovered(_qualified(types.HTTP_RBAC + suffix, service), types.HTTP_RBAC_TYPE),
+        OWN_CONNECTION,
+    ]
     return _http(_stats(not shared), routes, filters, more)
 
 

@@ -83,12 +83,12 @@ def _unambiguous_method(methods: set[str]) -> Rule:
 
     CGI-like apps read ``_`` and ``.`` in a header name as ``-``, and some frameworks ignore the case of the method.
     """
-    spellings = [name for header in OVERRIDE_HEADERS for name in _other_spellings(header.decode())]
+    spellings = [name for header in OVERRIDE_HEADERS for name in other_spellings(header.decode())]
     other_case = all_of([_value(":method", _one_of(methods | {"HEAD"})), _value(":method", ".*[a-z].*")])
     return negated(any_of([other_case, *({"header": {"name": name, "present_match": True}} for name in spellings)]))
 
 
-def _other_spellings(name: str) -> list[str]:
+def other_spellings(name: str) -> list[str]:
     """Return the spellings of a header name in which at least one hyphen is an underscore or a dot."""
     spellings = map("".join, product(*("-_." if character == "-" else character for character in name)))
     return [spelling for spelling in spellings if spelling != name]

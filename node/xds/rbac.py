@@ -25,7 +25,7 @@ from node.xds.types import ANY
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import SpiffeId
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, WILDCARD, Intention, Permission, precedence
-from raftstate.model.jwt import JwtForwarding
+from raftstate.model.jwt import JwtForwarding, JwtRequirement
 
 Rule = dict[str, Any]
 Source = tuple[str, str]
@@ -67,7 +67,9 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
     found: list[Decision] = []
     decided: dict[Source, None] = {}
     by_service: dict[str, list[Source]] = {}
-    rules = [(_source(item), _action(item), item.permissions, item.jwt) for item in _applying(snapshot)]
+    providers = {provider.name for provider in snapshot.jwt_providers}
+    intentions = [_failing_closed(item, providers) for item in _applying(snapshot)]
+    rules = [(_source(item), _action(item), item.permissions, item.jwt) for item in intentions]
     if snapshot.default_allow:
         rules.append((ANY_CALLER, ALLOW, (), None))
     for source, action, permissions, jwt in rules:
@@ -86,6 +88,21 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
         by_request = bool(permissions or jwt)
         found.append(Decision(source, tuple(allowed), permissions, by_request, shadows))
     return found
+
+
+def _failing_closed(intention: Intention, providers: set[str]) -> Intention:
+    """Return an intention without ``AllowMissing`` where it names a provider that is not known yet.
+
+    Envoy does not look for such a provider's JWTs, so it would treat an invalid one as missing.
+    """
+
+    def strict(required: JwtRequirement | None) -> JwtRequirement | None:
+        if required is None or all(use.name in providers for use in required.providers):
+            return required
+        return msgspec.structs.replace(required, allow_missing=False)
+
+    permissions = tuple(msgspec.structs.replace(item, jwt=strict(item.jwt)) for item in intention.permissions)
+    return msgspec.structs.replace(intention, permissions=permissions, jwt=strict(intention.jwt))
 
 
 def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, Rule]:

@@ -24,6 +24,7 @@ MESSAGE_MAX = 2000
 """Maximum length of an Envoy's error message in the log."""
 _TOO_LONG = "max program size"
 """Part of the error from an Envoy whose bootstrap allows only short regular expressions."""
+_RBAC_TYPES = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
 _MESH = types.LISTENER, types.MESH_LISTENER
 _TRUST = types.SECRET, types.INBOUND_TRUST_SECRET
 
@@ -113,7 +114,7 @@ class Rejections:
                 continue
             accepted = self._accepted.get(key)
             revokes = self._revokes(key, resource, accepted, rights)
-            if type_url == types.EXTENSION and name not in (types.JOINED_HEADERS, types.TOKENS):
+            if type_url == types.EXTENSION and resource["typed_config"]["@type"] in _RBAC_TYPES:
                 # Even if no access is revoked: Envoy accepts no listener that uses a rejected filter.
                 fallback = _Offer(_deny_all(resource), None) if revokes else accepted
                 if fallback is None:
@@ -187,7 +188,7 @@ def _admits(key: Key) -> bool:
 
 def _service(key: Key) -> str:
     """Return the service whose callers a resource concerns; empty for all."""
-    return key[1].partition(":")[2] if key[0] == types.EXTENSION else ""
+    return types.service_of(key[1]) if key[0] == types.EXTENSION else ""
 
 
 def _deny_all(resource: dict[str, Any]) -> dict[str, Any]:

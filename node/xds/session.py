@@ -11,6 +11,7 @@ from node.xds import messages, types
 from node.xds.callers import CallerAccess, Chains
 from node.xds.delta import Push, Subscriber
 from node.xds.envoy_health_checks import Checks
+from node.xds.filter_updates import FilterUpdates
 from node.xds.rejections import Rejections
 from node.xds.resources import Resources, resources, version_of
 from node.xds.snapshot import Merge, Snapshot
@@ -58,6 +59,7 @@ class Session:
         self._instances: Mapping[str, Sequence[str]] = {}
         self._services: Sequence[str] = ()
         self._rejections = Rejections(sidecar_id)
+        self._filter_updates = FilterUpdates()
         self._resend_at: float | None = None
         self._replaced = False
         """Whether a rejected resource was replaced by a fallback, which must be sent now."""
@@ -202,7 +204,8 @@ class Session:
     def settle_at(self) -> float | None:
         """The deadline for the next call of :meth:`settle` or :meth:`responses`."""
         times = [since + READY_S for since in self._awaited.values()]
-        times += [at for at in (self._withdrawn_endpoints.next_at(), self._resend_at) if at is not None]
+        removal_at = self._filter_updates.next_removal_at(self._clock())
+        times += [at for at in (self._withdrawn_endpoints.next_at(), self._resend_at, removal_at) if at is not None]
         return min(times, default=None)
 
     def settle(self) -> None:
@@ -236,6 +239,7 @@ class Session:
         self._resources = resources(
             snapshot, self._chains.all(), self._generations.generations, self._checked, self._withdrawn_endpoints
         )
+        self._filter_updates.widen(self._resources[types.EXTENSION])
         self._rejections.amend(self._resources)
         self._versions = {
             url: {name: version_of(item) for name, item in rows.items()} for url, rows in self._resources.items()
@@ -248,6 +252,9 @@ class Session:
     def responses(self) -> list[Any]:
         """Return the ``DeltaDiscoveryResponse`` messages to send now, in order."""
         found = self._responses()
+        if self._filter_updates.mark_sent():
+            self._build_resources()
+            found += self._responses()
         while self._replaced:
             self._replaced = False
             found += self._responses()
@@ -257,11 +264,15 @@ class Session:
         if not self._resources:
             return []
         found: list[Any] = []
+        retained = self._filter_updates.retained(self._subscriber.subscribed(types.EXTENSION), self._clock())
+        keep = dict.fromkeys(types.PUSH_ORDER, ()) | {types.EXTENSION: retained}
         for url in types.PUSH_ORDER:
             hold = self._not_ready() if url in types.USERS else set()
             if hold and not self._subscriber.was_sent(types.LISTENER):
                 return found  # a starting Envoy must have all its listeners when it becomes ready
-            push = self._subscriber.push(url, self._versions[url], hold=hold, removing=url in types.USERS)
+            push = self._subscriber.push(
+                url, self._versions[url], hold=hold, keep=keep[url], removing=url in types.USERS
+            )
             if push is None:
                 continue
             found += self._sent(push)
@@ -270,7 +281,7 @@ class Session:
                 # again: without this it would wait for 15 s.
                 self._subscriber.again(types.ENDPOINTS, push.send)
         if not self._awaited and not self._subscriber.awaits(*types.USERS):
-            pushes = [self._subscriber.push(url, self._versions[url]) for url in types.PUSH_ORDER]
+            pushes = [self._subscriber.push(url, self._versions[url], keep=keep[url]) for url in types.PUSH_ORDER]
             found += [item for push in pushes if push is not None for item in self._sent(push)]
         return found
 

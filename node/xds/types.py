@@ -40,6 +40,11 @@ LUA_TYPE = _PREFIX + "envoy.extensions.filters.http.lua.v3.Lua"
 ADS: Rule = {"ads": {}, "resource_api_version": "V3"}
 
 
+def service_of(filter_name: str) -> str:
+    """Return the service whose callers a filter configuration applies to; empty for all."""
+    return filter_name.partition(":")[2]
+
+
 def typed(name: str, **fields: Any) -> Rule:
     """Return a message inside an Any; ``name`` is the message's full name."""
     return {"@type": _PREFIX + name, **fields}

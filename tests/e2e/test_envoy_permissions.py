@@ -153,23 +153,30 @@ class Caller:
         self._stream: ssl.SSLSocket | None = None
 
     def admitted(self, request: Request) -> bool:
-        """Send a request; return whether the app has answered it."""
+        """Send a request, and return whether it reached the app."""
+        return self.status(request) == 200
+
+    def connect(self) -> ssl.SSLSocket:
+        raw = socket.create_connection(("127.0.0.1", self._port), PATIENCE_S)
+        return self._tls.wrap_socket(raw, server_hostname=self._name)
+
+    def status(self, request: Request) -> int:
+        """Send a request, and return the response's status; 0 if there is none."""
         method, target, fields = request
         lines = [f"{method} {target} HTTP/1.1", "host: site", *(f"{name}: {value}" for name, value in fields)]
         for _ in range(2):  # the connection of the last request may be ending
             try:
                 if self._stream is None:
-                    raw = socket.create_connection(("127.0.0.1", self._port), PATIENCE_S)
-                    self._stream = self._tls.wrap_socket(raw, server_hostname=self._name)
+                    self._stream = self.connect()
                 self._stream.sendall("\r\n".join([*lines, "", ""]).encode("latin-1"))
-                if status := self._status(self._stream):
-                    return status == 200
+                if status := self._status(self._stream, head=method == "HEAD"):
+                    return status
             except OSError:
                 pass
             self.close()
-        return False
+        return 0
 
-    def _status(self, stream: ssl.SSLSocket) -> int:
+    def _status(self, stream: ssl.SSLSocket, *, head: bool) -> int:
         """Return an answer's status, 0 when the connection ends before one."""
         with stream.makefile("rb") as answer:
             start = answer.readline().split()
@@ -177,7 +184,7 @@ class Caller:
             while line := answer.readline().strip().lower():
                 name, _, value = line.partition(b":")
                 fields[name] = value.strip()
-            answer.read(int(fields.get(b"content-length", b"0")))
+            answer.read(0 if head else int(fields.get(b"content-length", b"0")))
         if fields.get(b"connection") == b"close" or b"content-length" not in fields:
             self.close()
         return int(start[1]) if start else 0
@@ -303,10 +310,36 @@ def test_a_provider_without_keys_accepts_no_jwt(sidecars: Sidecars, tmp_path: Pa
     assert not wrong, json.dumps(wrong, indent=1)
 
 
-def test_by_token(sidecars: Sidecars) -> None:
+@pytest.fixture
+def providers(sidecars: Sidecars) -> None:
     keys = base64.b64encode(json.dumps({"keys": [SIGNER.jwk()]}).encode()).decode()
     for name in ("login", "other"):
         entry = {"Kind": "jwt-provider", "Name": name, "Issuer": name, "Audiences": ["site"]}
         sidecars.put({**entry, "JSONWebKeySet": {"Local": {"JWKS": keys}}})
+
+
+@pytest.mark.usefixtures("providers")
+def test_a_jwt_is_needed_if_any_interpretation_matches_its_permission(sidecars: Sidecars) -> None:
+    matches: list[dict[str, Any]] = [
+        {"PathPrefix": "/v1"},
+        {"PathExact": "/v1/read"},
+        {"PathRegex": "/v1/[a-z]+"},
+        {"PathExact": "/v1/read", "Methods": ["GET"]},
+        header("Exact", "admin", invert=False),
+        header("Exact", "user", invert=True),
+    ]
+    permissions = [[{**ALL, "HTTP": http, "JWT": {"Providers": [{"Name": "login"}]}}, ALL] for http in matches]
+    ambiguous: list[Request] = [*STRICTER_PATHS, ("GET", "/;a/v1/read", ()), ("HEAD", "/v1/read;a", ())]
+    ambiguous += [
+        ("POST", "/v1/read;a", [("x-http-method-override", "GET")]),
+        roles("user", "admin"),
+        *STRICTER_HEADERS,
+    ]
+    wrong = sidecars.compare(permissions, [roles("user")], ambiguous)
+    assert not wrong, json.dumps(wrong, indent=1)
+
+
+@pytest.mark.usefixtures("providers")
+def test_by_token(sidecars: Sidecars) -> None:
     wrong = sidecars.compare(BY_TOKEN, WITH_TOKENS, [])
     assert not wrong, json.dumps(wrong, indent=1)

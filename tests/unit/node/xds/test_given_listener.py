@@ -12,6 +12,7 @@ from node.xds.resources import Resources, resources
 from raftstate.model.intention import Intention
 from tests.support.xds import make_snapshot
 
+FILTER_NAMES = ["forged-headers", types.HTTP_RBAC, "logins", "router"]
 MANAGER = "type.googleapis.com/envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"
 ALLOWED = Intention(source_name="web", destination_name="backend", action="allow")
 
@@ -42,7 +43,7 @@ def test_a_given_connection_manager_gets_the_authorization_and_keeps_safe_paths(
     config = manager["typed_config"]
     assert config["server_name"] == "mine"
     assert config["normalize_path"] is True
-    assert [one["name"].partition(":")[0] for one in config["http_filters"]] == [types.HTTP_RBAC, "logins", "router"]
+    assert [one["name"].partition(":")[0] for one in config["http_filters"]] == FILTER_NAMES
 
 
 def test_tcp_filters_do_not_take_the_place_of_authorized_requests() -> None:
@@ -103,5 +104,5 @@ def test_fields_may_be_spelled_as_protobufs_json_has_them() -> None:
     assert "socket_address" in listener["address"]
     config = listener["filter_chains"][0]["filters"][-1]["typed_config"]
     assert (config["server_name"], config["normalize_path"]) == ("mine", True)
-    assert [one["name"].partition(":")[0] for one in config["http_filters"]] == [types.HTTP_RBAC, "logins", "router"]
+    assert [one["name"].partition(":")[0] for one in config["http_filters"]] == FILTER_NAMES
     assert found[types.CLUSTER][types.LOCAL_APP]["connect_timeout"] == "15s"

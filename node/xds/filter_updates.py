@@ -1,0 +1,66 @@
+"""Updates of filter configurations (ECDS) that keep the filters of each filter chain consistent. Pure.
+
+RBAC reads metadata that earlier filters store, but Envoy updates each filter, and the listener, separately.
+
+- If a chain needs different filters, their configurations get different names (:func:`node.xds.listeners.variant`).
+  The previous ones are removed only after the previous chain has drained, because Envoy responds with 500 while a
+  filter has no configuration.
+- Otherwise the earlier filters first get the union of their old and new configurations. RBAC is updated next, and
+  then they get the new configuration alone.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+
+from node.xds import jwt, types
+from node.xds.permissions import joined_headers
+from node.xds.types import Rule
+
+REMOVAL_DELAY_S = 5.0
+"""How long a replaced configuration stays: enough for Envoy to warm the new listener and drain the old one."""
+
+
+class FilterUpdates:
+    """The transition between one Envoy's previous and current filter configurations."""
+
+    def __init__(self) -> None:
+        self._sent: dict[str, Rule] = {}
+        self._latest: dict[str, Rule] = {}
+        self._widened = False
+        self._remove_at: dict[str, float] = {}
+
+    def widen(self, filters: dict[str, Rule]) -> None:
+        """Extend these configurations, in place, with what the RBAC filters that were last sent still read."""
+        self._latest = dict(filters)
+        for name in filters.keys() & self._sent.keys():
+            config = _union(self._sent[name]["typed_config"], filters[name]["typed_config"])
+            filters[name] = {"name": name, "typed_config": config}
+        self._widened = filters != self._latest
+
+    def mark_sent(self) -> bool:
+        """Record that the configurations were sent. Return whether they were widened, and so must be built again."""
+        widened, self._sent, self._widened = self._widened, self._latest, False
+        return widened
+
+    def retained(self, subscribed: Iterable[str], now: float) -> Collection[str]:
+        """Return the replaced configurations that must not be removed yet.
+
+        Those of a service without a filter chain are removed at once, because it has lost all access.
+        """
+        services = {types.service_of(name) for name in self._latest}
+        replaced = [name for name in subscribed if name not in self._latest and types.service_of(name) in services]
+        self._remove_at = {name: self._remove_at.get(name, now + REMOVAL_DELAY_S) for name in replaced}
+        return {name for name, at in self._remove_at.items() if at > now}
+
+    def next_removal_at(self, now: float) -> float | None:
+        """Return when the next retained configuration is due for removal."""
+        return min((at for at in self._remove_at.values() if at > now), default=None)
+
+
+def _union(old: Rule, new: Rule) -> Rule:
+    if new["@type"] == types.JOINED_HEADERS_TYPE:
+        return joined_headers({rule["header"] for rule in (*old["request_rules"], *new["request_rules"])})
+    if new["@type"] == types.TOKENS_TYPE and not old["providers"].keys() <= new["providers"].keys():
+        return jwt.filter_config(old["providers"] | new["providers"])
+    return new

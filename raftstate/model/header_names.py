@@ -1,0 +1,8 @@
+"""Header names as applications may read them. Pure."""
+
+from __future__ import annotations
+
+
+def folded_name(name: str) -> str:
+    """Return a name in lower case, with ``-`` for ``_`` and ``.``, which CGI-like apps and PHP do not distinguish."""
+    return name.lower().replace("_", "-").replace(".", "-")

@@ -1,0 +1,71 @@
+"""The order and timing of filter configuration updates."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from node.xds import rbac, types
+from node.xds.filter_updates import REMOVAL_DELAY_S
+from node.xds.session import Session
+from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
+from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider
+from raftstate.model.sidecar import SidecarUpdate
+from tests.support.xds import make_snapshot
+from tests.unit.node.xds.test_rejections import ALLOW, OTHER, WEB, Envoy
+
+RBAC, JOINED = f"{types.HTTP_RBAC}-headers-joined:web", f"{types.JOINED_HEADERS}-headers-joined"
+
+
+def by_header(name: str) -> Intention:
+    match = HTTPMatch(header=(HeaderMatch(name, exact="1"),))
+    return Intention("web", "backend", permissions=(Permission("allow", match),))
+
+
+def connected(intention: Intention, clock: list[float], *filters: str) -> Envoy:
+    session = Session("backend-1-sidecar-proxy", clock=lambda: clock[0])
+    snapshot = make_snapshot(intention, OTHER, protocol="http", upstreams=())
+    session.update(SidecarUpdate(version=1, **msgspec.structs.asdict(snapshot)))
+    envoy = Envoy(session)
+    envoy.ask(*filters)
+    assert envoy.has.keys() >= set(filters)
+    return envoy
+
+
+def test_replaced_filters_are_removed_only_after_their_chain_has_drained() -> None:
+    clock = [0.0]
+    envoy = connected(by_header("x-a"), clock, RBAC, JOINED)
+    before = envoy.has[RBAC], envoy.has[JOINED]
+    envoy.change(ALLOW, OTHER)
+    assert (envoy.has[RBAC], envoy.has[JOINED]) == before
+    assert envoy.session.settle_at == REMOVAL_DELAY_S
+    clock[0] = REMOVAL_DELAY_S
+    envoy.follow()
+    assert envoy.has.keys().isdisjoint((RBAC, JOINED))
+    assert envoy.session.settle_at is None
+
+
+def test_the_filter_of_a_service_that_lost_all_access_is_removed_at_once() -> None:
+    envoy = connected(ALLOW, [0.0], WEB)
+    envoy.change(OTHER)
+    assert WEB not in envoy.has
+
+
+def test_old_and_new_headers_are_joined_while_rbac_is_updated() -> None:
+    session = connected(by_header("x-old"), [0.0], RBAC, JOINED).session
+    session.update(SidecarUpdate(version=2, intentions=(by_header("x-new"), OTHER)))
+    responses = session.responses()
+    rows = [row for response in responses if response.type_url == types.EXTENSION for row in response.resources]
+    sent = [(row.name, b"x-old" in row.resource.value, b"x-new" in row.resource.value) for row in rows]
+    assert sent == [(JOINED, True, True), (RBAC, False, True), (JOINED, False, True)]
+
+
+@pytest.mark.parametrize("known", [False, True])
+def test_a_jwt_may_be_missing_only_once_its_provider_is_known(known: bool) -> None:
+    def policies(*, allow_missing: bool) -> object:
+        required = JwtRequirement((ProviderUse("login"),), allow_missing=allow_missing)
+        intention = Intention("web", "backend", permissions=(Permission("allow", jwt=required),))
+        providers = (SidecarJwtProvider("login"),) if known else ()
+        return rbac.access(make_snapshot(with_jwt(intention, None), jwt_providers=providers)).policies
+
+    assert (policies(allow_missing=True) != policies(allow_missing=False)) is known
