@@ -20,7 +20,7 @@ from cli.flags import Args, Flag, go_bool
 from node.errors import PkiError
 from node.host.text_files import NotText, read_text
 from node.tls.pem_files import read_key_pair, trust_file
-from proxy.net.tls_client import tls_client_context, untrusting_context
+from proxy.net.tls_client import context_without_cas, tls_client_context
 from raftstate.model.address import host_port
 from raftstate.model.input_warnings import warn
 
@@ -121,7 +121,7 @@ class TlsSettings:
             missing = "-client-key" if self.cert_file else "-client-cert"
             raise UsageError(f"-client-cert and -client-key must be used together: {missing} is missing")
         try:
-            context = untrusting_context() if self.ca_file or self.ca_path else tls_client_context()
+            context = context_without_cas() if self.ca_file or self.ca_path else tls_client_context()
             if self.ca_file:
                 trust_file(context, self.ca_file)
             if self.ca_path:

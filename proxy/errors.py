@@ -34,7 +34,7 @@ class ConnectFailed(ProxyError):
         self.cause = cause
 
     @property
-    def ours(self) -> bool:
+    def is_local(self) -> bool:
         """Whether the cause is local, so that trying another peer would not help."""
         return self.cause in _LOCAL_CAUSES
 

@@ -10,7 +10,7 @@ from typing import Any
 
 from node.host.service_manager import forget_socket, keep_socket
 from proxy.errors import PortUnavailable
-from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.socket_store import SocketStore
 
 PUBLIC, UPSTREAM = "public", "upstream"
 """Kinds of sockets, as the proxy names them."""
@@ -49,7 +49,7 @@ def ports_of(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int]:
     return found
 
 
-class ChosenSockets(KeptSockets):
+class ChosenSockets(SocketStore):
     """Listening sockets whose automatic ports follow a :class:`PortChoice`."""
 
     def __init__(self, found: Mapping[str, socket.socket], choice: PortChoice) -> None:
@@ -60,7 +60,7 @@ class ChosenSockets(KeptSockets):
     def bind(
         self, kind: str, name: str, host: str, port: int, first: int = 0, *, shared: bool = False
     ) -> socket.socket:
-        """See :meth:`KeptSockets.bind`."""
+        """See :meth:`SocketStore.bind`."""
         if port or not first:
             return super().bind(kind, name, host, port, first, shared=shared)
         if (inherited := self.take(kind, name, host, 0)) is not None:

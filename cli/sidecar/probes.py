@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from proxy.clusters.probe import try_calls
+from proxy.clusters.probe import probe_instances
 from proxy.config.configuration import Configuration
 from proxy.net.tasks import Tasks
 from raftstate.model.sidecar import ProbeReport, ProbeRequest, ProbeResult
@@ -32,7 +32,7 @@ class Prober:
                 request.callees
             )
         else:
-            results = await try_calls(config.leaf, config.roots, request.callees)
+            results = await probe_instances(config.leaf, config.roots, request.callees)
         self._outcomes.append(ProbeReport(request.id, results))
         self.on_outcome()
 

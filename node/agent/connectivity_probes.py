@@ -51,12 +51,12 @@ async def run_probes(
 async def _probe_from_agent(
     leaves: LeafManager, request: TrialRequest, callees: Sequence[Endpoint]
 ) -> tuple[ProbeResult, ...]:
-    from proxy.clusters.probe import try_calls  # imported lazily: it loads the cryptography package
+    from proxy.clusters.probe import probe_instances  # imported lazily: it loads the cryptography package
 
     leaf, bundle = leaves.cached(request.service, request.instance), leaves.roots()
     if leaf is None or bundle is None:
         return (ProbeResult("certificate", f"the agent has no certificate for {request.instance}"),) * len(callees)
-    return await try_calls(leaf, [root.root_cert for root in bundle.roots], callees)
+    return await probe_instances(leaf, [root.root_cert for root in bundle.roots], callees)
 
 
 async def _connect(callee: Endpoint) -> ProbeResult:

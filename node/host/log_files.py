@@ -57,7 +57,7 @@ class RotatedFile(LineFile):
 
     def write(self, lines: memoryview) -> int:
         """Like :meth:`LineFile.write`. A file that cannot be renamed keeps growing."""
-        self.follow()
+        self.reopen_if_rotated()
         if self._is_due():
             self._try_at = time.time() + ROTATION_RETRY_S
             try:

@@ -17,7 +17,7 @@ import msgspec
 from yarl import URL
 
 from node.errors import Refused, reason_of
-from proxy.net.tls_client import tls_client_context, trust_pem, untrusting_context
+from proxy.net.tls_client import context_without_cas, tls_client_context, trust_pem
 from raftstate.model.address import without_password
 
 log = logging.getLogger("lictor.acl")
@@ -59,7 +59,7 @@ def tls_context_for(ca_pem: str | bytes, what: str) -> ssl.SSLContext:
     """Return a TLS context that trusts these CAs, or the system's CAs if the string is empty. Raises Refused."""
     if not ca_pem:
         return tls_client_context()
-    context = untrusting_context()
+    context = context_without_cas()
     try:
         trust_pem(context, ca_pem)
     except ValueError:

@@ -10,7 +10,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from node.tls.pem_files import KeyPair
-from proxy.net.tls_client import trust_pem, untrusting_context
+from proxy.net.tls_client import context_without_cas, trust_pem
 from raftstate.model import pem
 
 _UNREADABLE = (ValueError, UnsupportedAlgorithm, x509.InvalidVersion, x509.DuplicateExtension)
@@ -47,7 +47,7 @@ def key_problem(certificate: str, key: str) -> str:
 def ca_problem(bundle: str) -> str:
     """Return why a bundle of CA certificates cannot be loaded, or ""."""
     try:
-        trust_pem(untrusting_context(), bundle)
+        trust_pem(context_without_cas(), bundle)
     except ValueError as error:
         return str(error)
     return ""

@@ -316,7 +316,7 @@ def _protocols() -> dict[str, Any]:
     options = typed(
         "envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
         common_http_protocol_options={
-            "max_headers_count": http1.RESPONSE_FIELDS_MAX,
+            "max_headers_count": http1.RESPONSE_HEADERS_MAX,
             "max_response_headers_kb": http1.HEAD_KB_MAX,
         },
         use_downstream_protocol_config={

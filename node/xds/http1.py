@@ -13,8 +13,8 @@ _LIMITS = HttpOptions()
 _HEADERS_ADDED = 16
 """Headroom for headers that sidecars along the path may have added."""
 HEAD_KB_MAX = _LIMITS.head_bytes_max // 1024 + 4
-REQUEST_FIELDS_MAX = _LIMITS.header_count_max + _HEADERS_ADDED
-RESPONSE_FIELDS_MAX = _LIMITS.response_header_count_max + _HEADERS_ADDED
+REQUEST_HEADERS_MAX = _LIMITS.header_count_max + _HEADERS_ADDED
+RESPONSE_HEADERS_MAX = _LIMITS.response_header_count_max + _HEADERS_ADDED
 
 
 def server_options(service: str, *, trailers: bool = True) -> Rule:

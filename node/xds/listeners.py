@@ -185,7 +185,7 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
         more = {
             "request_headers_timeout": REQUEST_HEADERS_TIMEOUT,
             "common_http_protocol_options": {
-                "max_headers_count": http1.REQUEST_FIELDS_MAX,
+                "max_headers_count": http1.REQUEST_HEADERS_MAX,
                 "idle_timeout": f"{EXPOSED_IDLE_S:g}s",
             },
         }
@@ -371,7 +371,7 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
     trailers = not (access.headers or by_method or claim_headers.protected(snapshot))
     more["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=trailers)
     more |= own_tracing(snapshot.self)
-    options: Rule = {"max_headers_count": http1.REQUEST_FIELDS_MAX}
+    options: Rule = {"max_headers_count": http1.REQUEST_HEADERS_MAX}
     if (settings := snapshot.self.normalization) is not None:
         if settings.disabled:
             more |= {"normalize_path": False, "merge_slashes": settings.merge_slashes}
@@ -418,7 +418,7 @@ def _http(prefix: str, routes: Rule, filters: list[Rule], more: Rule | None = No
         http_filters=[*filters, router],
         **routes,
         **{
-            "common_http_protocol_options": {"max_headers_count": http1.REQUEST_FIELDS_MAX},
+            "common_http_protocol_options": {"max_headers_count": http1.REQUEST_HEADERS_MAX},
             "generate_request_id": False,
             **(more or {}),
         },

@@ -41,7 +41,7 @@ PLAIN_PATH = (
 )
 """Paths without a backslash, in which only reserved characters and multibyte UTF-8 are percent-encoded.
 
-With the next two patterns, it selects the paths that :func:`proxy.authz.request.normal_path` neither rejects nor
+With the next two patterns, it selects the paths that :func:`proxy.authz.request.normalize_path` neither rejects nor
 decodes.
 """
 NOT_UTF8 = r".*%(?:[cC][01]|[eE]0%[89]|[eE][dD]%[abAB]|[fF](?:0%8|4%[9abAB]|[5-9a-fA-F])).*"

@@ -138,7 +138,7 @@ class Call:
             self.downstream.abort()
         self.end()
 
-    def cut(self, code: int, reason: str) -> None:
+    def terminate(self, code: int, reason: str) -> None:
         """End the call now, because it is no longer allowed."""
         if self.ended:
             return

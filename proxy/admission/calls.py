@@ -18,7 +18,7 @@ from proxy.admission.service import AppService
 from proxy.authz import Decision
 from proxy.channels.socket_channel import SocketChannel
 from proxy.config import configuration as sections
-from proxy.config.configuration import LAST_CALLS_S, Configuration
+from proxy.config.configuration import GRACE_PERIOD_S, Configuration
 from proxy.logs.limited_log import LimitedLog
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
@@ -182,7 +182,7 @@ class InboundCalls:
 
     # Changes
 
-    def follow(self, changed: set[str]) -> None:
+    def apply(self, changed: set[str]) -> None:
         """Apply the changed sections of the configuration, revocations first."""
         config = self._config
         if changed & {sections.POLICY, sections.SELF, sections.REGISTERED}:
@@ -195,18 +195,18 @@ class InboundCalls:
     def recheck(self) -> None:
         """Authorize active calls again after a policy change, and close those that are no longer allowed.
 
-        After our instance is deregistered no call is allowed, but those in flight get :data:`LAST_CALLS_S` to finish.
+        After our instance is deregistered no call is allowed, but those in flight get :data:`GRACE_PERIOD_S`.
         """
         if self._config.registered:
             if self._last_calls is not None:
                 self._last_calls.cancel()
                 self._last_calls = None
         elif self._last_calls is None:
-            self._last_calls = asyncio.get_running_loop().call_later(LAST_CALLS_S, self._cut_denied_calls)
+            self._last_calls = asyncio.get_running_loop().call_later(GRACE_PERIOD_S, self._terminate_denied_calls)
             return
-        self._cut_denied_calls()
+        self._terminate_denied_calls()
 
-    def _cut_denied_calls(self) -> None:
+    def _terminate_denied_calls(self) -> None:
         """Close the active calls that are not allowed.
 
         On an HTTP connection each request in flight is authorized separately, and the allowed ones continue.
@@ -217,11 +217,11 @@ class InboundCalls:
             decision = self.service.authorizer.authorize(call.identity)
             before, call.decision = call.decision, decision
             if not decision.allowed and not self.service.authorizer.audits:
-                self._cut(call, decision.reason)
+                self._terminate(call, decision.reason)
             elif call.http and (switched or (decision.permissions and decision.permissions != before.permissions)):
                 sources.add((call.identity.service, call.identity.instance))
             elif not call.http and decision.permissions and decision.permissions != before.permissions:
-                self._cut(call, f"its requests cannot be authorized: {decision.reason}")
+                self._terminate(call, f"its requests cannot be authorized: {decision.reason}")
         http = self.service.http_if_used
         if sources and http is not None and (ended := http.manager.recheck(sources)):
             self._metrics.count("lictor_cut_total", ended, direction="inbound", reason="denied")
@@ -229,8 +229,8 @@ class InboundCalls:
             text = f"ended {ended} requests from {services}: the updated permissions do not allow them"
             self._log.warning("requests ended by permissions", text)
 
-    def _cut(self, call: Call, reason: str) -> None:
+    def _terminate(self, call: Call, reason: str) -> None:
         cause = "denied" if self._config.registered else "deregistered"
         self._metrics.count("lictor_cut_total", direction="inbound", reason=cause)
         self._log.warning(f"cut {reason}", f"live call from {call.identity.service} ended: {reason}")
-        call.cut(frames.DENIED, reason)
+        call.terminate(frames.DENIED, reason)

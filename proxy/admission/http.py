@@ -77,14 +77,14 @@ class AppHttp:
     def drain(self) -> None:
         """Close idle connections now, and the others when their requests in flight finish."""
         self.manager.drain()
-        self._cut_detecting()
+        self._abort_detecting()
 
     async def close(self) -> None:
         """Abort all connections."""
-        self._cut_detecting()
+        self._abort_detecting()
         await self.manager.close()
 
-    def _cut_detecting(self) -> None:
+    def _abort_detecting(self) -> None:
         for channel, end in list(self._detecting.items()):
             channel.abort()
             end(None)

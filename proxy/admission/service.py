@@ -17,7 +17,13 @@ from proxy.config.configuration import Configuration
 from proxy.filters.chain import build_pipeline
 from proxy.filters.context import FilterContext
 from proxy.http.manager import ConnectionManager
-from proxy.http.options import BYTES_ADDED, FIELDS_ADDED, HEAD_BYTES_MAX, REQUEST_FIELDS_MAX, HttpOptions
+from proxy.http.options import (
+    HEAD_BYTES_ALLOWANCE,
+    HEAD_BYTES_MAX,
+    HEADER_COUNT_ALLOWANCE,
+    REQUEST_HEADERS_MAX,
+    HttpOptions,
+)
 from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import Channel
 from proxy.net.poller import Poller
@@ -119,8 +125,8 @@ class AppService:
         manager, service = self.http_if_used.manager, me.service if me is not None else ""
         options = HttpOptions(
             service=service,
-            head_bytes_max=HEAD_BYTES_MAX + BYTES_ADDED,
-            header_count_max=REQUEST_FIELDS_MAX + FIELDS_ADDED,
+            head_bytes_max=HEAD_BYTES_MAX + HEAD_BYTES_ALLOWANCE,
+            header_count_max=REQUEST_HEADERS_MAX + HEADER_COUNT_ALLOWANCE,
             response_timeout_s=self.request_timeout_s,
             dial_timeout_s=self.connect_timeout_s,
         )

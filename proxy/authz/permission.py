@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from proxy.authz.request import AmbiguousPath, Request, normal_path
+from proxy.authz.request import AmbiguousPath, Request, normalize_path
 from proxy.matching.patterns import full_match, value_test
 from proxy.message.headers import folded
 from raftstate.model.intention import ALLOW, ALLOW_JWT, DENY, HeaderMatch, HTTPMatch, Permission
@@ -127,7 +127,7 @@ def _rule_path(path: str) -> str:
     """Decode a rule's path in the same way as request paths."""
     escaped = "".join(c if " " < c < "\x7f" else "".join(f"%{byte:02X}" for byte in c.encode()) for c in path)
     try:
-        matched, _ = normal_path(escaped)
+        matched, _ = normalize_path(escaped)
     except AmbiguousPath as error:
         raise InvalidPermission(f"path {path!r} can never match: {error}") from error
     if "//" in path or any(segment in (".", "..") for segment in path.split("/")):

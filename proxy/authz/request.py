@@ -28,7 +28,7 @@ from urllib.parse import unquote_to_bytes
 
 from mypy_extensions import i64
 
-from proxy.matching.path_readings import TooManyReadings, decoded_readings_of, leaves_prefix
+from proxy.matching.path_interpretations import TooManyInterpretations, decoded_path_interpretations, escapes_prefix
 from proxy.message.headers import NO_HEADERS, Headers, headers_of
 from proxy.message.octets import ALPHANUMERIC, octet_set
 from raftstate.model.normalization import KEEP_UNCHANGED, RequestNormalization, setting
@@ -79,7 +79,7 @@ def plain_path_length(target: str) -> i64:
     return at
 
 
-def normal_path(path: str) -> tuple[str, str]:
+def normalize_path(path: str) -> tuple[str, str]:
     """Return ``path`` (without query) in the form that is matched and in the form that is forwarded.
 
     Raises :class:`AmbiguousPath`.
@@ -183,7 +183,7 @@ class Request:
             self._read_every_way(path)
             return
         try:
-            self._matched, encoded = normal_path(path)
+            self._matched, encoded = normalize_path(path)
         except AmbiguousPath as error:
             self._matched, self._problem = "", str(error)
         else:
@@ -193,12 +193,12 @@ class Request:
 
     def _read_every_way(self, path: str) -> None:
         self._matched = ""
-        if leaves_prefix("/", path[1:]):
+        if escapes_prefix("/", path[1:]):
             self._problem = "path climbs above the root"
             return
         try:
-            self._other_paths = tuple(sorted(decoded_readings_of(path)))
-        except TooManyReadings as error:
+            self._other_paths = tuple(sorted(decoded_path_interpretations(path)))
+        except TooManyInterpretations as error:
             self._problem = str(error)
         else:
             self._matched = _literal(path)

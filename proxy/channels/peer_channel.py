@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class PeerChannel(SocketChannel):
-    """A connection to a peer. It buffers incoming data until :meth:`pass_on` or :meth:`become`."""
+    """A connection to a peer. It buffers incoming data until :meth:`start_forwarding` or :meth:`hand_over_to`."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -49,7 +49,7 @@ class PeerChannel(SocketChannel):
         self.lost = True
         super().connection_lost(exc)
 
-    def pass_on(self) -> None:
+    def start_forwarding(self) -> None:
         """Forward the buffered data, and all further data, to the channel's peer."""
         self.joined = True
         if isinstance(self.transport, TlsTransport):
@@ -60,7 +60,7 @@ class PeerChannel(SocketChannel):
         if self.early_eof:
             super().eof_received()
 
-    def become(self, session: MuxSession) -> None:
+    def hand_over_to(self, session: MuxSession) -> None:
         """Hand the connection and its buffered data over to a session."""
         transport: Any = self.transport
         transport.set_protocol(session)
@@ -74,12 +74,12 @@ class PeerChannel(SocketChannel):
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
-class ForeignChannel(PeerChannel):
+class NonMuxChannel(PeerChannel):
     """An outgoing connection to a peer without mux, which needs one per app connection."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.pool: dict[ForeignChannel, tuple[Key, PeerProof]] = {}
+        self.pool: dict[NonMuxChannel, tuple[Key, PeerProof]] = {}
         self.at: CacheKey | None = None
         self.resumable: SessionCache | None = None
         """Receives the TLS session when the connection ends, for the next connection to :attr:`at`."""
@@ -95,7 +95,7 @@ class ForeignChannel(PeerChannel):
         """Whether the connection was made under settings that have changed, and so must not be reused."""
         return False
 
-    def cut(self, reason: str) -> None:
+    def terminate(self, reason: str) -> None:
         """Close the connection and the call on it."""
         peer = self.peer
         self.abort()
@@ -105,6 +105,6 @@ class ForeignChannel(PeerChannel):
         """Join this channel to the app's connection, and forward the buffered data."""
         self.peer = peer
         peer.peer = self
-        self.pass_on()
+        self.start_forwarding()
         if self.lost and not self.early_eof:
             peer.abort(StreamClosed("the peer proxy closed the connection"))

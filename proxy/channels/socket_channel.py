@@ -154,7 +154,7 @@ class _Dialing(TransportProtocol):
             self._outcome.set_exception(error)
 
 
-async def dial_by(poller: Poller, channel: SocketChannel, host: str, port: int) -> None:
+async def dial_with_poller(poller: Poller, channel: SocketChannel, host: str, port: int) -> None:
     """Connect ``channel`` with a transport of the data plane. Raises OSError."""
     address = numeric(host, port)
     addresses = [address] if address is not None else await resolve(host, port)

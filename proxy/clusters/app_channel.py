@@ -58,7 +58,7 @@ class AppChannel(SocketChannel):
         self._release()
 
     def data_received(self, data: bytes) -> None:
-        if self.http_counter is not None and not self.http_counter.answer(data):
+        if self.http_counter is not None and not self.http_counter.response(data):
             self.http_counter = None
         super().data_received(data)
 

@@ -23,11 +23,11 @@ LEAST_REQUEST, ROUND_ROBIN, RANDOM = "least_request", "round_robin", "random"
 RING_HASH, MAGLEV = "ring_hash", "maglev"
 POLICIES = (LEAST_REQUEST, ROUND_ROBIN, RANDOM, RING_HASH, MAGLEV)
 AVOID_S = 1.0
-SILENCES_TO_EJECT = 5
+TIMEOUTS_TO_EJECT = 5
 """Consecutive requests without a response after which an instance is ejected."""
 OVERFLOW = 1.4
 """While at least 1/1.4 (71%) of the near instances are usable, they get all calls. Below that, calls spill over."""
-WARM_SHARE_MIN = 0.1
+SLOW_START_MIN_WEIGHT = 0.1
 """The fraction of its weight with which a new instance begins slow start."""
 
 
@@ -44,7 +44,7 @@ class Instance:
         """Connections established or being made."""
         self.failures = 0
         """Consecutive connection failures."""
-        self.silences = 0
+        self.timeouts = 0
         """Consecutive requests without a response."""
         self.server_errors = 0
         """Consecutive 5xx responses, if no passive health check is configured."""
@@ -239,9 +239,9 @@ class Balancer:
                 instance.ejections = 0
                 instance.ejected_until = 0.0
 
-    def answered(self, instance: Instance, status: int, now: float) -> bool:
+    def responded(self, instance: Instance, status: int, now: float) -> bool:
         """Record the status of a response. Return whether it ejects the instance."""
-        instance.silences = 0
+        instance.timeouts = 0
         options = self.options
         if options.passive_health_check:
             if status >= 500:
@@ -254,17 +254,17 @@ class Balancer:
         instance.server_errors = 0
         return instance.ejected_until <= now and self._eject(instance, now, SERVER_ERROR_EJECTION)
 
-    def silent(self, instance: Instance, now: float) -> bool:
+    def timed_out(self, instance: Instance, now: float) -> bool:
         """Record a request that got no response. Return whether it ejects the instance.
 
         A single request that crashes or stalls every app must not eject the instances for all other requests.
         """
         if self.options.passive_health_check:
-            return self.answered(instance, 504, now)
-        instance.silences += 1
-        if instance.silences < SILENCES_TO_EJECT:
+            return self.responded(instance, 504, now)
+        instance.timeouts += 1
+        if instance.timeouts < TIMEOUTS_TO_EJECT:
             return False
-        instance.silences = 0
+        instance.timeouts = 0
         return instance.ejected_until <= now and self._eject(instance, now, self.options)
 
     def failed(self, instance: Instance, now: float) -> bool:
@@ -357,7 +357,7 @@ class Balancer:
         window = instance.owner.options.slow_start_s
         if not window or now - instance.since >= window:
             return weight
-        return weight * max(WARM_SHARE_MIN, (now - instance.since) / window)
+        return weight * max(SLOW_START_MIN_WEIGHT, (now - instance.since) / window)
 
     def _weighted(self, usable: list[Instance], warming: float | None = None) -> Instance:
         if warming is not None:
@@ -407,18 +407,18 @@ def _any(instance: Instance) -> bool:
 class RetryBudget:
     """Limits retries to a share of the calls, with a minimum rate, to prevent retry storms."""
 
-    def __init__(self, share: float = 0.2, floor_per_s: float = 10.0, most: float = 100.0) -> None:
+    def __init__(self, share: float = 0.2, floor_per_s: float = 10.0, max_tokens: float = 100.0) -> None:
         self._share = share
         self._floor_per_s = floor_per_s
-        self._tokens_max = most
-        self._tokens = most
+        self._tokens_max = max_tokens
+        self._tokens = max_tokens
         self._at = 0.0
 
-    def connection(self) -> None:
+    def record_first_attempt(self) -> None:
         """Count a first attempt."""
         self._tokens = min(self._tokens_max, self._tokens + self._share)
 
-    def take(self, now: float) -> bool:
+    def try_acquire(self, now: float) -> bool:
         """Use budget for one retry; return False when none is left."""
         if self._at:
             self._tokens = min(self._tokens_max, self._tokens + (now - self._at) * self._floor_per_s)

@@ -34,7 +34,7 @@ class CircuitBreaker:
         self.in_flight = 0
         self.pending = 0
         """Requests that wait for a slot, or for their connection to be established."""
-        self.slots_taken = 0
+        self.slots_in_use = 0
         """Connections that each serve one request, as those of HTTP/1.1 do."""
         self.displaceable: dict[DisplaceableRequest, None] = {}
         """Pending requests of half-closed clients, which may have disconnected. Evicted when the queue is full."""
@@ -58,16 +58,16 @@ class CircuitBreaker:
             next(iter(self.displaceable)).displace()
         return self.may_wait
 
-    def take_slot(self) -> bool:
+    def acquire_slot(self) -> bool:
         """Take a connection slot if one is free."""
-        if self.slots_taken >= self.options.connections_max:
+        if self.slots_in_use >= self.options.connections_max:
             return False
-        self.slots_taken += 1
+        self.slots_in_use += 1
         return True
 
     def release_slot(self) -> None:
         """Release a connection slot, which goes to the oldest queued request."""
-        self.slots_taken -= 1
+        self.slots_in_use -= 1
         if self._queue:
             self.admit_queued()
 
@@ -87,7 +87,7 @@ class CircuitBreaker:
             return  # avoids deep recursion when admitted requests finish immediately
         self._admitting = True
         try:
-            while self._queue and self.take_slot():
+            while self._queue and self.acquire_slot():
                 request = next(iter(self._queue))
                 self.dequeue(request)
                 request.admitted()

@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterator
 from time import monotonic
 from typing import Final
 
-from proxy.channels.peer_channel import ForeignChannel
+from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.balancer import Balancer, Instance, Key, RetryBudget
 from proxy.http.options import HttpOptions, OutboundOptions
 from proxy.logs.limited_log import LimitedLog
@@ -22,7 +22,7 @@ from raftstate.model.traffic import EjectedInstance
 
 log = logging.getLogger("lictor.proxy.outbound")
 
-INSTANCE_FAULTS: Final = frozenset({frames.APP_DOWN, frames.TIMED_OUT})
+INSTANCE_FAILURE_CODES: Final = frozenset({frames.APP_DOWN, frames.TIMED_OUT})
 """Stream rejection codes that count as failures of the instance."""
 
 
@@ -57,7 +57,7 @@ class Cluster:
         """Return a mux session to the instance that can open a stream now; None: use :meth:`connect`."""
         return None
 
-    async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | ForeignChannel:
+    async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | NonMuxChannel:
         """Return a mux session with the instance, or a connection to a peer that has no mux.
 
         Raises :class:`~proxy.errors.ConnectFailed`.
@@ -81,16 +81,16 @@ class Cluster:
 
     def report_no_response(self, instance: Instance, reason: str) -> None:
         """Report that an instance accepted a request and did not respond."""
-        if instance.owner.silent(instance, monotonic()):
+        if instance.owner.timed_out(instance, monotonic()):
             self._ejected(instance, reason)
 
     def report_response(self, instance: Instance, status: int) -> None:
         """Report a response with this status, or with a gRPC status that corresponds to it."""
         if status < 500 and not (
-            instance.owner.options.passive_health_check or instance.silences or instance.server_errors
+            instance.owner.options.passive_health_check or instance.timeouts or instance.server_errors
         ):
             return
-        if instance.owner.answered(instance, status, monotonic()):
+        if instance.owner.responded(instance, status, monotonic()):
             self._ejected(instance, f"responded with {status} too often in a row")
 
     def _ejected(self, instance: Instance, reason: str) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Collection
 from time import monotonic
 from typing import Final
 
-from proxy.channels.peer_channel import ForeignChannel
+from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.cluster import Cluster
 from proxy.errors import StreamClosed, StreamRefused
@@ -28,7 +28,7 @@ def is_retiring(channel: Channel) -> bool:
     """Whether a channel is not worth keeping: its session accepts no more streams, or it is stale."""
     if isinstance(channel, MuxStream):
         return channel.retiring
-    return isinstance(channel, ForeignChannel) and channel.is_stale()
+    return isinstance(channel, NonMuxChannel) and channel.is_stale()
 
 
 class Http1Source:
@@ -42,7 +42,7 @@ class Http1Source:
         """Establish a connection. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
         raise NotImplementedError
 
-    def keep(self, instance: Instance, server: UpstreamConnection) -> None:
+    def put_idle(self, instance: Instance, server: UpstreamConnection) -> None:
         """Take back a connection that could serve another request."""
         raise NotImplementedError
 
@@ -58,7 +58,7 @@ class Http1Pool(Http1Source):
         self.opening: dict[_StreamEvents, float] = {}
         """Deadlines of streams that no sidecar has accepted yet, the earliest first."""
 
-    def take_idle(self, key: Key) -> UpstreamConnection | None:
+    def pop_idle(self, key: Key) -> UpstreamConnection | None:
         """Return the idle stream that was used last."""
         idle = self.idle.get(key)
         while idle:
@@ -69,7 +69,7 @@ class Http1Pool(Http1Source):
                 return server
         return None
 
-    def keep(self, instance: Instance, server: UpstreamConnection) -> None:
+    def put_idle(self, instance: Instance, server: UpstreamConnection) -> None:
         """Keep a connection for a later request, or close it; close those that have been idle for too long."""
         if is_retiring(server.channel) or instance.key not in self.cluster.keys:
             server.close()
@@ -85,7 +85,7 @@ class Http1Pool(Http1Source):
 
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
         """Return a connection to an instance that is ready, or None if :meth:`connect` is needed."""
-        server = self.take_idle(instance.key)
+        server = self.pop_idle(instance.key)
         if server is not None:
             server.attach(handler)
             return server
@@ -142,7 +142,7 @@ class Http1Pool(Http1Source):
             if not idle:
                 del self.idle[key]
 
-    # ResponseHandler of the idle streams: one that ends is skipped by take_idle
+    # ResponseHandler of the idle streams: one that ends is skipped by pop_idle
 
     def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
         """Do nothing; see :meth:`response_output`."""
@@ -158,7 +158,7 @@ class Http1Pool(Http1Source):
         """Do nothing; see :meth:`response_output`."""
 
     def server_lost(self, server: UpstreamConnection, error: Exception | None) -> None:
-        """Do nothing: :meth:`take_idle` skips the stream."""
+        """Do nothing: :meth:`pop_idle` skips the stream."""
 
     def server_full(self, server: UpstreamConnection, full: bool) -> None:
         """Do nothing: no request is being sent."""

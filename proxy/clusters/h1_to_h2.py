@@ -143,12 +143,12 @@ class StreamedRequest(ExchangeOwner):
                 fields.append((b"content-length", b"0"))
         self._respond(b"HTTP/1.1 %d %b%b\r\n\r\n" % (status, reason_phrase(status), Headers(fields).block()), end=end)
 
-    def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
+    def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
         if self._paused:
-            self._withheld += flow
+            self._withheld += flow_bytes
         else:
-            self._link.acknowledge(exchange.server_stream_id, flow)
-            self._link.keeping_up(exchange.server_stream_id)
+            self._link.acknowledge(exchange.server_stream_id, flow_bytes)
+            self._link.grow_stream_window(exchange.server_stream_id)
         if self._chunked:
             data = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
             if end:
@@ -190,8 +190,8 @@ class StreamedRequest(ExchangeOwner):
         """Release everything, and break the reference cycles."""
         self._server = self._parser = None
         exchange = self._exchange
-        if not exchange.over:
-            exchange.over = True
+        if not exchange.finished:
+            exchange.finished = True
             if exchange.server is not None:
                 self._link.release(exchange, code)
             withheld, self._withheld = self._withheld, 0
@@ -214,7 +214,7 @@ class Http1OverHttp2(Http1Source):
     async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
         return self._on(await self._pool.connect(instance), handler)
 
-    def keep(self, instance: Instance, server: UpstreamConnection) -> None:
+    def put_idle(self, instance: Instance, server: UpstreamConnection) -> None:
         server.close()
 
     def _on(self, link: Http2UpstreamConnection, handler: ResponseHandler) -> UpstreamConnection:

@@ -44,7 +44,7 @@ class Http2Source:
         """Return a connection that can open a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
         raise NotImplementedError
 
-    def unused(self, server: Upstream) -> None:
+    def release_unused(self, server: Upstream) -> None:
         """Release a connection from :meth:`connect` whose request ended before using it."""
 
     def stream_ended(self) -> None:
@@ -70,19 +70,19 @@ class Http2Pool(Http2Source):
 
     # Links
 
-    def take(self, key: Key) -> Http2UpstreamConnection | None:
+    def available_link(self, key: Key) -> Http2UpstreamConnection | None:
         """Return a link that can open a stream."""
         for link in reversed(self._links.get(key, ())):
             if is_retiring(link.endpoint.channel):
                 self._retire(key, link)
-                return self.take(key)
+                return self.available_link(key)
             if link.accepts_requests:
                 return link
         return None
 
     def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
         """Return a link to the instance that can open a stream now; None: use :meth:`connect`."""
-        link = self.take(instance.key)
+        link = self.available_link(instance.key)
         if link is not None or self.allows_no_streams(instance.key) or self._at_limit(instance.key):
             return link
         session = self.cluster.ready_session(instance)
@@ -105,7 +105,7 @@ class Http2Pool(Http2Source):
             for waiter in waiting:
                 _resolve(waiter)
 
-    def unused(self, server: Upstream) -> None:
+    def release_unused(self, server: Upstream) -> None:
         """Offer the unused stream to other requests."""
         self.stream_ended()
 
@@ -135,7 +135,7 @@ class Http2Pool(Http2Source):
         """Return a link that can open a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
         key = instance.key
         while True:
-            if (link := self.take(key)) is not None:
+            if (link := self.available_link(key)) is not None:
                 return link
             if self.allows_no_streams(key):
                 raise ConnectFailed("refused", "is not accepting requests at the moment")
@@ -230,7 +230,7 @@ class Http2Pool(Http2Source):
             if deadline > now:
                 break
             self._opening.pop(link)
-            link.cut(StreamClosed("the instance did not accept in time"))
+            link.terminate(StreamClosed("the instance did not accept in time"))
 
     def sweep(self) -> None:
         """Close links that have been idle for too long, or whose session is ending. Called every half minute."""

@@ -70,7 +70,7 @@ class TranslatedRequest(Upstream):
         """Return the connection to the pool unused."""
         server, self.server = self.server, None
         if server is not None:
-            self._pool.keep(self._instance, server)
+            self._pool.put_idle(self._instance, server)
 
     # Upstream: called by the client's connection
 
@@ -106,7 +106,7 @@ class TranslatedRequest(Upstream):
         lines.write(b"\r\nvia: 2.0 lictor\r\n\r\n")
         return b"".join([exchange.method, b" ", exchange.target, b" HTTP/1.1\r\nhost: ", host, lines.getvalue()])
 
-    def room(self, stream_id: int) -> int:
+    def sendable_bytes(self, stream_id: int) -> int:
         return 0 if self._server_full else _UNLIMITED
 
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
@@ -116,7 +116,7 @@ class TranslatedRequest(Upstream):
         else:
             self._send(data, end=end)
 
-    def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+    def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
         if self._server_full:
             return False
         self.send_data(stream_id, data, end=end)
@@ -172,7 +172,7 @@ class TranslatedRequest(Upstream):
             server.channel.resume_reading()
         self.server = None
         if server.reusable and self._request_sent and not server.lost:
-            self._pool.keep(self._instance, server)
+            self._pool.put_idle(self._instance, server)
         else:
             server.close()
         body, self._last_piece = self._last_piece, b""
@@ -252,7 +252,7 @@ def _response_fields(head: Http1Response) -> FieldList:
     for field in pairs(head.headers.fields()):
         if _KINDS.get(field[0], _PLAIN) < _COOKIE:
             fields.append(field)
-    if not head.dated and head.status >= 200:
+    if not head.has_date and head.status >= 200:
         fields.append((b"date", date_line()[len(b"date: ") : -2]))
     return FieldList(fields)
 
@@ -275,6 +275,6 @@ class Http2OverHttp1(Http2Source):
         request.server = await self._pool.connect(instance, request)
         return request
 
-    def unused(self, server: Upstream) -> None:
+    def release_unused(self, server: Upstream) -> None:
         if isinstance(server, TranslatedRequest):
             server.abandon()

@@ -8,7 +8,7 @@ from typing import Protocol
 from proxy.clusters.app_channel import AppChannel
 from proxy.config.configuration import Configuration
 from proxy.net.poller import Poller
-from proxy.net.reachable import try_port
+from proxy.net.reachable import probe_port
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import TcpTransport, numeric, resolve
 from raftstate.model.address import LOOPBACK
@@ -70,7 +70,7 @@ class LocalAppCluster:
 
     async def probe(self) -> None:
         """Check that the app accepts connections, without it seeing the probe. Raises OSError."""
-        await try_port(*self._address())
+        await probe_port(*self._address())
 
     def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
         """Return an empty string: requests reach the app unchanged, so its statuses imply no misconfiguration."""

@@ -6,8 +6,8 @@ import asyncio
 import random
 from time import monotonic
 
-from proxy.channels.peer_channel import ForeignChannel
-from proxy.channels.socket_channel import dial_by
+from proxy.channels.peer_channel import NonMuxChannel
+from proxy.channels.socket_channel import dial_with_poller
 from proxy.clusters.balancer import Balancer, BalancerOptions, Instance, Key
 from proxy.clusters.cluster import Cluster
 from proxy.clusters.session_pool import SessionPool
@@ -21,7 +21,7 @@ from raftstate.model.keyed_changes import changed_items
 from raftstate.model.plan import HTTP_PROTOCOLS, Plan, ResolverNode, target_id
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream, key_of
 
-OWN_APP = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)
+LOCAL_APP_OPTIONS = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)
 """For an upstream that is our own app: there is no other instance to prefer."""
 
 
@@ -76,7 +76,9 @@ class MeshCluster(Cluster):
         for id in changed:
             if id in self._endpoints:
                 balancer = self.balancers[id] = self.balancers.get(id) or Balancer(random.random)
-                balancer.options = OWN_APP if own_app else self._settings_for(id, me).balancer_of(resolvers.get(id))
+                balancer.options = (
+                    LOCAL_APP_OPTIONS if own_app else self._settings_for(id, me).balancer_of(resolvers.get(id))
+                )
 
     def _settings_for(self, id: str, me: SidecarSelf | None) -> UpstreamSettings:
         """Return the settings of a target: its service's override, if it has one."""
@@ -103,14 +105,14 @@ class MeshCluster(Cluster):
     def ready_session(self, instance: Instance) -> MuxSession | None:
         return self.sessions.ready(instance.key)
 
-    async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | ForeignChannel:
+    async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | NonMuxChannel:
         key, options = instance.key, instance.owner.options
-        if options is not OWN_APP:
+        if options is not LOCAL_APP_OPTIONS:
             return await self.sessions.connect(key, options.connect_timeout_s, http2=http2)
-        channel = ForeignChannel()
+        channel = NonMuxChannel()
         try:
             async with asyncio.timeout(self.settings.connect_timeout_s):
-                await dial_by(self.sessions.poller, channel, key.address, key.port)
+                await dial_with_poller(self.sessions.poller, channel, key.address, key.port)
         except (OSError, TimeoutError) as error:
             text = f"the local app at {host_port(key.address, key.port)} is unreachable: {error or 'timeout'}"
             raise ConnectFailed("app-down", text) from error

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from proxy.errors import BadCertificate, BadConfiguration, MuxError
-from proxy.identity.contexts import explain_handshake_failure, make_material, proof_of
+from proxy.identity.contexts import build_material, explain_handshake_failure, proof_of
 from proxy.identity.peer import check_expected, check_trusted
 from proxy.mux import ALPN, frames
 from proxy.mux.probes import probe_name
@@ -26,13 +26,13 @@ TIMEOUT_S: Final = 4.0
 READ_BYTES: Final = 64 * 1024
 
 
-async def try_calls(leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...]:
+async def probe_instances(leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...]:
     """Probe each instance. ``roots`` is the trust bundle in PEM format."""
     wanted = callees[:PROBE_TARGETS_MAX]
-    return tuple(await asyncio.gather(*(try_call(leaf, roots, item, time.time()) for item in wanted)))
+    return tuple(await asyncio.gather(*(probe_instance(leaf, roots, item, time.time()) for item in wanted)))
 
 
-async def try_call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> ProbeResult:
+async def probe_instance(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> ProbeResult:
     """Probe one instance."""
     address = host_port(callee.address, callee.port)
     try:
@@ -55,7 +55,7 @@ async def try_call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: fl
 
 async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> tuple[str, str]:
     """Return the cause of a failure and its message; empty if the call would be accepted."""
-    material = await asyncio.to_thread(make_material, leaf, roots)
+    material = await asyncio.to_thread(build_material, leaf, roots)
     if now_s < material.not_before_s:
         return "certificate", "the caller's own certificate is not valid yet, according to its host's clock"
     if now_s > material.not_after_s:

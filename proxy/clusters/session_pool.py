@@ -18,9 +18,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from proxy.channels.peer_channel import ForeignChannel
+from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.balancer import Key
-from proxy.config.configuration import LAST_CALLS_S
+from proxy.config.configuration import GRACE_PERIOD_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
 from proxy.identity.contexts import PeerProof, TlsMaterial, explain_handshake_failure, proof_of
 from proxy.identity.peer import Revoked, Window, check_expected, check_peer, check_trusted
@@ -57,13 +57,13 @@ class _Peer:
     def __init__(self) -> None:
         self.sessions: list[MuxSession] = []
         """Sessions that may take new streams, the newest last."""
-        self.dialing: asyncio.Task[MuxSession | ForeignChannel | ConnectFailed] | None = None
+        self.dialing: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None = None
         self.foreign_until = 0.0
 
 
-def _close_unclaimed(dial: asyncio.Task[MuxSession | ForeignChannel | ConnectFailed]) -> None:
+def _close_unclaimed(dial: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed]) -> None:
     """Close a connection to a peer without mux, which only the cancelled call that dialed it could have used."""
-    if not dial.cancelled() and dial.exception() is None and isinstance(result := dial.result(), ForeignChannel):
+    if not dial.cancelled() and dial.exception() is None and isinstance(result := dial.result(), NonMuxChannel):
         result.abort()
 
 
@@ -90,7 +90,7 @@ class SessionPool:
         self._peers: dict[Key, _Peer] = {}
         self._live: dict[MuxSession, tuple[Key, PeerProof]] = {}
         """All live sessions, including those that take no more streams."""
-        self._foreign: dict[ForeignChannel, tuple[Key, PeerProof]] = {}
+        self._foreign: dict[NonMuxChannel, tuple[Key, PeerProof]] = {}
         self._resumable = SessionCache()
         self._pending = 0
 
@@ -116,7 +116,7 @@ class SessionPool:
                 session.kill(StreamClosed(problem), frames.REVOKED)
         for channel, (_, proof) in list(self._foreign.items()):
             if problem := self._problem(proof):
-                channel.cut(problem)
+                channel.terminate(problem)
         if renew and material is not None and not revoked.reason(material.identity):
             self._tasks.spawn(self._open_ahead(renew, material))
 
@@ -131,7 +131,7 @@ class SessionPool:
                 result = await self.connect(key)
             except ConnectFailed:
                 continue  # the next call will dial, and report the error
-            if isinstance(result, ForeignChannel):
+            if isinstance(result, NonMuxChannel):
                 result.abort()
 
     def _problem(self, proof: PeerProof) -> str:
@@ -141,7 +141,7 @@ class SessionPool:
         return str(self._material.problem(proof, self._trust_domain, self._revoked) or "")
 
     def drop(self, key: Key, reason: str) -> None:
-        """Stop calling an endpoint that has left the catalog. Calls in flight have ``LAST_CALLS_S`` to finish."""
+        """Stop calling an endpoint that has left the catalog. Calls in flight have ``GRACE_PERIOD_S`` to finish."""
         self._peers.pop(key, None)
         self._resumable.drop(key)
         sessions = [session for session, (at, _) in self._live.items() if at == key]
@@ -149,14 +149,14 @@ class SessionPool:
         for session in sessions:
             session.close(frames.NORMAL, reason)
         if sessions or channels:
-            asyncio.get_running_loop().call_later(LAST_CALLS_S, self._end, sessions, channels, reason)
+            asyncio.get_running_loop().call_later(GRACE_PERIOD_S, self._end, sessions, channels, reason)
 
-    def _end(self, sessions: Sequence[MuxSession], channels: Sequence[ForeignChannel], reason: str) -> None:
+    def _end(self, sessions: Sequence[MuxSession], channels: Sequence[NonMuxChannel], reason: str) -> None:
         for session in sessions:
             session.kill(StreamClosed(reason))
         for channel in channels:
             if channel in self._foreign:
-                channel.cut(reason)
+                channel.terminate(reason)
 
     # Connections
 
@@ -171,7 +171,7 @@ class SessionPool:
 
     async def connect(
         self, key: Key, timeout_s: float = CONNECT_TIMEOUT_S, *, http2: bool = False
-    ) -> MuxSession | ForeignChannel:
+    ) -> MuxSession | NonMuxChannel:
         """Return a session that can take a stream, or a new connection to a peer without mux.
 
         ``http2``: offer HTTP/2 to a peer without mux. Raises :class:`ConnectFailed`.
@@ -212,19 +212,19 @@ class SessionPool:
                     raise ConnectFailed("lost", text)
                 if result.core.can_open:
                     return result
-            if isinstance(result, ForeignChannel) and mine:
+            if isinstance(result, NonMuxChannel) and mine:
                 return result
 
     async def _try_dial(
         self, key: Key, timeout_s: float, *, http2: bool
-    ) -> MuxSession | ForeignChannel | ConnectFailed:
+    ) -> MuxSession | NonMuxChannel | ConnectFailed:
         """Return the result of :meth:`_dial`, or its error, which each waiting call raises."""
         try:
             return await self._dial(key, timeout_s, offer_mux=True, http2=http2)
         except ConnectFailed as error:
             return error
 
-    async def _dial(self, key: Key, timeout_s: float, *, offer_mux: bool, http2: bool) -> MuxSession | ForeignChannel:
+    async def _dial(self, key: Key, timeout_s: float, *, offer_mux: bool, http2: bool) -> MuxSession | NonMuxChannel:
         if self._pending >= MAX_PENDING_DIALS:
             raise ConnectFailed("too-many-pending", f"too many pending connections ({self._pending})")
         self._pending += 1
@@ -254,7 +254,7 @@ class SessionPool:
         }
         self._metrics.count("lictor_handshake_failures_total", direction="outbound", **pair, cause=cause)
 
-    async def _handshake(self, key: Key, *, offer_mux: bool, http2: bool) -> MuxSession | ForeignChannel:
+    async def _handshake(self, key: Key, *, offer_mux: bool, http2: bool) -> MuxSession | NonMuxChannel:
         # Sessions with Lictor sidecars live long, so resuming them would gain nothing.
         if offer_mux:
             try:
@@ -276,11 +276,11 @@ class SessionPool:
 
     async def _handshake_with(
         self, key: Key, cache_key: CacheKey | None, kept: CachedSession | None, *, http2: bool
-    ) -> MuxSession | ForeignChannel:
+    ) -> MuxSession | NonMuxChannel:
         material = self._material
         if material is None:
             raise ConnectFailed("not-ready", "certificate or revocations are not known yet")
-        channel = ForeignChannel()
+        channel = NonMuxChannel()
         context = material.client_for(mux=cache_key is None, http2=http2)
         hop = key.next_hop
         address = numeric(hop.address, hop.port)
@@ -333,7 +333,7 @@ class SessionPool:
         )
         self._live[session] = (key, proof)
         peer.sessions.append(session)
-        channel.become(session)
+        channel.hand_over_to(session)
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session
 

@@ -7,10 +7,10 @@ from collections.abc import Set as AbstractSet
 
 from proxy.clusters.balancer import LEAST_REQUEST, POLICIES, BalancerOptions
 from proxy.http.options import (
-    BYTES_ADDED,
-    FIELDS_ADDED,
+    HEAD_BYTES_ALLOWANCE,
     HEAD_BYTES_MAX,
-    RESPONSE_FIELDS_MAX,
+    HEADER_COUNT_ALLOWANCE,
+    RESPONSE_HEADERS_MAX,
     HttpOptions,
     OutboundOptions,
 )
@@ -168,8 +168,8 @@ def http_options(name: str, config: Mapping[str, object]) -> OutboundOptions:
     return OutboundOptions(
         http=HttpOptions(
             service=name,
-            response_head_bytes_max=HEAD_BYTES_MAX + BYTES_ADDED,
-            response_header_count_max=RESPONSE_FIELDS_MAX + FIELDS_ADDED,
+            response_head_bytes_max=HEAD_BYTES_MAX + HEAD_BYTES_ALLOWANCE,
+            response_header_count_max=RESPONSE_HEADERS_MAX + HEADER_COUNT_ALLOWANCE,
             response_timeout_s=number(config.get("request_timeout_ms"), 0) / 1000,
         ),
         try_timeout_s=number(config.get("try_timeout_ms"), 0) / 1000,

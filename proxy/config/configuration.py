@@ -12,7 +12,7 @@ import time
 from proxy.authz import JwtVerifier, Policy, compile_policy
 from proxy.config.listeners import ListenerSpecs, listener_specs
 from proxy.errors import BadConfiguration
-from proxy.identity.contexts import TlsMaterial, make_material
+from proxy.identity.contexts import TlsMaterial, build_material
 from proxy.identity.peer import Revoked
 from proxy.limits.rate_limiter import RequestLimiter
 from proxy.message.headers import folded
@@ -27,11 +27,11 @@ log = logging.getLogger("lictor.proxy")
 
 SELF, TLS, POLICY, REVOCATIONS, UPSTREAMS = "self", "tls", "policy", "revocations", "upstreams"
 REGISTERED, LIMITS, SHARES, TESTS = "registered", "limits", "shares", "tests"
-OUTSIDE, JWT = "outside", "jwt"
-LAST_CALLS_S = 0.5
+EXTERNAL_SERVICES, JWT = "outside", "jwt"
+GRACE_PERIOD_S = 0.5
 """Grace period for calls in flight after their instance is deregistered. All of them end within a second."""
 
-LEAVING_S = 600.0
+REMOVED_UPSTREAM_DRAIN_S = 600.0
 """Drain time for the connections of an upstream that was removed or now points to another service.
 
 This is Envoy's default for a removed listener.
@@ -47,7 +47,7 @@ class Configuration:
         """False after our instance is deregistered: new calls are rejected, and those in flight end soon."""
         self.self: SidecarSelf | None = None
         self.material: TlsMaterial | None = None
-        self.tls_due = False
+        self.tls_retry_pending = False
         """Whether creating TLS contexts for a new certificate or bundle failed for lack of descriptors or memory.
 
         The next :meth:`apply` retries.
@@ -106,7 +106,7 @@ class Configuration:
         self.version = update.version
         if self._store_sections(update, "self"):
             changed.add(SELF)
-        if (self._store_sections(update, "leaf", "roots") or self.tls_due) and self._renew_material():
+        if (self._store_sections(update, "leaf", "roots") or self.tls_retry_pending) and self._renew_material():
             changed.add(TLS)
         if update.jwt_providers is not None:
             self.tokens.use(update.jwt_providers)
@@ -123,7 +123,7 @@ class Configuration:
             self.listeners = listener_specs(self.upstreams)
             changed.add(UPSTREAMS)
         if self._store_sections(update, "hosts", "outside"):
-            changed.add(OUTSIDE)
+            changed.add(EXTERNAL_SERVICES)
         if update.registered is not None:
             changed |= self.set_registered(update.registered)
         return changed
@@ -172,18 +172,18 @@ class Configuration:
         if self.leaf is None or not self.roots:
             return False
         try:
-            self.material = make_material(self.leaf, self.roots)
+            self.material = build_material(self.leaf, self.roots)
         except BadConfiguration as error:
             kept = "the previous one stays in use" if self.material else "calls can be neither accepted nor made"
             log.warning("%s; %s", error, kept)
-            self.tls_due = False
+            self.tls_retry_pending = False
             return False
         except OSError as error:  # the certificate and bundle themselves are valid
-            if not self.tls_due:
+            if not self.tls_retry_pending:
                 log.warning("cannot load the new certificate yet, will retry: %s", error.strerror)
-            self.tls_due = True
+            self.tls_retry_pending = True
             return False
-        self.tls_due = False
+        self.tls_retry_pending = False
         return True
 
     def _recompile(self) -> None:

@@ -13,7 +13,7 @@ from raftstate.model.sidecar import CallerTrust
 class ExternalServiceConfiguration(Configuration):
     """The service's own policy, with the gateway's identity, revocations and JWT providers."""
 
-    def follow(self, gateway: Configuration, spec: ExternalService) -> set[str]:
+    def update_from(self, gateway: Configuration, spec: ExternalService) -> set[str]:
         """Apply the gateway's and the service's current settings; return the sections that changed."""
         self.tokens, self.material, self.revocations = gateway.tokens, gateway.material, gateway.revocations
         changed = self._apply_policy(spec, gateway.default_allow) | self.set_registered(gateway.registered)

@@ -10,7 +10,7 @@ from proxy.net.tasks import Tasks
 from raftstate.model.sidecar import SidecarUpdate
 
 
-async def follow_until(
+async def apply_updates_until(
     drained: asyncio.Event,
     updates: AsyncIterator[SidecarUpdate],
     apply: Callable[[SidecarUpdate], Awaitable[None]],

@@ -21,14 +21,14 @@ class ClientConcurrencyFilter(Filter):
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         client = client_of(exchange.client_address)
-        if not self._shares.take(client):
+        if not self._shares.acquire(client):
             return _TOO_MANY
         exchange.counted_client = client
         return None
 
     def on_close(self, exchange: Exchange) -> None:
         if exchange.counted_client is not None:
-            self._shares.give_back(exchange.counted_client)
+            self._shares.release(exchange.counted_client)
 
 
 def build(context: FilterContext) -> Filter | None:

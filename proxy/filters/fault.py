@@ -46,7 +46,7 @@ class FaultFilter(Filter):
             fault = item.fault
             if now >= item.until or (fault.callers and caller not in fault.callers):
                 continue
-            matches = item.conditions.always or item.conditions.hold(for_conditions(request))
+            matches = item.conditions.always or item.conditions.matches(for_conditions(request))
             if matches and self._random() * 100 < fault.percent:
                 return item
         return None

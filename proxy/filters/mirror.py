@@ -57,7 +57,7 @@ class MirrorFilter(Filter):
             mirror.service
             for mirror, conditions, until in self._rules
             if now < until
-            and (conditions.always or conditions.hold(for_conditions(request)))
+            and (conditions.always or conditions.matches(for_conditions(request)))
             and self._random() * 100 < mirror.percent
         ]
         services += [item.service for item in of_route if self._random() * 100 < item.percent]

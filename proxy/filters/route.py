@@ -1,15 +1,14 @@
 """Selects the request's route. The later filters and the router follow its settings.
 
-At a gateway, a path is forwarded as it was sent if all of its readings (the ways an app might interpret it) select
-the same rule and stay inside that rule's prefix. Any other path is normalized, or rejected if it has no single
-normalized form.
+At a gateway, a path is forwarded as it was sent if it selects the same rule, and stays inside that rule's prefix,
+however an app interprets it. Any other path is normalized, or rejected if it has no single normalized form.
 """
 
 from __future__ import annotations
 
 from typing import Final
 
-from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normal_path, plain_path_length
+from proxy.authz.request import AMBIGUITY_ADVICE, AmbiguousPath, normalize_path, plain_path_length
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
@@ -66,7 +65,7 @@ def _normalize_if_needed(routing: Routing, exchange: Exchange) -> str:
     if path == "*":
         return ""
     try:
-        normal = normal_path(path)[1]
+        normal = normalize_path(path)[1]
     except AmbiguousPath as error:
         return "" if routing.selects_one_rule(exchange) else str(error)
     if normal != path and not routing.selects_one_rule(exchange):

@@ -9,7 +9,7 @@ from proxy.channels.peername import peername_of
 from proxy.http.counters import HttpCounters
 from proxy.net.channel import NO_PEER, Channel
 from proxy.net.mypyc_hints import mypyc_attr
-from proxy.net.trusted import plain_address
+from proxy.net.trusted_proxies import normalize_address
 from raftstate.model.identity import Identity
 
 ANONYMOUS: Final = Identity(service="")
@@ -46,7 +46,7 @@ class Client:
         if self._address is None:
             peer = self.peer
             address = peer[0] if peer is not None else ""
-            self._address = plain_address(address) if ":" in address else address  # IPv4 is normalized already
+            self._address = normalize_address(address) if ":" in address else address  # IPv4 is normalized already
         return self._address
 
     @property

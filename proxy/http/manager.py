@@ -49,7 +49,7 @@ class DownstreamConnection(Protocol):
     def retire(self) -> None:
         """Close after the requests in flight or, if there are none, after the next one."""
 
-    def cut(self, error: Exception | None = None) -> None:
+    def terminate(self, error: Exception | None = None) -> None:
         """Drop the connection immediately."""
 
 
@@ -119,7 +119,7 @@ class ConnectionManager:
     async def close(self) -> None:
         """Abort all connections."""
         for connection in list(self.connections):
-            connection.cut()
+            connection.terminate()
         if self._sweeper is not None:
             self._sweeper.cancel()
         await self.tasks.close()

@@ -6,15 +6,15 @@ from dataclasses import dataclass
 from typing import Final
 
 HEAD_BYTES_MAX: Final = 64 * 1024
-REQUEST_FIELDS_MAX: Final = 128
-RESPONSE_FIELDS_MAX: Final = 1024
+REQUEST_HEADERS_MAX: Final = 128
+RESPONSE_HEADERS_MAX: Final = 1024
 """Some apps respond with hundreds of Set-Cookie headers."""
-FIELDS_ADDED: Final = 16
+HEADER_COUNT_ALLOWANCE: Final = 16
 """Allowance for headers that the previous proxy added, such as ``Via`` and those of a route.
 
 A message that it accepted must be accepted here too.
 """
-BYTES_ADDED: Final = 4096
+HEAD_BYTES_ALLOWANCE: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,13 +25,13 @@ class HttpOptions:
     """The service named in local replies (inbound: the app's own)."""
     head_bytes_max: int = HEAD_BYTES_MAX
     """Size limit of a request's start line and fields, and of its trailers; beyond it the reply is a 431."""
-    header_count_max: int = REQUEST_FIELDS_MAX
+    header_count_max: int = REQUEST_HEADERS_MAX
     response_head_bytes_max: int = HEAD_BYTES_MAX
     """The same limit for a response; beyond it the reply is a 502."""
-    response_header_count_max: int = RESPONSE_FIELDS_MAX
+    response_header_count_max: int = RESPONSE_HEADERS_MAX
     head_timeout_s: float = 30.0
     """Time from the first byte of a request to the end of its head; then 408."""
-    greeting_timeout_s: float = 10.0
+    settings_timeout_s: float = 10.0
     """HTTP/2: time until SETTINGS were exchanged and acknowledged; then the connection is closed."""
     idle_timeout_s: float = 3600.0
     """Time between requests of a connection; then it is closed."""
@@ -42,7 +42,7 @@ class HttpOptions:
     dial_timeout_s: float = 5.0
     linger_s: float = 2.0
     """Time that a peer has to end a connection which we are closing."""
-    silence_s: float = 10.0
+    half_close_timeout_s: float = 10.0
     """How long a started response may stall after the client has half-closed.
 
     The client is then considered gone, even if the app ignores the half-close.

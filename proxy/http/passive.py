@@ -40,7 +40,7 @@ STREAMS_MAX: Final = 10_000
 class PassiveHttpCounter:
     """Counts the requests on one connection.
 
-    :meth:`request` and :meth:`answer` see the data before it is forwarded, and return whether to keep inspecting.
+    :meth:`request` and :meth:`response` see the data before it is forwarded, and return whether to keep inspecting.
     """
 
     def __init__(self, counters: dict[str, HttpCounters], source: str) -> None:
@@ -85,10 +85,10 @@ class PassiveHttpCounter:
         self._frames = PassiveHttp2Counter(self._count())
         return self._frames.request(data[len(PREFACE) :])
 
-    def answer(self, data: Data) -> bool:
+    def response(self, data: Data) -> bool:
         """Inspect bytes from the app."""
         if self._frames is not None:
-            return self._frames.answer(data)
+            return self._frames.response(data)
         if not self._waiting:
             return bool(self._method)  # the rest of a response; an app that speaks first is not HTTP
         if isinstance(data, bytes) and data.startswith(_OK):
@@ -166,8 +166,8 @@ class PassiveHttp2Counter:
                 self._abandoned(stream)
         return len(self._started) <= STREAMS_MAX
 
-    def answer(self, data: Data) -> bool:
-        """See :meth:`PassiveHttpCounter.answer`."""
+    def response(self, data: Data) -> bool:
+        """See :meth:`PassiveHttpCounter.response`."""
         frames = self._responses.split(data)
         if frames is None:
             return False

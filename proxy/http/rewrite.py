@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from proxy.http.errors import BadRequest
 from proxy.http.route import PrefixRewrite
-from proxy.matching.path_readings import leaves_prefix
+from proxy.matching.path_interpretations import escapes_prefix
 
 
 def rewritten(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bytes:
@@ -19,7 +19,7 @@ def rewritten(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bytes:
             rest = rest.removeprefix(b"/")
         elif rest and not rest.startswith(b"/") and rewrite.whole_segments:
             rest = b"/" + rest
-        if leaves_prefix(replacement.decode("latin-1"), rest.decode("latin-1")):
+        if escapes_prefix(replacement.decode("latin-1"), rest.decode("latin-1")):
             raise BadRequest(400, "the rewritten path escapes the route's prefix")
         path = replacement + rest
     return path + mark + query

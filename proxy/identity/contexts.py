@@ -87,7 +87,7 @@ class PeerProof(NamedTuple):
         return hashlib.sha256(self.chain_der[0]).hexdigest()
 
 
-def make_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
+def build_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
     """Create the contexts. Raises :class:`BadConfiguration` naming the invalid part."""
     try:
         certificate = x509.load_pem_x509_certificate(leaf.cert_pem.encode())

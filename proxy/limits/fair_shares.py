@@ -21,24 +21,24 @@ class FairShares:
 
     def __init__(self, total: int) -> None:
         self.total = total
-        self.taken = 0
+        self.in_use = 0
         self.by_client: dict[str, int] = {}
 
-    def take(self, client: str, *, many: bool = False) -> bool:
+    def acquire(self, client: str, *, is_proxy: bool = False) -> bool:
         """Acquire one unit; return False if the client is at its share.
 
-        ``many``: the client is a proxy for many others, and is limited only by the total.
+        ``is_proxy``: the client is a proxy for many others, and is limited only by the total.
         """
         own = self.by_client.get(client, 0)
-        if self.taken >= self.total or (own >= max(1, self.total - self.taken) and not many):
+        if self.in_use >= self.total or (own >= max(1, self.total - self.in_use) and not is_proxy):
             return False
         self.by_client[client] = own + 1
-        self.taken += 1
+        self.in_use += 1
         return True
 
-    def give_back(self, client: str) -> None:
+    def release(self, client: str) -> None:
         """Release one unit."""
-        self.taken -= 1
+        self.in_use -= 1
         left = self.by_client.get(client, 0) - 1
         if left > 0:
             self.by_client[client] = left
@@ -48,7 +48,7 @@ class FairShares:
     def recount(self, clients: Iterable[str]) -> None:
         """Rebuild the counts from ``clients``, which lists a client once for each unit that it holds."""
         self.by_client = {}
-        self.taken = 0
+        self.in_use = 0
         for client in clients:
             self.by_client[client] = self.by_client.get(client, 0) + 1
-            self.taken += 1
+            self.in_use += 1

@@ -17,9 +17,9 @@ import msgspec
 from proxy.authz import Request
 from proxy.authz.claims import claim_at
 from proxy.matching.conditions import Conditions, DecodedRequest
+from proxy.matching.interpretations import Interpretation, interpretations_as, other_interpretations
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
-from proxy.matching.path_readings import TooManyReadings
-from proxy.matching.readings import Reading, other_readings, readings_as
+from proxy.matching.path_interpretations import TooManyInterpretations
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import RATE_LIMIT, LocalReply
@@ -162,17 +162,20 @@ def _words(limit: RequestLimit, shared: bool) -> str:
     return f"{limit.requests_per_second:g} requests a second {scope}{limit.match.to_path}"
 
 
-def _matching(limits: list[_Limit], readings: list[Reading] | None, first_only: bool) -> list[_Limit]:
-    """Return the limits that apply to a request. ``readings`` is None if no limit has conditions, and empty if the
-    request is so ambiguous that it could match any of them."""
-    if readings is None:
+def _matching(limits: list[_Limit], interpretations: list[Interpretation] | None, first_only: bool) -> list[_Limit]:
+    """Return the limits that apply to a request.
+
+    ``interpretations`` is None if no limit has conditions, and empty if the request is so ambiguous that it could
+    match any limit.
+    """
+    if interpretations is None:
         return limits[:1] if first_only else limits
-    if not readings:
+    if not interpretations:
         return limits
     found: list[_Limit] = []
-    for reading in readings:
+    for interpretation in interpretations:
         for limit in limits:
-            if limit.conditions.always or limit.conditions.hold_for_any(reading):
+            if limit.conditions.always or limit.conditions.matches_any(interpretation):
                 if limit not in found:
                     found.append(limit)
                 if first_only:
@@ -203,12 +206,12 @@ class RequestLimiter:
         ``caller`` is the calling service, ``client`` the address of an ingress client, and ``now`` a time in seconds,
         always from the same clock.
         """
-        readings = self._readings(request) if self._by_request else None
+        interpretations = self._interpretations(request) if self._by_request else None
         counted: list[tuple[_Limit, _Bucket, str]] = []
         exceeded: _Limit | None = None
         longest_wait_s = 0.0
         for first_only, limits in self._entries:
-            for limit in _matching(limits, readings, first_only):
+            for limit in _matching(limits, interpretations, first_only):
                 keys = limit.keys(request, caller, client)
                 if len(keys) > VALUES_MAX:
                     return _TOO_MANY_VALUES
@@ -232,7 +235,7 @@ class RequestLimiter:
             bucket.admitted += 1
         return None
 
-    def _readings(self, request: Request) -> list[Reading]:
+    def _interpretations(self, request: Request) -> list[Interpretation]:
         """The app may receive the path unnormalized, so the limits for all of its interpretations apply."""
         target = request.target.encode("latin-1")
         sent = DecodedRequest(RequestView(request.method.encode("latin-1"), target, request.headers))
@@ -242,12 +245,12 @@ class RequestLimiter:
         if self._by_method and (request.method == "HEAD" or "HEAD" in overrides):
             overrides.append("GET")  # most apps run their GET handler for HEAD
         try:
-            readings = [[for_conditions(request)], *other_readings(sent, by_values=self._by_values)]
+            interpretations = [[for_conditions(request)], *other_interpretations(sent, by_values=self._by_values)]
             for method in overrides:
-                readings += readings_as(method, sent, by_values=self._by_values)
-        except TooManyReadings:
+                interpretations += interpretations_as(method, sent, by_values=self._by_values)
+        except TooManyInterpretations:
             return []
-        return readings
+        return interpretations
 
     def demands(self, now: float) -> tuple[Demand, ...]:
         """Return the demand on the shared limits since the last call."""

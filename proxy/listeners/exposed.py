@@ -17,7 +17,7 @@ from proxy.filters.context import FilterContext
 from proxy.http.client import ANONYMOUS
 from proxy.http.manager import ConnectionManager
 from proxy.http.options import HttpOptions
-from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.socket_store import SocketStore
 from proxy.net.acceptor import Acceptor
 from proxy.net.channel import Channel
 from proxy.net.tcp import TcpTransport
@@ -96,7 +96,7 @@ class _Listener:
 class ExposedPaths:
     """The listeners of a sidecar for its exposed paths, by port."""
 
-    def __init__(self, config: Configuration, service: AppService, sockets: KeptSockets, *, shared: bool) -> None:
+    def __init__(self, config: Configuration, service: AppService, sockets: SocketStore, *, shared: bool) -> None:
         """``shared``: whether other processes listen on the same ports."""
         self._config, self._service, self._shared = config, service, shared
         self._sockets = sockets

@@ -17,18 +17,18 @@ class HandshakeSlots:
         self.acceptors: list[Acceptor] = []
         self._shares = FairShares(HANDSHAKES_MAX)
 
-    def take(self, client: str, *, many: bool) -> bool:
-        """Acquire a slot; return False if the client has used its share. ``many``: it is a load balancer."""
-        if not self._shares.take(client, many=many):
+    def acquire(self, client: str, *, is_proxy: bool) -> bool:
+        """Acquire a slot; return False if the client has used its share. ``is_proxy``: it is a load balancer."""
+        if not self._shares.acquire(client, is_proxy=is_proxy):
             return False
-        if self._shares.taken >= HANDSHAKES_MAX:
+        if self._shares.in_use >= HANDSHAKES_MAX:
             for acceptor in self.acceptors:
                 acceptor.stop()
         return True
 
-    def give_back(self, client: str) -> None:
+    def release(self, client: str) -> None:
         """Release a slot."""
-        if self._shares.taken >= HANDSHAKES_MAX:
+        if self._shares.in_use >= HANDSHAKES_MAX:
             for acceptor in self.acceptors:
                 acceptor.start()
-        self._shares.give_back(client)
+        self._shares.release(client)

@@ -56,7 +56,7 @@ class HttpAppConnection(SocketChannel):
             self._telemetry.connection_refused("unavailable", text)
             self._telemetry.not_forwarded(text)
             # Deferred by one iteration, so that the app's connect() succeeds before it sees the reset.
-            asyncio.get_running_loop().call_soon(self.cut, text)
+            asyncio.get_running_loop().call_soon(self.terminate, text)
 
     def _serve(self, http2: bool) -> None:
         self._served = self._serve_http(self, http2)
@@ -80,9 +80,9 @@ class HttpAppConnection(SocketChannel):
         """The codec that serves the requests; None until the HTTP version is known."""
         return self._served
 
-    def cut(self, reason: str) -> None:
+    def terminate(self, reason: str) -> None:
         """Abort the connection, with everything in flight."""
         if self._served is not None:
-            self._served.cut(StreamClosed(reason))
+            self._served.terminate(StreamClosed(reason))
         else:
             self.abort(StreamClosed(reason))

@@ -100,8 +100,8 @@ class IngressListener:
 
     def accept(self, accepted: AcceptedSocket, slots: HandshakeSlots) -> None:
         """Serve a connection, or close it if its client is over its share. Raises OSError."""
-        client, many = client_of(str(accepted.address[0])), self.trusts(accepted)
-        if not self._may_connect(client, many=many):
+        client, is_proxy = client_of(str(accepted.address[0])), self.trusts(accepted)
+        if not self._may_connect(client, is_proxy=is_proxy):
             accepted.close()
             self.refused("too-many-connections")
         elif self._tls is None:
@@ -109,7 +109,7 @@ class IngressListener:
         elif (context := self._context()) is None:
             accepted.close()
             self._failed("no-certificate-here", "the listener has no usable certificate")
-        elif not slots.take(client, many=many):
+        elif not slots.acquire(client, is_proxy=is_proxy):
             accepted.close()
             self.refused("too-many-handshakes")
         else:
@@ -125,14 +125,14 @@ class IngressListener:
             self._slow.add(protocol, time.monotonic())
         return protocol
 
-    def _may_connect(self, client: str, *, many: bool) -> bool:
+    def _may_connect(self, client: str, *, is_proxy: bool) -> bool:
         if len(self.upstream.connections) < COUNTED_FROM:
             return True
         now = time.monotonic()
         if now - self._counted_s > RECOUNT_S:
             self._counted_s = now
             self._connections.recount(self._clients())
-        return self._connections.take(client, many=many)
+        return self._connections.acquire(client, is_proxy=is_proxy)
 
     def _clients(self) -> Iterable[str]:
         for connection in self.upstream.connections:
@@ -148,7 +148,7 @@ class IngressListener:
             self._protocol(accepted),
             context,
             server=True,
-            on_shaken=self._handshake_done,
+            on_handshake_done=self._handshake_done,
             on_hello=hello.take if hello is not None else None,
         )
         if hello is not None:
@@ -178,7 +178,7 @@ class IngressListener:
     def _ended(self, transport: TlsTransport) -> bool:
         """Release a handshake's slot; return False if it timed out."""
         due, client, slots = self._handshaking.pop(transport)
-        slots.give_back(client)
+        slots.release(client)
         return due > 0
 
     def _end_handshakes(self, now: float) -> None:

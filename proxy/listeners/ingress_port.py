@@ -78,7 +78,7 @@ class IngressPort:
     def _wait(self, preread: Preread) -> None:
         accepted = preread.accepted
         client = client_of(str(accepted.address[0]))
-        if self._slots.take(client, many=self._default.trusts(accepted)):
+        if self._slots.acquire(client, is_proxy=self._default.trusts(accepted)):
             self._waiting[preread] = (time.monotonic() + handshake_slots.HANDSHAKE_TIMEOUT_S, client)
             preread.start()
         else:
@@ -86,7 +86,7 @@ class IngressPort:
             self._default.refused("too-many-handshakes")
 
     def _header_read(self, preread: Preread, error: Exception | None) -> None:
-        self._slots.give_back(self._waiting.pop(preread)[1])
+        self._slots.release(self._waiting.pop(preread)[1])
         if error is None:
             self._select(preread.accepted)
             return
@@ -96,7 +96,7 @@ class IngressPort:
             self._default.refused("proxy-protocol", f"{preread.accepted.address[0]} is a trusted proxy, but {reason}")
 
     def _server_name_read(self, preread: Preread, error: Exception | None) -> None:
-        self._slots.give_back(self._waiting.pop(preread)[1])
+        self._slots.release(self._waiting.pop(preread)[1])
         accepted = preread.accepted
         if error is not None:
             accepted.close()

@@ -22,7 +22,7 @@ from proxy.message.local_reply import LocalReply
 from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel
 from proxy.net.tasks import Tasks
-from proxy.net.trusted import TrustedProxies
+from proxy.net.trusted_proxies import TrustedProxies
 from proxy.router.ingress_client import IngressClient
 from proxy.router.mirror import Mirrors
 from proxy.router.tcp import AppConnection, TcpCall
@@ -85,14 +85,14 @@ class IngressUpstream(Upstream):
         self._tcp.client_addresses = AddressLists(lists) if lists is not None else None
         for connection in list(self.connections):
             if isinstance(connection, TcpCall) and (reason := connection.address_problem()):
-                connection.cut(reason)
+                connection.terminate(reason)
 
     def _drain_connections(self) -> None:
         """Make HTTP clients reconnect once their requests in flight have finished."""
         for connection in list(self.connections):
             if isinstance(connection, HttpAppConnection):
                 if connection.served is None:
-                    connection.cut("the listener has changed")
+                    connection.terminate("the listener has changed")
                 else:
                     connection.served.drain()
 

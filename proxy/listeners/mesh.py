@@ -40,7 +40,7 @@ SOURCES_MAX = 256
 """Maximum number of services whose failed handshakes are counted by name; the rest count as ``other``."""
 
 
-class ForeignCaller(PeerChannel):
+class InboundPeerChannel(PeerChannel):
     """A TLS connection to the mesh listener: it becomes a mux session, or a single call if the peer lacks mux."""
 
     def __init__(self, listener: MeshListener) -> None:
@@ -67,7 +67,7 @@ class MeshListener:
         memory: MemoryBudget | None = None,
     ) -> None:
         self.sessions: dict[MuxSession, PeerProof] = {}
-        self.callers: dict[ForeignCaller, PeerProof] = {}
+        self.callers: dict[InboundPeerChannel, PeerProof] = {}
         self._config = config
         self._inbound = inbound
         self._metrics = metrics
@@ -118,7 +118,7 @@ class MeshListener:
             os.close(fd)
             self._failed(address, "not-ready", "no certificate yet")
             return
-        caller = ForeignCaller(self)
+        caller = InboundPeerChannel(self)
         me = self._config.self
         speaks_http2 = me is not None and me.protocol in HTTP2_PROTOCOLS
         try:
@@ -151,9 +151,9 @@ class MeshListener:
             self.callers[caller] = proof
             caller.call = self._inbound.admit_connection(caller, proof.identity, proof.sha256)
             if caller.call is not None:
-                caller.pass_on()
+                caller.start_forwarding()
 
-    def _begin_session(self, caller: ForeignCaller, proof: PeerProof, address: str) -> None:
+    def _begin_session(self, caller: InboundPeerChannel, proof: PeerProof, address: str) -> None:
         session = MuxSession(
             identity=proof.identity,
             name=f"{proof.identity.service} ({proof.identity.instance}) from {address}",
@@ -165,7 +165,7 @@ class MeshListener:
             certificate_sha256=proof.sha256,
         )
         self.sessions[session] = proof
-        caller.become(session)
+        caller.hand_over_to(session)
         if self._closed and not session.closed:  # draining began meanwhile: tell the peer right away
             session.close(frames.DRAINING, "sidecar is draining", self._replaced)
         self._metrics.count("lictor_sessions_opened_total", direction="inbound")
@@ -220,7 +220,7 @@ class MeshListener:
             if problem := self._problem(proof):
                 self._metrics.count("lictor_cut_total", direction="inbound", reason=problem.cause)
                 if caller.call is not None:
-                    caller.call.cut(frames.REVOKED, str(problem))
+                    caller.call.terminate(frames.REVOKED, str(problem))
                 else:
                     caller.abort()
 

@@ -7,7 +7,7 @@ import logging
 import socket
 
 from proxy.errors import PortUnavailable
-from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import bind
 from proxy.net.acceptor import Acceptor, OnAccept
 from proxy.net.poller import Poller
@@ -23,7 +23,7 @@ PREVIOUS_PORT_S = 5.0
 class MeshPort:
     """A listening socket that can move without dropping established connections."""
 
-    def __init__(self, sock: socket.socket, poller: Poller, sockets: KeptSockets, *, shared: bool) -> None:
+    def __init__(self, sock: socket.socket, poller: Poller, sockets: SocketStore, *, shared: bool) -> None:
         """``shared``: other worker processes listen on the same port, so it cannot move."""
         self.error = ""
         """Why the port is not at the registered address; empty if it is."""
@@ -50,7 +50,7 @@ class MeshPort:
         if self._acceptor is not None:
             self._acceptor.stop()
 
-    def follow(self, me: SidecarSelf) -> None:
+    def update_address(self, me: SidecarSelf) -> None:
         """Move when the registered address changes."""
         if self._closed or not me.listen_address:
             return

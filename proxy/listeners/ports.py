@@ -8,8 +8,8 @@ from collections.abc import Sequence
 
 from proxy.config.listeners import Ipv6SocketSpec, ListenerSpec, LocalListenerSpec
 from proxy.errors import PortUnavailable
-from proxy.listeners.kept_sockets import KeptSockets
 from proxy.listeners.port import Port
+from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import FIRST_UPSTREAM_PORT, bind_ipv6_only
 from proxy.net.poller import Poller
 from raftstate.model.address import LOOPBACK, is_loopback
@@ -20,7 +20,7 @@ log = logging.getLogger("lictor.proxy")
 class ListenerPorts:
     """Opens, reuses and closes listening sockets. The roles assign a listener to each."""
 
-    def __init__(self, sockets: KeptSockets, poller: Poller, *, shared: bool) -> None:
+    def __init__(self, sockets: SocketStore, poller: Poller, *, shared: bool) -> None:
         """``shared``: other worker processes listen on the same ports."""
         self.by_name: dict[str, Port] = {}
         self.errors: list[str] = []

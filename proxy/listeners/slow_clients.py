@@ -51,18 +51,18 @@ class SlowClients:
             if connection not in self._upstream.connections:
                 continue  # its handshake failed
             if connection.served is None:
-                connection.cut("it sent no request")
+                connection.terminate("it sent no request")
             else:
                 self._keep_watching(connection, now)
         for connection, (_, before) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
             self._forget(connection)
             if _waits_since(connection, now - PACE_S) and _bytes_transferred(connection) - before < PACE_BYTES:
                 self._refused("slow-client")
-                connection.cut("its client is too slow")
+                connection.terminate("its client is too slow")
             else:
                 self._keep_watching(connection, now)
         memory = self._upstream.cluster.memory
-        if memory.held * 2 > memory.limit:
+        if memory.used * 2 > memory.limit:
             self._free(now)
 
     def _keep_watching(self, connection: HttpAppConnection, now: float) -> None:
@@ -76,7 +76,7 @@ class SlowClients:
                 waiting[client_of(source_address(connection))].append(connection)
         for connection in max(waiting.values(), key=len, default=[]):
             self._refused("client-holds-memory")
-            connection.cut("its client is stalled while the proxy is low on memory")
+            connection.terminate("its client is stalled while the proxy is low on memory")
 
 
 def _waits_since(connection: HttpAppConnection, then: float) -> bool:

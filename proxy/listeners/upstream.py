@@ -16,7 +16,7 @@ from proxy.clusters.mesh import MeshCluster
 from proxy.clusters.pools import HTTP2_PROTOCOLS
 from proxy.clusters.session_pool import SessionPool
 from proxy.clusters.settings import ignored_settings
-from proxy.config.configuration import LAST_CALLS_S, LEAVING_S, Configuration
+from proxy.config.configuration import GRACE_PERIOD_S, REMOVED_UPSTREAM_DRAIN_S, Configuration
 from proxy.filters.chain import build_pipeline
 from proxy.filters.context import FilterContext
 from proxy.http.client import Client
@@ -74,7 +74,7 @@ class Upstream:
     def update(self, spec: SidecarUpstream | None) -> list[Key]:
         """Apply a new configuration, and return the instances that no longer exist.
 
-        TCP calls to them have :data:`LAST_CALLS_S` to finish.
+        TCP calls to them have :data:`GRACE_PERIOD_S` to finish.
         """
         before, self.spec, router = self.spec, spec, self.router
         if spec is not None and (before is None or before.config != spec.config):
@@ -87,8 +87,8 @@ class Upstream:
         self.configure_http()
         router.limits_changed()
         if spec is not None and before is not None and before.service != spec.service:
-            self._cut_later(
-                LEAVING_S,
+            self._terminate_later(
+                REMOVED_UPSTREAM_DRAIN_S,
                 [
                     (connection, connection.instance)
                     for connection in self.connections
@@ -105,7 +105,7 @@ class Upstream:
             for call, instance in calls:
                 if isinstance(call, TcpCall):
                     call.leave(self._gone(instance))
-            self._cut_later(LAST_CALLS_S, calls)
+            self._terminate_later(GRACE_PERIOD_S, calls)
         return list(gone)
 
     def _update_routes(self, spec: SidecarUpstream | None) -> None:
@@ -141,7 +141,7 @@ class Upstream:
             self._config.self,
             router=self.router,
             has_routes=routing is not None,
-            routes_need_jwt=routing is not None and routing.asks_tokens,
+            routes_need_jwt=routing is not None and routing.requires_jwt,
             routes_use_cors=routing is not None and routing.uses_cors,
             routes_mirror=routing is not None and routing.mirrors,
             tracer=self._tracer,
@@ -178,15 +178,15 @@ class Upstream:
     def _gone(self, instance: Instance) -> str:
         return f"{instance.key.instance} is no longer an instance of {self.name}"
 
-    def _cut_later(self, delay_s: float, calls: Sequence[tuple[ClientConnection, Instance]]) -> None:
+    def _terminate_later(self, delay_s: float, calls: Sequence[tuple[ClientConnection, Instance]]) -> None:
         if calls:
-            asyncio.get_running_loop().call_later(delay_s, self._cut, calls)
+            asyncio.get_running_loop().call_later(delay_s, self._terminate, calls)
 
-    def _cut(self, calls: Sequence[tuple[ClientConnection, Instance]]) -> None:
+    def _terminate(self, calls: Sequence[tuple[ClientConnection, Instance]]) -> None:
         """End the calls that are still connected to the same instances."""
         for call, instance in calls:
             if call in self.connections and call.instance is instance:
-                call.cut(self._gone(instance))
+                call.terminate(self._gone(instance))
 
     def drain(self) -> None:
         """Accept no more requests; HTTP connections close once those in flight finish."""
@@ -194,7 +194,7 @@ class Upstream:
             self._http.drain()
         for connection in list(self.connections):
             if isinstance(connection, HttpAppConnection) and connection.served is None:
-                connection.cut("the sidecar is draining")
+                connection.terminate("the sidecar is draining")
 
     def retire(self) -> None:
         """Close each HTTP connection after its next response."""

@@ -58,10 +58,10 @@ class LineFile:
 
     def write(self, lines: memoryview) -> int:
         """Append some of the data; return the number of bytes written. Raises OSError."""
-        self.follow()
+        self.reopen_if_rotated()
         return write_some(self._descriptor, lines) if lines else 0
 
-    def follow(self) -> None:
+    def reopen_if_rotated(self) -> None:
         """Open or create the file that is currently at the path. Raises OSError."""
         with suppress(OSError):
             if self._descriptor >= 0 and _identity(os.stat(self.name)) == self._opened:

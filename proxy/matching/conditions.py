@@ -92,13 +92,13 @@ class Conditions:
         self.always = not tests
         """Whether every request matches."""
 
-    def hold(self, request: DecodedRequest) -> bool:
+    def matches(self, request: DecodedRequest) -> bool:
         """Return whether a request matches all conditions."""
         return all(test(request) for test in self._tests)
 
-    def hold_for_any(self, spellings: list[DecodedRequest]) -> bool:
+    def matches_any(self, spellings: list[DecodedRequest]) -> bool:
         """Return whether any spelling of a request matches all conditions."""
-        return any(self.hold(spelling) for spelling in spellings)
+        return any(self.matches(spelling) for spelling in spellings)
 
 
 def _path(match: Match) -> _Test:

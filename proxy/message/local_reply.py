@@ -9,7 +9,7 @@ from proxy.message.headers import NO_HEADERS, Headers, headers_of
 
 APP: Final = "app"
 """The origin of a response that is not a local reply."""
-CUT: Final = "cut"
+ABORTED: Final = "cut"
 """The origin of a request that got no complete response."""
 DENIED: Final = "denied"
 MALFORMED: Final = "malformed"
@@ -58,7 +58,7 @@ CORS_DENIED: Final = Reason("cors-denied", "cors", public=True)
 ACME_CHALLENGE: Final = Reason("acme-challenge", "acme", public=True)
 UPSTREAM_UNAVAILABLE: Final = Reason("upstream-unavailable", APP_DOWN)
 UPSTREAM_FAILED: Final = Reason("upstream-failed", APP_DOWN)
-RESPONSE_INTERRUPTED: Final = Reason("response-interrupted", CUT)
+RESPONSE_INTERRUPTED: Final = Reason("response-interrupted", ABORTED)
 UPSTREAM_TIMEOUT: Final = Reason("upstream-timeout", TIMEOUT)
 IDLE_TIMEOUT: Final = Reason("idle-timeout", TIMEOUT)
 

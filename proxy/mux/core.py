@@ -93,8 +93,8 @@ class MuxStream:
             if self.pending is None:
                 self.pending = deque()
             self.pending.append(data)
-            core.memory.held += size
-            if core.memory.over:
+            core.memory.used += size
+            if core.memory.is_exceeded:
                 self._drop_for_memory()
             elif credit.left and len(self.pending) == 1:
                 core.enqueue(self)
@@ -125,7 +125,7 @@ class MuxStream:
         self._window.pause()
 
     def resume_reading(self) -> None:
-        if not self._window.taking:
+        if not self._window.reading:
             credit = self._window.resume()
             if credit and not self.closed and not self.fin_in:
                 self._core.send_control(frames.window(self.id, credit))
@@ -172,7 +172,7 @@ class MuxStream:
                 pending.popleft()
             credit.left -= allowed
             budget -= allowed
-            core.memory.held -= allowed
+            core.memory.used -= allowed
             self.data_sent = True
             core.send_data(self.id, data, allowed)
         if pending:
@@ -194,10 +194,10 @@ class MuxStream:
             raise MuxError(f"data after the end of stream {self.id}")
         window = self._window
         size = len(payload)
-        if window.taking and size <= window.left and (window.held + size) * 2 < window.size:
+        if window.reading and size <= window.left and (window.unacknowledged + size) * 2 < window.size:
             # As ReceiveWindow.received without a grant: nearly all data comes this way.
             window.left -= size
-            window.held += size
+            window.unacknowledged += size
             # isinstance makes this a direct call of compiled code instead of a lookup by name. With the type
             # Channel, which ChannelProtocol is not, it would remain a lookup.
             peer: Any = self.peer
@@ -210,7 +210,7 @@ class MuxStream:
         self.peer.write(payload)
         if credit and not self.closed:
             self._core.send_control(frames.window(self.id, credit))
-        elif not self._window.taking and self._core.memory.over and not self.closed:
+        elif not self._window.reading and self._core.memory.is_exceeded and not self.closed:
             self._drop_for_memory()
 
     def on_fin(self) -> None:
@@ -243,7 +243,7 @@ class MuxStream:
         self.closed = True
         self.peer = NO_PEER  # breaks the reference cycle, so that both are freed without the garbage collector
         if self.pending:
-            self._core.memory.held -= sum(map(len, self.pending))
+            self._core.memory.used -= sum(map(len, self.pending))
             self.pending.clear()
         self._window.close()
 
@@ -269,7 +269,7 @@ class MuxCore:
         """Whether the peer accepts no more streams."""
         self.draining = False
         """Whether we accept no more streams."""
-        self._takes_crossing = False
+        self._accepts_in_flight = False
         """Whether we still accept streams that the peer opened before it saw our GOAWAY."""
         self.growth = GrowthBudget(GROWTH_BYTES)
         self.pings = 0
@@ -369,14 +369,14 @@ class MuxCore:
         self.pings += 1
         self.send_control(frames.frame(frames.PING, 0))
 
-    def go_away(self, code: int, text: str, take_crossing: bool = False) -> None:
+    def go_away(self, code: int, text: str, accept_in_flight: bool = False) -> None:
         """Stop accepting streams; open ones continue. Idempotent.
 
-        ``take_crossing``: accept those that the peer opens before it sees the GOAWAY, because there may be no other
-        instance.
+        ``accept_in_flight``: accept those that the peer opens before it sees the GOAWAY, because there may be no
+        other instance.
         """
         if not self.draining:
-            self.draining, self._takes_crossing = True, take_crossing
+            self.draining, self._accepts_in_flight = True, accept_in_flight
             self.send_control(frames.coded(frames.GOAWAY, 0, code, text))
             self.ping()
             self._goaway_ping = self.pings
@@ -389,7 +389,7 @@ class MuxCore:
         """
         return self.draining and self.pongs >= self._goaway_ping
 
-    def lose(self, error: Exception) -> None:
+    def abort_streams(self, error: Exception) -> None:
         """Abort the peers of all streams: the session is lost."""
         self.draining = True
         for stream in list(self.streams.values()):
@@ -490,9 +490,9 @@ class MuxCore:
             service = bytes(payload).decode()
         except UnicodeDecodeError as error:
             raise MuxError("service name in OPEN is not UTF-8") from error
-        if self.draining and (not self._takes_crossing or self.goaway_acknowledged):
+        if self.draining and (not self._accepts_in_flight or self.goaway_acknowledged):
             self.send_control(frames.coded(frames.REFUSE, stream_id, frames.DRAINING, "sidecar is draining"))
-        elif len(self.streams) >= self.max_streams or self.memory.scarce:
+        elif len(self.streams) >= self.max_streams or self.memory.is_low:
             full = len(self.streams) >= self.max_streams
             text = f"session has {self.max_streams} streams already" if full else "sidecar's buffers are nearly full"
             self.send_control(frames.coded(frames.REFUSE, stream_id, frames.TOO_MANY, text))

@@ -29,26 +29,26 @@ MAX_CREDIT_BYTES: Final = 1 << 31
 class MemoryBudget:
     """The bytes that one process holds for slow receivers, over all sessions."""
 
-    __slots__ = ("growth_left", "held", "limit", "overruns")
+    __slots__ = ("growth_left", "limit", "overruns", "used")
 
     def __init__(self, limit: int = BUFFER_BYTES) -> None:
         self.limit = limit
         """In bytes. A stream that exceeds it is dropped."""
-        self.held = 0
+        self.used = 0
         self.growth_left = limit // 2
         """Bytes by which all windows may still grow beyond their initial size."""
         self.overruns = 0
         """Streams that were dropped."""
 
     @property
-    def scarce(self) -> bool:
+    def is_low(self) -> bool:
         """Whether new streams should be refused, since another instance may have room."""
-        return self.held * 4 > self.limit * 3
+        return self.used * 4 > self.limit * 3
 
     @property
-    def over(self) -> bool:
+    def is_exceeded(self) -> bool:
         """Whether the limit is exceeded."""
-        return self.held > self.limit
+        return self.used > self.limit
 
     def recount(self, before: int, now: int) -> bool:
         """Change one holder's usage from ``before`` to ``now`` bytes; return False if it must be dropped.
@@ -56,9 +56,9 @@ class MemoryBudget:
         That is the case if it grows beyond the limit, or is new while memory is scarce. It stays counted until it is
         dropped; the overrun is counted here.
         """
-        scarce = self.scarce
-        self.held += now - before
-        if now > before and (self.over or (scarce and not before)):
+        was_low = self.is_low
+        self.used += now - before
+        if now > before and (self.is_exceeded or (was_low and not before)):
             self.overruns += 1
             return False
         return True
@@ -98,16 +98,16 @@ class GrowthBudget:
 class ReceiveWindow:
     """The bytes that the peer may still send on a stream, and when to grant more."""
 
-    __slots__ = ("_budget", "_memory", "_parked", "held", "left", "size", "taking")
+    __slots__ = ("_budget", "_buffered", "_memory", "left", "reading", "size", "unacknowledged")
 
     def __init__(self, budget: GrowthBudget, memory: MemoryBudget) -> None:
         self.size = INITIAL_WINDOW_BYTES
         self.left = INITIAL_WINDOW_BYTES
-        self.taking = True
+        self.reading = True
         """False while the app is applying backpressure; no credit is granted then."""
-        self.held = 0
+        self.unacknowledged = 0
         """Bytes received whose credit has not been returned yet."""
-        self._parked = 0
+        self._buffered = 0
         """Bytes buffered while the app is applying backpressure."""
         self._budget = budget
         self._memory = memory
@@ -117,38 +117,38 @@ class ReceiveWindow:
         self.left -= count
         if self.left < 0:
             raise MuxError(f"peer sent {-self.left} bytes beyond the stream's window")
-        self.held += count
-        if not self.taking:
-            self._parked += count
-            self._memory.held += count
+        self.unacknowledged += count
+        if not self.reading:
+            self._buffered += count
+            self._memory.used += count
             return 0
-        return self._grant() if self.held * 2 >= self.size else 0
+        return self._grant() if self.unacknowledged * 2 >= self.size else 0
 
     def resume(self) -> int:
         """Handle the end of backpressure from the app; return the credit to grant now."""
-        self.taking = True
-        self._unpark()
-        return self._grant(grow=False) if self.held * 2 >= self.size else 0
+        self.reading = True
+        self._release_buffered()
+        return self._grant(grow=False) if self.unacknowledged * 2 >= self.size else 0
 
     def pause(self) -> None:
         """Handle backpressure from the app."""
-        self.taking = False
+        self.reading = False
 
     def close(self) -> None:
         """Return growth and held bytes to the budgets."""
-        if self._parked:
-            self._unpark()
+        if self._buffered:
+            self._release_buffered()
         if (grown := self.size - INITIAL_WINDOW_BYTES) > 0:
             self._budget.left += grown
             self._memory.growth_left += grown
             self.size = INITIAL_WINDOW_BYTES
 
-    def _unpark(self) -> None:
-        self._memory.held -= self._parked
-        self._parked = 0
+    def _release_buffered(self) -> None:
+        self._memory.used -= self._buffered
+        self._buffered = 0
 
     def _grant(self, *, grow: bool = True) -> int:
-        credit, self.held = self.held, 0
+        credit, self.unacknowledged = self.unacknowledged, 0
         room = self._budget.window_max - self.size
         if grow and room > 0:
             extra = min(self.size, room, self._budget.left, self._memory.growth_left)

@@ -149,7 +149,7 @@ class MuxSession(TransportProtocol):
             self._timer.cancel()
         if not self.closed:
             self.closed = True
-            self.core.lose(StreamClosed(f"session with {self.name} was lost" + (f": {exc}" if exc else "")))
+            self.core.abort_streams(StreamClosed(f"session with {self.name} was lost" + (f": {exc}" if exc else "")))
         on_lost, self._on_lost = self._on_lost, _ignore_loss
         on_lost(self, self._error or exc)
         # Breaks reference cycles, so that the session's buffers are freed now and not by the garbage collector, which
@@ -164,9 +164,9 @@ class MuxSession(TransportProtocol):
         """Time since the last stream ended, at the resolution of the keepalive."""
         return self._loop.time() - self._idle_since if self._idle_since is not None else 0.0
 
-    def close(self, code: int, text: str, take_crossing: bool = False) -> None:
-        """Stop accepting streams, and close after the open ones. ``take_crossing`` is passed to the core."""
-        self.core.go_away(code, text, take_crossing)
+    def close(self, code: int, text: str, accept_in_flight: bool = False) -> None:
+        """Stop accepting streams, and close after the open ones. ``accept_in_flight`` is passed to the core."""
+        self.core.go_away(code, text, accept_in_flight)
 
     def kill(self, error: Exception, code: int = frames.CANCELLED) -> None:
         """End the connection and all its streams immediately."""
@@ -178,7 +178,7 @@ class MuxSession(TransportProtocol):
             if not self.core.blocked and not self._transport.is_closing():
                 self._transport.write(b"".join(self.core.take_output()))
             self.closed = True
-            self.core.lose(error)
+            self.core.abort_streams(error)
             self._transport.abort()
 
     # Output
@@ -189,7 +189,7 @@ class MuxSession(TransportProtocol):
             return
         self._flush_due = True
         poller = self._poller
-        if poller is not None and poller.inside:
+        if poller is not None and poller.in_batch:
             poller.flushes.append(self)
         elif len(self.core.streams) <= FEW_STREAMS:
             self.flush()

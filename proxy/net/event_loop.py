@@ -39,7 +39,7 @@ class SidecarLoop(asyncio.SelectorEventLoop):
         self, callback: Callable[[*_Args], object], *args: *_Args, context: Context | None = None
     ) -> asyncio.Handle:
         """As in the base class; also ends the wait that this is called from."""
-        self.host.called = True
+        self.host.has_callbacks = True
         return super().call_soon(callback, *args, context=context)
 
     def call_at(
@@ -48,13 +48,13 @@ class SidecarLoop(asyncio.SelectorEventLoop):
         """As in the base class; also shortens the wait that this is called from."""
         handle = super().call_at(when, callback, *args, context=context)
         host = self.host
-        if when < host.due:
-            host.due = when
+        if when < host.next_timer_at:
+            host.next_timer_at = when
         return handle
 
     def stop(self) -> None:
         """As in the base class; also ends the wait that this is called from."""
-        self.host.called = True
+        self.host.has_callbacks = True
         super().stop()
 
 

@@ -66,26 +66,26 @@ class Handler:
 class WaitState:
     """State that a sidecar's event loop shares with the poller that waits in its place."""
 
-    __slots__ = ("called", "due", "epoll", "leader", "poll")
+    __slots__ = ("epoll", "has_callbacks", "leader", "next_timer_at", "poll")
 
     def __init__(self) -> None:
         self.epoll = select.epoll()
         self.poll: Callable[[float, int], list[Ready]] = self.epoll.poll
         """The bound method, made once."""
-        self.called = False
+        self.has_callbacks = False
         """Whether something was scheduled since the wait began: the loop needs a turn."""
-        self.due = 0.0
+        self.next_timer_at = 0.0
         """When the loop's next timer is due, by ``time.monotonic``. Setting a timer may only lower it."""
         self.leader: Poller | None = None
 
     def wait(self, timeout_s: float | None) -> list[Ready]:
         """Wait until the loop has something to do, at most this long. Return the events of its own descriptors."""
-        self.called = False
-        self.due = monotonic() + (WAIT_MAX_S if timeout_s is None else min(timeout_s, WAIT_MAX_S))
+        self.has_callbacks = False
+        self.next_timer_at = monotonic() + (WAIT_MAX_S if timeout_s is None else min(timeout_s, WAIT_MAX_S))
         leader = self.leader
         if leader is not None:
             return leader.lead(self)
-        return self.epoll.poll(max(0.0, self.due - monotonic()), BATCH)
+        return self.epoll.poll(max(0.0, self.next_timer_at - monotonic()), BATCH)
 
     def close(self) -> None:
         """Release everything: the loop is closed."""
@@ -97,27 +97,36 @@ class Poller:
     """Watches the sockets of one sidecar, on the event loop that adds the first descriptor."""
 
     __slots__ = (
-        "_again", "_checked", "_due", "_ends", "_epoll", "_handlers", "_host", "_loop", "flushes", "inside",
+        "_checked_group",
+        "_closers",
+        "_epoll",
+        "_handlers",
+        "_loop",
+        "_readable",
+        "_turn_scheduled",
+        "_wait_state",
+        "flushes",
+        "in_batch",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._host: WaitState | None = None
+        self._wait_state: WaitState | None = None
         """Set while this poller leads."""
         self._epoll: select.epoll | None = None
         self._handlers: list[Handler | None] = []
         """By descriptor."""
-        self._again: dict[Handler, None] = {}
+        self._readable: dict[Handler, None] = {}
         """Handlers with more to read than one turn allows."""
         self.flushes: list[TransportProtocol] = []
-        """Protocols to flush at the end of the batch. While :attr:`inside` is true, appending here is equivalent to
+        """Protocols to flush at the end of the batch. While :attr:`in_batch` is true, appending here is equivalent to
         :meth:`flush_later`."""
-        self._ends: list[Callable[[], None]] = []
-        self.inside = False
+        self._closers: list[Callable[[], None]] = []
+        self.in_batch = False
         """Whether a batch is being handled, at whose end flushes and closes are done."""
-        self._due = False
+        self._turn_scheduled = False
         """Whether a loop callback is scheduled for work that was registered outside a batch."""
-        self._checked = 0
+        self._checked_group = 0
         """The group of connections that :meth:`check_peers` checked last."""
 
     def add(self, fd: int, handler: Handler, events: int) -> None:
@@ -150,16 +159,16 @@ class Poller:
 
     def now(self) -> float:
         """Return the loop's time. Asking for the running loop would be a system call in CPython 3.11."""
-        if self._host is not None:
+        if self._wait_state is not None:
             return monotonic()
         loop = self._loop
         if loop is None:
             loop = self._loop = asyncio.get_running_loop()
         return loop.time()
 
-    def again(self, handler: Handler) -> None:
+    def mark_readable(self, handler: Handler) -> None:
         """Report ``handler`` as readable in the next turn, without an event."""
-        self._again[handler] = None
+        self._readable[handler] = None
         self._call_later()
 
     def flush_later(self, receiver: TransportProtocol) -> None:
@@ -167,9 +176,9 @@ class Poller:
         self.flushes.append(receiver)
         self._call_later()
 
-    def end_later(self, end: Callable[[], None]) -> None:
+    def close_later(self, end: Callable[[], None]) -> None:
         """Call ``end`` after all flushes. It closes a descriptor, whose number may then be reused."""
-        self._ends.append(end)
+        self._closers.append(end)
         self._call_later()
 
     def close(self) -> None:
@@ -179,8 +188,8 @@ class Poller:
                 item.finish()
         self._end_batch()
         epoll, self._epoll = self._epoll, None
-        if self._host is not None:
-            self._host.leader, self._host = None, None
+        if self._wait_state is not None:
+            self._wait_state.leader, self._wait_state = None, None
             if epoll is not None and not epoll.closed:
                 for fd, handler in enumerate(self._handlers):
                     if handler is not None:
@@ -193,33 +202,33 @@ class Poller:
                 remove_reader(epoll.fileno())
             epoll.close()
         self._handlers.clear()
-        self._again.clear()
+        self._readable.clear()
 
     def check_peers(self) -> None:
         """Check the peers of one in :data:`PEER_CHECKS` connections, to spread the work over time."""
-        self._checked = (self._checked + 1) % PEER_CHECKS
-        for handler in self._handlers[self._checked :: PEER_CHECKS]:
+        self._checked_group = (self._checked_group + 1) % PEER_CHECKS
+        for handler in self._handlers[self._checked_group :: PEER_CHECKS]:
             if handler is not None:
                 handler.check_peer()
 
     def _start(self) -> select.epoll:
         loop = self._loop = asyncio.get_running_loop()
-        host = getattr(loop, "host", None)
-        if isinstance(host, WaitState) and host.leader is None:
-            host.leader, self._host = self, host
-            self._epoll = host.epoll
-            return host.epoll
+        wait_state = getattr(loop, "host", None)
+        if isinstance(wait_state, WaitState) and wait_state.leader is None:
+            wait_state.leader, self._wait_state = self, wait_state
+            self._epoll = wait_state.epoll
+            return wait_state.epoll
         epoll = self._epoll = select.epoll()
         loop.add_reader(epoll.fileno(), self._turn)
-        if self._again or self.flushes or self._ends:
-            self._due = False
+        if self._readable or self.flushes or self._closers:
+            self._turn_scheduled = False
             self._call_later()
         return epoll
 
     def _call_later(self) -> None:
         # A leading poller handles these before each wait.
-        if not self.inside and not self._due and self._host is None:
-            self._due = True
+        if not self.in_batch and not self._turn_scheduled and self._wait_state is None:
+            self._turn_scheduled = True
             loop = self._loop
             if loop is None:
                 loop = self._loop = asyncio.get_running_loop()
@@ -227,27 +236,27 @@ class Poller:
 
     # Leading
 
-    def lead(self, host: WaitState) -> list[Ready]:
+    def lead(self, wait_state: WaitState) -> list[Ready]:
         """Wait and handle events in place of the loop, until it has something to do. Return the events of its own
         descriptors."""
-        poll, handlers = host.poll, self._handlers
+        poll, handlers = wait_state.poll, self._handlers
         others: list[Ready] = []
-        if self.flushes or self._ends:
+        if self.flushes or self._closers:
             self._end_batch()
         batching = False
         now = _monotonic()
         for _ in range(BATCHES):
-            wait_s = host.due - now
-            if wait_s < 0.0 or self._again or host.called:
+            wait_s = wait_state.next_timer_at - now
+            if wait_s < 0.0 or self._readable or wait_state.has_callbacks:
                 wait_s = 0.0
             ready = poll(wait_s, BATCH)
             if batching and wait_s > 0.0 and ready:
                 # Usually more events have arrived meanwhile, and handling them now batches their output.
                 ready += poll(0.0, BATCH)
-            self.inside = True
+            self.in_batch = True
             try:
-                if self._again:
-                    self._handle_again()
+                if self._readable:
+                    self._handle_readable()
                 for fd, events in ready:
                     handler = handlers[fd] if fd < len(handlers) else None
                     if handler is None:
@@ -259,26 +268,26 @@ class Poller:
                         self._failed(handler, error)
                 # Without flushes there is nothing to batch, so polling again would be wasted.
                 batching = len(ready) > 1 and len(self.flushes) > 0
-                if self.flushes or self._ends:
+                if self.flushes or self._closers:
                     self._end_batch()
             finally:
-                self.inside = False
+                self.in_batch = False
             now = _monotonic()
-            if others or host.called or self._host is None or now >= host.due:
+            if others or wait_state.has_callbacks or self._wait_state is None or now >= wait_state.next_timer_at:
                 break
         return others
 
     # Nested
 
     def _turn(self) -> None:
-        self._due = False
-        if self._host is not None:
+        self._turn_scheduled = False
+        if self._wait_state is not None:
             return  # this call was scheduled before the poller became the leader
-        self.inside = True
+        self.in_batch = True
         handlers = self._handlers
         try:
-            if self._again:
-                self._handle_again()
+            if self._readable:
+                self._handle_readable()
             if self._epoll is not None:
                 for fd, events in self._epoll.poll(0, BATCH):
                     found = handlers[fd] if fd < len(handlers) else None
@@ -287,16 +296,16 @@ class Poller:
                             found.on_ready(events)
                         except Exception as error:  # noqa: BLE001 - as above
                             self._failed(found, error)
-            if self.flushes or self._ends:
+            if self.flushes or self._closers:
                 self._end_batch()
         finally:
-            self.inside = False
-        if self._again:
+            self.in_batch = False
+        if self._readable:
             self._call_later()
 
-    def _handle_again(self) -> None:
-        again, self._again = self._again, {}
-        for handler in again:
+    def _handle_readable(self) -> None:
+        readable, self._readable = self._readable, {}
+        for handler in readable:
             try:
                 handler.on_ready(_IN)
             except Exception as error:  # noqa: BLE001 - as above
@@ -311,9 +320,9 @@ class Poller:
             self._loop.call_exception_handler({"message": message, "exception": error})
 
     def _end_batch(self) -> None:
-        inside, self.inside = self.inside, True
+        inside, self.in_batch = self.in_batch, True
         try:
-            while self.flushes or self._ends:
+            while self.flushes or self._closers:
                 # Flushes first: closing may produce frames that should be sent with the others.
                 flushes = self.flushes
                 if flushes:
@@ -324,11 +333,11 @@ class Poller:
                         except Exception as error:  # noqa: BLE001 - as above
                             self._report("a connection's end-of-batch callback failed", error)
                     continue
-                ends, self._ends = self._ends, []
+                ends, self._closers = self._closers, []
                 for end in ends:
                     try:
                         end()
                     except Exception as error:  # noqa: BLE001 - as above
                         self._report("a connection's end-of-batch callback failed", error)
         finally:
-            self.inside = inside
+            self.in_batch = inside

@@ -18,7 +18,7 @@ from typing import Any
 _LINGER_RESET = struct.pack("ii", 1, 0)
 
 
-async def try_port(host: str, port: int) -> None:
+async def probe_port(host: str, port: int) -> None:
     """Check that the port accepts connections. Raises OSError with the reason; has no timeout."""
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)

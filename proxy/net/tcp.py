@@ -192,7 +192,7 @@ class TcpTransport(Handler):
         if self._addresses and self._sock is not None:
             self._poller.remove(self._fd)
             # Deferred: the next socket would get the same descriptor, and with it the remaining events of this batch.
-            self._poller.end_later(self._sock.close)
+            self._poller.close_later(self._sock.close)
             self._try_next(error)
         else:
             self.end(error)
@@ -296,7 +296,7 @@ class TcpTransport(Handler):
             if not self.is_reading():
                 self._unread = True
             elif data := self._receive():
-                self._poller.again(self)
+                self._poller.mark_readable(self)
                 self._protocol.data_received(data)
 
     def _read_more(self) -> None:
@@ -307,7 +307,7 @@ class TcpTransport(Handler):
         elif self._read_bytes < self._read_max:
             self._read_bytes = min(self._read_bytes * 4, self._read_max)
         self._read_asks = self._read_bytes
-        self._poller.again(self)
+        self._poller.mark_readable(self)
 
     def _receive(self) -> bytes:
         """Read once, and handle the end of the data and errors."""
@@ -333,7 +333,7 @@ class TcpTransport(Handler):
         self._state = _BROKEN
         self._error = error
         self._queue, self._queued = None, 0
-        self._poller.again(self)
+        self._poller.mark_readable(self)
 
     def _read_rest(self) -> None:
         if self._write_paused:
@@ -350,7 +350,7 @@ class TcpTransport(Handler):
             except OSError:
                 pass  # nothing is left to read, and nothing more can be written
         if data:
-            self._poller.again(self)
+            self._poller.mark_readable(self)
             self._protocol.data_received(data)
             return
         if isinstance(error, BrokenPipeError) and not self._eof_in:
@@ -375,7 +375,7 @@ class TcpTransport(Handler):
         self._paused = False
         if self._unread:
             self._unread = False
-            self._poller.again(self)
+            self._poller.mark_readable(self)
 
     def is_reading(self) -> bool:
         return not self._paused and _OPEN <= self._state <= _BROKEN
@@ -559,7 +559,7 @@ class TcpTransport(Handler):
         self._state = _GONE
         self._error = error
         self._queue, self._queued = None, 0
-        self._poller.end_later(self._release_unconnected if state == _CONNECTING else self._release)
+        self._poller.close_later(self._release_unconnected if state == _CONNECTING else self._release)
 
     def _release(self) -> None:
         self._close_socket()

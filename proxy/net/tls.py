@@ -65,13 +65,13 @@ class TlsTransport(TransportProtocol):
         server: bool,
         server_name: str = "",
         session: ssl.SSLSession | None = None,
-        on_shaken: Callable[[TlsTransport, Exception | None], None] | None = None,
+        on_handshake_done: Callable[[TlsTransport, Exception | None], None] | None = None,
         on_hello: Callable[[bytes], None] | None = None,
     ) -> None:
         """``session`` is a session of this context to resume.
 
-        ``on_shaken`` is called when the handshake ends, with the error if it failed; :meth:`handshake` is then not
-        awaited. ``on_hello`` receives the peer's handshake bytes before they are processed.
+        ``on_handshake_done`` is called when the handshake ends, with the error if it failed; :meth:`handshake` is
+        then not awaited. ``on_hello`` receives the peer's handshake bytes before they are processed.
         """
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._object = context.wrap_bio(
@@ -92,9 +92,9 @@ class TlsTransport(TransportProtocol):
         self._server = server
         self._in_handshake = True
         """Whether the handshake is in progress."""
-        self._on_handshake_done, self._on_hello = on_shaken, on_hello
+        self._on_handshake_done, self._on_hello = on_handshake_done, on_hello
         self._done: asyncio.Future[None] | None = (
-            asyncio.get_running_loop().create_future() if on_shaken is None else None
+            asyncio.get_running_loop().create_future() if on_handshake_done is None else None
         )
         """The handshake's result for :meth:`handshake`, which may be called later; None after it has raised a
         failure."""
@@ -145,11 +145,11 @@ class TlsTransport(TransportProtocol):
             return
         self._in_handshake = False
         self._on_hello = None
-        on_shaken, self._on_handshake_done = self._on_handshake_done, None
-        if on_shaken is not None:
+        on_handshake_done, self._on_handshake_done = self._on_handshake_done, None
+        if on_handshake_done is not None:
             if self._object.version() != "TLSv1.3":
                 self._send()  # otherwise there are only tickets, which are sent with the first write
-            on_shaken(self, None)
+            on_handshake_done(self, None)
         else:
             self._send()
             if self._done is not None and not self._done.done():
@@ -162,9 +162,9 @@ class TlsTransport(TransportProtocol):
         self._in_handshake = False
         self._closing = True
         self._protocol = NO_PROTOCOL  # connection_made was never called, so skip connection_lost too
-        on_shaken, self._on_handshake_done = self._on_handshake_done, None
-        if on_shaken is not None:
-            on_shaken(self, error)
+        on_handshake_done, self._on_handshake_done = self._on_handshake_done, None
+        if on_handshake_done is not None:
+            on_handshake_done(self, error)
         elif self._done is not None and not self._done.done():
             self._done.set_exception(error)
 

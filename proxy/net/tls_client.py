@@ -10,12 +10,12 @@ from raftstate.model import pem
 
 def tls_client_context() -> ssl.SSLContext:
     """Return a context that trusts the system's CAs. Loading them takes tenths of a second."""
-    context = untrusting_context()
+    context = context_without_cas()
     context.load_default_certs()
     return context
 
 
-def untrusting_context() -> ssl.SSLContext:
+def context_without_cas() -> ssl.SSLContext:
     """Return a context that trusts no CA yet.
 
     ``ssl.create_default_context`` differs between Python versions. From 3.13 on it rejects certificates without an

@@ -7,8 +7,8 @@ from proxy.admission.service import AppService
 from proxy.clusters.local_app import ServiceCluster
 from proxy.clusters.session_pool import SessionPool
 from proxy.config.configuration import Configuration
-from proxy.listeners.kept_sockets import KeptSockets
 from proxy.listeners.ports import ListenerPorts
+from proxy.listeners.socket_store import SocketStore
 from proxy.mux.flow import MemoryBudget
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
@@ -22,7 +22,7 @@ from proxy.telemetry.metrics import Metrics
 class ProxyContext:
     """Configuration, I/O resources, telemetry, and the ports and upstreams that roles connect."""
 
-    def __init__(self, options: SidecarOptions, sockets: KeptSockets) -> None:
+    def __init__(self, options: SidecarOptions, sockets: SocketStore) -> None:
         """Raises :class:`ProxyError` if the access log cannot be opened."""
         self.options = options
         self.sockets = sockets

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from proxy.clusters.external.forward_proxy import ForwardProxy
 from proxy.errors import PortUnavailable
 from proxy.identity.ticket_keys import TicketSecret
-from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import FIRST_ADMIN_PORT
 from proxy.mux.flow import BUFFER_BYTES
 from proxy.telemetry.admin import AdminServer, AdminTarget
@@ -68,7 +68,7 @@ class BoundPorts:
     """0 without an admin endpoint."""
 
 
-def bind_admin(options: SidecarOptions, sidecar: AdminTarget, sockets: KeptSockets) -> AdminServer | None:
+def bind_admin(options: SidecarOptions, sidecar: AdminTarget, sockets: SocketStore) -> AdminServer | None:
     """Bind the admin and metrics endpoints, if they are enabled. Raises :class:`PortUnavailable`."""
     admin = metrics = None
     if options.admin_port != OFF:

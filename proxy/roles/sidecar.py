@@ -39,7 +39,7 @@ class SidecarRole(Role):
             port.assign(LocalListener(context.upstreams.get(name), context.poller).accept)
 
     def apply(self, changed: set[str]) -> None:
-        self.inbound.follow(changed)
+        self.inbound.apply(changed)
         if sections.UPSTREAMS in changed:
             for spec in self._context.config.listeners.local:
                 self.listen(spec.name)

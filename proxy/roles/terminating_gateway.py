@@ -73,11 +73,11 @@ class TerminatingGatewayRole(Role):
         if gateway.hosts is not self._hosts:
             self._hosts = gateway.hosts
             self._mesh_addresses = frozenset(ipaddress.ip_address(host) for host in gateway.hosts if is_ip(host))
-        if sections.OUTSIDE in changed:
+        if sections.EXTERNAL_SERVICES in changed:
             self._update_services(gateway.outside or ())
         if changed & _GATEWAY_SECTIONS:
             for service in self._services.values():
-                service.calls.follow(service.config.follow(gateway, service.spec))
+                service.calls.apply(service.config.update_from(gateway, service.spec))
 
     def _update_services(self, specs: tuple[ExternalService, ...]) -> None:
         """Add, change and remove services."""
@@ -90,7 +90,7 @@ class TerminatingGatewayRole(Role):
                 continue
             service = self._services.get(name) or self._add(spec)
             service.spec = spec
-            service.calls.follow(service.config.follow(self._context.config, spec))
+            service.calls.apply(service.config.update_from(self._context.config, spec))
             service.connector.update(spec)
             if (limiter := service.config.limiter) is not None:
                 self._limiters[name] = limiter
@@ -123,7 +123,7 @@ class TerminatingGatewayRole(Role):
         for index in (self._mirroring, self._limiters, self._states, self._config_errors):
             index.pop(name, None)
         self._inbound.external_services.pop(name.lower(), None)
-        service.calls.follow(service.config.set_registered(False))
+        service.calls.apply(service.config.set_registered(False))
         self._removed.append(service)
 
     def tick(self, now: float, *, sweep: bool) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from proxy.admission import callers
 from proxy.clusters.session_pool import SessionPool
-from proxy.config.configuration import LEAVING_S, Configuration
+from proxy.config.configuration import REMOVED_UPSTREAM_DRAIN_S, Configuration
 from proxy.http.counters import HttpCounters
 from proxy.listeners.ingress_upstream import IngressUpstream
 from proxy.listeners.upstream import Upstream
@@ -84,7 +84,7 @@ class Upstreams:
     def _remove(self, name: str) -> None:
         upstream = self.by_name.pop(name)
         upstream.drain()
-        self._leaving.append((asyncio.get_running_loop().time() + LEAVING_S, upstream))
+        self._leaving.append((asyncio.get_running_loop().time() + REMOVED_UPSTREAM_DRAIN_S, upstream))
 
     def _all(self) -> list[Upstream]:
         return [*self.by_name.values(), *(upstream for _, upstream in self._leaving)]
@@ -97,13 +97,13 @@ class Upstreams:
             upstream.router.blocked = f"our own identity is revoked: {reason}" if reason else ""
             upstream.router.telemetry.refusals.revocation = reason
             if reason:
-                _cut_all(upstream, upstream.router.blocked)
+                _terminate_all(upstream, upstream.router.blocked)
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Run timers. ``sweep``: also close idle connections."""
         for due, upstream in self._leaving:
             if now >= due:
-                _cut_all(upstream, f"{upstream.name} is no longer an upstream")
+                _terminate_all(upstream, f"{upstream.name} is no longer an upstream")
         self._leaving = [item for item in self._leaving if item[1].connections]
         for upstream in self._all():
             upstream.tick(now)
@@ -123,7 +123,7 @@ class Upstreams:
     def close(self) -> None:
         """Close all connections immediately. Idempotent."""
         for upstream in self._all():
-            _cut_all(upstream, "the sidecar is stopping")
+            _terminate_all(upstream, "the sidecar is stopping")
 
     def live_calls(self) -> int:
         """Return the number of open client connections."""
@@ -184,6 +184,6 @@ def _failures(upstream: Upstream) -> Iterable[FailureStreak]:
     return upstream.router.telemetry.failures(requests.failures, requests.latency_count)
 
 
-def _cut_all(upstream: Upstream, reason: str) -> None:
+def _terminate_all(upstream: Upstream, reason: str) -> None:
     for connection in list(upstream.connections):
-        connection.cut(reason)
+        connection.terminate(reason)

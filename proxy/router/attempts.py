@@ -18,7 +18,7 @@ from typing import Final
 
 from proxy.clusters.balancer import Instance, Key
 from proxy.clusters.circuit_breaker import CircuitBreaker, QueuedRequest
-from proxy.clusters.cluster import INSTANCE_FAULTS
+from proxy.clusters.cluster import INSTANCE_FAILURE_CODES
 from proxy.errors import ConnectFailed, StreamRefused
 from proxy.http import timeouts
 from proxy.http.exchange import Exchange
@@ -77,17 +77,17 @@ class Attempts:
 
     # Starting an attempt
 
-    def take_slot(self, waiter: QueuedRequest) -> LocalReply | None:
+    def acquire_slot(self, waiter: QueuedRequest) -> LocalReply | None:
         """Take a connection slot, unless the request has one. If none is free it is :attr:`queued`, or rejected."""
         limits = self._limits
-        if self._has_slot or limits.take_slot():
+        if self._has_slot or limits.acquire_slot():
             self._has_slot = True
         elif limits.make_room() and limits.options.connections_max:
             self.queued = waiter
             limits.enqueue(waiter)
         else:
             return self._router.overflow(
-                f"has {limits.slots_taken} connections in use and {limits.pending} requests waiting for one",
+                f"has {limits.slots_in_use} connections in use and {limits.pending} requests waiting for one",
                 self._route,
             )
         return None
@@ -95,9 +95,9 @@ class Attempts:
     def slot_granted(self) -> None:
         """Record that the queued request has been given a slot."""
         self.queued, self._has_slot = None, True
-        self._withdraw_offer()
+        self._forbid_displacement()
 
-    def offer_place(self, reject: Callable[[LocalReply], None]) -> None:
+    def allow_displacement(self, reject: Callable[[LocalReply], None]) -> None:
         """Allow a new request to displace this one while it is pending, because its client has probably gone.
 
         ``reject`` then gets the reply, and must :meth:`close` the attempts.
@@ -109,11 +109,11 @@ class Attempts:
     def displace(self) -> None:
         """Reject the request, to make room for another."""
         reject = self._reject
-        self._withdraw_offer()
+        self._forbid_displacement()
         if reject is not None:
             reject(self._router.overflow("has too many requests waiting for a connection", self._route))
 
-    def _withdraw_offer(self) -> None:
+    def _forbid_displacement(self) -> None:
         if self._reject is not None:
             self._reject = None
             del self._limits.displaceable[self]
@@ -139,7 +139,7 @@ class Attempts:
 
     def _start(self, instance: Instance | None) -> Instance | None:
         if not self.number:
-            self._limits.retries.connection()
+            self._limits.retries.record_first_attempt()
         if instance is not None:
             if self.number:
                 self._cluster.count("lictor_retries_total")
@@ -172,7 +172,7 @@ class Attempts:
 
     def _stop_waiting(self) -> None:
         self._connecting = False
-        self._withdraw_offer()
+        self._forbid_displacement()
         self._limits.pending -= 1
         dial, self.dial = self.dial, None
         if dial is not None:
@@ -191,7 +191,7 @@ class Attempts:
         route = self._route
         if route is None or not (status in route.retry_statuses or grpc_status in route.retry_grpc):
             return False
-        if not self._may_retry(replayable) or not self._take_retry():
+        if not self._may_retry(replayable) or not self._acquire_retry():
             return False
         self.responded(status, grpc_status)
         rendered = f"gRPC status {grpc_status.decode()}" if grpc_status else str(status)
@@ -209,19 +209,19 @@ class Attempts:
         route = self._route
         if route is not None and route.attempt_timeout_s and not route.attempts_max:
             return False
-        return self.repeatable and self._may_retry(replayable) and self._take_retry()
+        return self.repeatable and self._may_retry(replayable) and self._acquire_retry()
 
     def retries_reset(self, *, replayable: bool) -> bool:
         """Whether a request that the instance reset is retried."""
         if self._route is None or not self._route.retry_resets or not self._may_retry(replayable):
             return False
         self._fail("the instance reset the request", may_repeat_instance=True)
-        return self._take_retry()
+        return self._acquire_retry()
 
     def connect_failed(self, error: Exception, *, replayable: bool) -> LocalReply | None:
         """Handle a connection that could not be established."""
         failure = str(error) or type(error).__name__
-        if isinstance(error, ConnectFailed) and error.ours:
+        if isinstance(error, ConnectFailed) and error.is_local:
             return self._unavailable(failure)
         if self.instance is not None:
             self._cluster.report_unreachable(self.instance, failure)
@@ -232,7 +232,7 @@ class Attempts:
         instance, cause = self.instance, frames.CODE_NAMES.get(refusal.code, "other")
         assert instance is not None
         self._cluster.count("lictor_refusals_received_total", cause)
-        if refusal.code in INSTANCE_FAULTS:
+        if refusal.code in INSTANCE_FAILURE_CODES:
             self._cluster.report_unreachable(instance, str(refusal))
         elif refusal.code == frames.DENIED:
             return LocalReply(
@@ -268,7 +268,7 @@ class Attempts:
         self._fail(failure, may_repeat_instance=may_repeat_instance)
         if not self._may_retry(replayable):
             return self._unavailable(failure)
-        if not free and not self._take_retry():
+        if not free and not self._acquire_retry():
             return self._unavailable(f"{failure}; no more retries")
         return None
 
@@ -276,8 +276,8 @@ class Attempts:
         in_time = self._timeouts is None or self._timeouts.finish_by > monotonic()
         return replayable and in_time and self._counted < self._limit
 
-    def _take_retry(self) -> bool:
-        return self._limits.retries.take(monotonic())
+    def _acquire_retry(self) -> bool:
+        return self._limits.retries.try_acquire(monotonic())
 
     def _fail(self, failure: str, *, may_repeat_instance: bool) -> None:
         """End the current attempt; the next one prefers other instances."""
@@ -312,7 +312,7 @@ class Attempts:
         limits = self._limits
         limits.in_flight -= 1
         if self.queued is not None:
-            self._withdraw_offer()
+            self._forbid_displacement()
             limits.dequeue(self.queued)
             self.queued = None
         elif self._has_slot:

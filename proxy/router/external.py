@@ -140,9 +140,9 @@ class EgressHttp2Connection(RoutedHttp2Connection):
         self._caller.stats.bytes_in += message.size
         super().response_began(exchange, status, message, end=end)
 
-    def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
+    def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
         self._caller.stats.bytes_in += len(data)
-        super().response_data(exchange, data, flow, end=end)
+        super().response_data(exchange, data, flow_bytes, end=end)
 
     def _connect_failed(self, exchange: RoutedExchange, attempts: Attempts, error: Exception) -> None:
         if isinstance(error, ConnectFailed) and error.cause == "lost":  # connected, but it does not speak HTTP/2

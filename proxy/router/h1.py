@@ -62,7 +62,7 @@ class RoutedHttp1Connection(Http1Connection):
         attempts = self._attempts
         assert attempts is not None
         # A translated request is a stream of an HTTP/2 link, whose pool applies the limit on connections.
-        reply = attempts.take_slot(self) if self._source is self._router.pools.http1 else None
+        reply = attempts.acquire_slot(self) if self._source is self._router.pools.http1 else None
         if reply is not None:
             self._reply(reply)
             return
@@ -94,7 +94,7 @@ class RoutedHttp1Connection(Http1Connection):
     def _pass_end(self) -> None:
         super()._pass_end()
         if self._attempts is not None:
-            self._attempts.offer_place(self._displaced)
+            self._attempts.allow_displacement(self._displaced)
 
     def _displaced(self, reply: LocalReply) -> None:
         self._reply(reply, close=True)
@@ -192,12 +192,12 @@ class RoutedHttp1Connection(Http1Connection):
         if attempts is None or instance is None:
             return
         attempts.responded(status)
-        if self._login and self._server is not None:
+        if self._connection_auth and self._server is not None:
             self._pinned = instance.key
         else:
             self._server = None
             if not server.lost:
-                self._source.keep(instance, server)
+                self._source.put_idle(instance, server)
 
     def _close_exchange(self) -> None:
         super()._close_exchange()

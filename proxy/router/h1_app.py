@@ -85,7 +85,7 @@ class AppHttp1Connection(Http1Connection):
         assert head is not None
         if not server.response_began and head.headers.first(CALLER_RETRIES) is not None:
             self._record_end(502, APP_DOWN)
-            self.cut()
+            self.terminate()
             return True
         if server.request_count > 1 and not server.response_began and head.idempotent and not head.has_body:
             # The app closed an idle connection just as the request was sent, and processed none of it.

@@ -64,7 +64,7 @@ class RoutedHttp2Connection(Http2Connection):
         if not exchange.no_body:
             exchange.replay = ReplayBuffer(REPLAY_BYTES)
         if not exchange.source.multiplexes:
-            reply = attempts.take_slot(exchange)
+            reply = attempts.acquire_slot(exchange)
         if reply is not None:
             self._reply(exchange, reply)
         elif attempts.queued is not None:
@@ -111,7 +111,7 @@ class RoutedHttp2Connection(Http2Connection):
             self._start(exchange, attempts, server)
             self.flush()
         else:
-            exchange.source.unused(server)
+            exchange.source.release_unused(server)
 
     def _connect_failed(self, exchange: RoutedExchange, attempts: Attempts, error: Exception) -> None:
         self._continue(exchange, attempts, attempts.connect_failed(error, replayable=exchange.can_be_resent))

@@ -64,7 +64,7 @@ class AppHttp2Connection(Http2Connection):
         return Http2UpstreamConnection(
             linger_s=self._options.linger_s,
             list_bytes_max=self._options.response_head_bytes_max,
-            settings_timeout_s=self._options.greeting_timeout_s,
+            settings_timeout_s=self._options.settings_timeout_s,
             memory=self._manager.memory,
             on_end=self._app_ended,
             on_settings=self._dispatch_waiting,
@@ -95,7 +95,7 @@ class AppHttp2Connection(Http2Connection):
         if self._waiting:
             waiting, self._waiting = self._waiting, {}
             for exchange in waiting.values():
-                if not exchange.over:
+                if not exchange.finished:
                     self._dispatch(exchange)
 
     def flush(self) -> None:
@@ -135,7 +135,7 @@ class AppHttp2Connection(Http2Connection):
             return
         waiting, self._waiting = self._waiting, {}
         for exchange in waiting.values():
-            if exchange.over:
+            if exchange.finished:
                 continue
             if isinstance(self._endpoint.channel, MuxStream):
                 # The app of another instance may be reachable; the caller learns that ours is not when it opens its
@@ -183,7 +183,7 @@ class AppHttp2Connection(Http2Connection):
         super()._finish()
         for app in self._apps:  # they refer to this object
             if app in busy:
-                app.endpoint.cut()
+                app.endpoint.terminate()
             else:
                 app.endpoint.close()
         self._apps = []

@@ -10,7 +10,7 @@ from proxy.http.counters import HttpCounters
 from proxy.identity.ingress_tls import IngressTlsObject
 from proxy.message.headers import NO_HEADERS, Field, Headers
 from proxy.net.channel import Channel
-from proxy.net.trusted import TrustedProxies
+from proxy.net.trusted_proxies import TrustedProxies
 
 
 class IngressClient(Client):

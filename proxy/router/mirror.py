@@ -15,7 +15,7 @@ from proxy.http.h2.core import Http2Core
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
 from proxy.http.h2.events import DataReceived, Event, ResponseReceived, StreamReset, TrailersReceived
 from proxy.http.h2.request import request_fields
-from proxy.http.options import BYTES_ADDED, HEAD_BYTES_MAX
+from proxy.http.options import HEAD_BYTES_ALLOWANCE, HEAD_BYTES_MAX
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.net.channel import NO_PEER, Channel, Data
@@ -24,7 +24,7 @@ from raftstate.model.request_tests import MirrorCounts, RequestTests
 IN_FLIGHT_MAX: Final = 100
 """Mirrored requests in flight; further requests are not mirrored."""
 TIMEOUT_S: Final = 30.0
-_LIST_BYTES_MAX: Final = HEAD_BYTES_MAX + 2 * BYTES_ADDED
+_LIST_BYTES_MAX: Final = HEAD_BYTES_MAX + 2 * HEAD_BYTES_ALLOWANCE
 
 
 class MirrorTarget(Protocol):
@@ -213,7 +213,7 @@ class _Http2Client(_MirrorClient):
             self._status, self._grpc_status = event.status, event.message.grpc_status
             return event.end
         if isinstance(event, DataReceived):
-            self._core.give_back(event.stream_id, event.flow)
+            self._core.acknowledge_data(event.stream_id, event.flow_bytes)
             return event.end
         if isinstance(event, TrailersReceived):
             self._grpc_status = event.message.grpc_status
@@ -221,7 +221,7 @@ class _Http2Client(_MirrorClient):
         return isinstance(event, StreamReset)
 
     def _flush(self) -> None:
-        while self._body and (room := self._core.room(self._stream_id)) > 0:
+        while self._body and (room := self._core.sendable_bytes(self._stream_id)) > 0:
             piece, self._body = self._body[:room], self._body[room:]
             self._core.send_data(self._stream_id, piece, end=not self._body)
         if self._core.has_output:

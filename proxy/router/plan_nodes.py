@@ -69,14 +69,14 @@ class Rules:
                 return self._routes[0]
             request = DecodedRequest(asked)
             for position, conditions in enumerate(self._conditions):
-                if conditions.hold(request):
+                if conditions.matches(request):
                     return self._routes[position]
         return self._routes[-1]
 
     def match_any(self, spellings: list[DecodedRequest]) -> Route:
         """Return the first route that any of a request's spellings matches."""
         for position, conditions in enumerate(self._conditions):
-            if conditions.hold_for_any(spellings):
+            if conditions.matches_any(spellings):
                 return self._routes[position]
         return self._routes[-1]
 

@@ -115,7 +115,7 @@ class _PathTable:
         bucket = self.buckets.get(key)
         if bucket is not None:
             for item in bucket:
-                if item.conditions.always or item.conditions.hold(request):
+                if item.conditions.always or item.conditions.matches(request):
                     return item
         return None
 

@@ -18,14 +18,14 @@ from proxy.clusters.balancer import Balancer
 from proxy.http.errors import BadRequest
 from proxy.http.rewrite import rewritten
 from proxy.matching.conditions import DecodedRequest
+from proxy.matching.interpretations import Interpretation, interpretations_as, other_interpretations
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
-from proxy.matching.path_readings import TooManyReadings
-from proxy.matching.readings import Reading, other_readings, readings_as
+from proxy.matching.path_interpretations import TooManyInterpretations
 from proxy.message.head import RequestView
 from proxy.router.plan_nodes import PlanNodes, Rules, Share
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
-from proxy.router.rule_readings import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
+from proxy.router.rule_ambiguity import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import Backend, Plan, Route, RouterNode
 
@@ -39,7 +39,7 @@ class Routing:
 
     def __init__(self, plan: Plan, balancers: Mapping[str, Balancer], random: Callable[[], float]) -> None:
         """Raises :class:`ValueError` when the plan refers to a missing node or target."""
-        self.asks_tokens = False
+        self.requires_jwt = False
         """Whether a route has a JWT requirement."""
         self.guarded = False
         """Whether a route restricts access, by a JWT or otherwise."""
@@ -111,7 +111,7 @@ class Routing:
                     forwarded = asked if match is None else self._as_forwarded(asked, match, backend)
                     if not selects_one_router_rule(rules, forwarded):
                         return False
-        except TooManyReadings:
+        except TooManyInterpretations:
             return False
         return True
 
@@ -120,12 +120,12 @@ class Routing:
         if self._only is not None:
             return False
         try:
-            readings = other_readings(DecodedRequest(asked), by_values=self.by_values)
-        except TooManyReadings:
+            interpretations = other_interpretations(DecodedRequest(asked), by_values=self.by_values)
+        except TooManyInterpretations:
             return True
-        for reading in readings:
-            match = self._index.find_any(reading)
-            jwt = self._jwt_for(reading) if match is None else self._jwt_of(match)
+        for interpretation in interpretations:
+            match = self._index.find_any(interpretation)
+            jwt = self._jwt_for(interpretation) if match is None else self._jwt_of(match)
             if (jwt is not None and jwt not in route.jwt) or (match is not None and _lacks_guard(route, match)):
                 return True
         return False
@@ -148,8 +148,8 @@ class Routing:
             if method in overrides and (other is None or not _services(own) <= _services(other)):
                 return False
             if self._index.has_guards:
-                for reading in readings_as(method, request, by_values=self.by_values):
-                    if (match := self._index.find_any(reading)) is not None and _lacks_guard(route, match):
+                for interpretation in interpretations_as(method, request, by_values=self.by_values):
+                    if (match := self._index.find_any(interpretation)) is not None and _lacks_guard(route, match):
                         return False
         return True
 
@@ -158,8 +158,8 @@ class Routing:
         request = DecodedRequest(asked)
         found: list[JwtRequirement] = []
         for method in self._other_methods(request):
-            for reading in readings_as(method, request, by_values=self.by_values):
-                jwt = self._jwt_for(reading)
+            for interpretation in interpretations_as(method, request, by_values=self.by_values):
+                jwt = self._jwt_for(interpretation)
                 if jwt is not None and jwt not in found:
                     found.append(jwt)
         return tuple(found)
@@ -168,22 +168,22 @@ class Routing:
         """Most frameworks run the handler of GET for HEAD, so that counts too, unless HEAD has a rule of its own."""
         methods = overriding_methods(request.method, request.headers)
         if self.guarded and (request.method == "HEAD" or "HEAD" in methods):
-            for reading in readings_as("HEAD", request, by_values=self.by_values):
-                if not self._names_method(reading):
+            for interpretation in interpretations_as("HEAD", request, by_values=self.by_values):
+                if not self._names_method(interpretation):
                     return [*methods, "GET"]
         return methods
 
-    def _names_method(self, reading: Reading) -> bool:
-        if (match := self._index.find_any(reading)) is not None:
+    def _names_method(self, interpretation: Interpretation) -> bool:
+        if (match := self._index.find_any(interpretation)) is not None:
             return bool(match.match.methods)
         rules = self._nodes.rules(self._plan.start)
-        return rules is not None and bool(rules.match_any(reading).match.methods)
+        return rules is not None and bool(rules.match_any(interpretation).match.methods)
 
-    def _jwt_for(self, reading: Reading) -> JwtRequirement | None:
-        if (match := self._index.find_any(reading)) is not None:
+    def _jwt_for(self, interpretation: Interpretation) -> JwtRequirement | None:
+        if (match := self._index.find_any(interpretation)) is not None:
             return self._jwt_of(match)
         rules = self._nodes.rules(self._plan.start)
-        return rules.match_any(reading).jwt if rules is not None else None
+        return rules.match_any(interpretation).jwt if rules is not None else None
 
     def _jwt_of(self, match: IndexedMatch) -> JwtRequirement | None:
         return self._plan.jwt if match.rule.listener_jwt else match.rule.action.jwt
@@ -196,9 +196,9 @@ class Routing:
         routes = rules.node.routes if rules is not None else ()
         for name in [route.next_node for route in routes] or [plan.start]:
             self._nodes.shares(name)
-        self.asks_tokens = self._index.requires_jwt or any(route.jwt is not None for route in routes)
-        self.guarded = self.asks_tokens or self._index.has_guards
-        self.by_method = self._index.by_method or (self.asks_tokens and any(route.match.methods for route in routes))
+        self.requires_jwt = self._index.requires_jwt or any(route.jwt is not None for route in routes)
+        self.guarded = self.requires_jwt or self._index.has_guards
+        self.by_method = self._index.by_method or (self.requires_jwt and any(route.match.methods for route in routes))
         self.by_values = self._index.by_values or any(route.match.by_values for route in routes)
         self._only = self._only_route()
 

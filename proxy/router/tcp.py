@@ -10,18 +10,18 @@ import asyncio
 import time
 from typing import Any, Final, Protocol
 
-from proxy.channels.peer_channel import ForeignChannel
+from proxy.channels.peer_channel import NonMuxChannel
 from proxy.channels.peername import source_address
 from proxy.channels.socket_channel import SocketChannel
 from proxy.clusters.balancer import Instance, Key
-from proxy.clusters.cluster import INSTANCE_FAULTS
+from proxy.clusters.cluster import INSTANCE_FAILURE_CODES
 from proxy.errors import ConnectFailed, StreamClosed
 from proxy.mux import frames
 from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
 from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel, Data, join
-from proxy.net.trusted import plain_address
+from proxy.net.trusted_proxies import normalize_address
 from proxy.router.request_hash import hash_connection
 from proxy.router.route import InstancePicker
 from proxy.router.router import Router
@@ -45,7 +45,7 @@ class ClientConnection(Protocol):
         """The instance that the whole connection goes to, if there is one."""
         ...
 
-    def cut(self, reason: str) -> None:
+    def terminate(self, reason: str) -> None:
         """End the connection now, whatever is in flight."""
         ...
 
@@ -118,7 +118,7 @@ class AppConnection(SocketChannel):
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (
-                IngressInfo(plain_address(source_address(self)), "", self.call.reason)
+                IngressInfo(normalize_address(source_address(self)), "", self.call.reason)
                 if self._calls.logs_clients
                 else None
             )
@@ -169,7 +169,7 @@ class TcpCall:
             # Deferred by one iteration, so that the app's connect() succeeds before it sees the reset.
             asyncio.get_running_loop().call_soon(self._fail, "unavailable", reason)
         else:
-            self._cluster.retries.connection()
+            self._cluster.retries.record_first_attempt()
             if router.routing is not None:
                 destination = router.routing.connection().destination
                 self._picker = destination
@@ -178,7 +178,7 @@ class TcpCall:
 
     def address_problem(self) -> str:
         """Return why the listener's address lists reject the client; empty if they do not."""
-        lists, address = self._calls.client_addresses, plain_address(source_address(self.app))
+        lists, address = self._calls.client_addresses, normalize_address(source_address(self.app))
         return "" if lists is None or lists.admits(address) else f"ClientAddresses does not allow {address}"
 
     # Attempts
@@ -200,7 +200,7 @@ class TcpCall:
             )
             return
         if self._attempts:
-            if self._attempts >= MAX_ATTEMPTS or not (free or cluster.retries.take(now)):
+            if self._attempts >= MAX_ATTEMPTS or not (free or cluster.retries.try_acquire(now)):
                 self._fail("retries", f"{self.reason}; no more retries")
                 return
             cluster.count("lictor_retries_total")
@@ -229,13 +229,13 @@ class TcpCall:
             result = await cluster.connect(instance)
         except ConnectFailed as error:
             if self._unaccepted and self.instance is instance:
-                if error.ours:
+                if error.is_local:
                     self._fail(error.cause, str(error))
                 else:
                     self._retry(instance, str(error))
             return
         if not self._unaccepted or self.instance is not instance:
-            if isinstance(result, ForeignChannel):
+            if isinstance(result, NonMuxChannel):
                 result.abort()
         elif isinstance(result, MuxSession):
             self._open(result, instance)
@@ -299,7 +299,7 @@ class TcpCall:
         app = self.app
         if self.instance is not None:
             self.instance.owner.succeeded(self.instance)
-        if isinstance(channel, ForeignChannel):
+        if isinstance(channel, NonMuxChannel):
             replay, self._replay = self._replay, []
             channel.attach(app)
             if self._paused:
@@ -320,7 +320,7 @@ class TcpCall:
         if self._unaccepted:
             self.reason = text
             self._calls.router.telemetry.client_denied(text)
-            self.cut(text)
+            self.terminate(text)
 
     def _fail(self, cause: str, text: str) -> None:
         if self._unaccepted:
@@ -332,7 +332,7 @@ class TcpCall:
                 self._calls.router.telemetry.not_forwarded(text)
             self.app.abort(StreamClosed(text))
 
-    def cut(self, reason: str) -> None:
+    def terminate(self, reason: str) -> None:
         """End the call now, whatever its state."""
         if self._unaccepted:
             self._unaccepted = False
@@ -374,7 +374,7 @@ class TcpCall:
         self._counted = code in _COUNTED
         reason = f"{instance.key.instance} refused: {frames.CODE_NAMES.get(code, str(code))}: {text}"
         self._cluster.count("lictor_refusals_received_total", reason=frames.CODE_NAMES.get(code, "other"))
-        if code in INSTANCE_FAULTS:
+        if code in INSTANCE_FAILURE_CODES:
             self._retry(instance, reason)
         else:
             self.reason = reason

@@ -16,7 +16,7 @@ log = logging.getLogger("lictor.proxy")
 POLL_S = 0.02
 GOAWAY_TIMEOUT_S = 2.0
 """How long callers may take to acknowledge a GOAWAY."""
-LAST_CALLS_S = 1.0
+GRACE_PERIOD_S = 1.0
 """Upstream listeners close this long before the drain times out, so that the app's last calls can finish."""
 HANDOVER_IDLE_S = 15.0
 """How long the app's idle HTTP connections stay open after another process has taken over."""
@@ -37,7 +37,7 @@ class Drain:
         ``replaced``: a new process already serves the same sockets.
         """
         clock = asyncio.get_running_loop().time
-        last_calls_at = clock() + timeout_s - min(LAST_CALLS_S, timeout_s / 5)
+        last_calls_at = clock() + timeout_s - min(GRACE_PERIOD_S, timeout_s / 5)
         roles = self._roles
         try:
             async with asyncio.timeout(timeout_s):

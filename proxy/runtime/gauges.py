@@ -30,7 +30,7 @@ def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, rea
     gauges["lictor_certificate_issued_seconds"] = lambda: (
         [((), config.material.not_before_s)] if config.material else []
     )
-    gauges["lictor_buffered_bytes"] = lambda: [((), memory.held)]
+    gauges["lictor_buffered_bytes"] = lambda: [((), memory.used)]
     gauges["lictor_buffer_overruns_total"] = lambda: [((), memory.overruns)]
     gauges[DROPPED.name] = dropped_lines
     gauges["lictor_request_copies_total"] = lambda: [

@@ -10,11 +10,11 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 import msgspec
 
 from proxy.config import configuration as sections
-from proxy.config.stream import follow_until
+from proxy.config.stream import apply_updates_until
 from proxy.errors import PortUnavailable, ProxyError
-from proxy.listeners.kept_sockets import KeptSockets
 from proxy.listeners.mesh import MeshListener
 from proxy.listeners.mesh_port import MeshPort
+from proxy.listeners.socket_store import SocketStore
 from proxy.listeners.sockets import FIRST_PUBLIC_PORT
 from proxy.net.malloc import keep_freed_memory, tune_collector
 from proxy.roles.context import ProxyContext
@@ -38,9 +38,9 @@ _TICKS_PER_SWEEP = 30
 class Proxy:
     """A sidecar or gateway: ``await bind()``, then ``await run(updates)``; ``drain`` and ``close`` end it."""
 
-    def __init__(self, options: SidecarOptions, sockets: KeptSockets | None = None) -> None:
+    def __init__(self, options: SidecarOptions, sockets: SocketStore | None = None) -> None:
         """``sockets``: the listening sockets inherited from the previous process, and passed on to the next."""
-        self.sockets = sockets or KeptSockets()
+        self.sockets = sockets or SocketStore()
         self.context = ProxyContext(options, self.sockets)
         self.config, self.metrics, self.upstreams = self.context.config, self.context.metrics, self.context.upstreams
         self.roles = Roles(self.context)
@@ -92,7 +92,7 @@ class Proxy:
         self._serve_ports()
         self.context.tasks.spawn(self._run_timers())
         try:
-            await follow_until(self._closed, updates, self.apply, self.context.tasks, log)
+            await apply_updates_until(self._closed, updates, self.apply, self.context.tasks, log)
         finally:
             self._running = False
 
@@ -110,7 +110,7 @@ class Proxy:
             self.context.pool.use(material, config.self.trust_domain if config.self else "", config.revoked)
             mesh.recheck()
         if sections.SELF in changed and config.self is not None:
-            mesh.port.follow(config.self)
+            mesh.port.update_address(config.self)
         self.roles.apply(changed)
         if self._may_serve:
             mesh.port.start()
@@ -138,7 +138,7 @@ class Proxy:
                 log.exception("a timer failed; timers keep running")
 
     async def _tick(self, now: float, *, sweep: bool) -> None:
-        if self.config.tls_due:
+        if self.config.tls_retry_pending:
             await self.apply(SidecarUpdate(version=self.config.version))
         self.roles.tick(now, sweep=sweep)
         if sweep:

@@ -43,7 +43,7 @@ class Roles:
         context.upstreams.block_if_revoked()
         for role in self._all:
             role.apply(changed)
-        if changed & {sections.LIMITS, sections.SHARES, sections.OUTSIDE}:
+        if changed & {sections.LIMITS, sections.SHARES, sections.EXTERNAL_SERVICES}:
             shares = [share for share in config.shares if share.worker == context.options.worker]
             for limiter in self._limiters():
                 limiter.share(shares)

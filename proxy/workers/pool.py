@@ -96,7 +96,7 @@ class WorkerPool:
         if self.stopping:
             worker.link.send(Drain(0.0))  # it started after the drain began
         try:
-            await worker.follow()
+            await worker.receive_messages()
         finally:
             worker.disconnect()
             del self.workers[worker.index]

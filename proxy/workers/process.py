@@ -68,7 +68,7 @@ class WorkerProcess:
         worker.link.send(Begin(public_fd, upstream_fds, own, log_level))
         return worker
 
-    async def follow(self) -> None:
+    async def receive_messages(self) -> None:
         """Receive the worker's messages until it ends."""
         try:
             while (message := await self.link.receive()) is not None:
@@ -77,7 +77,7 @@ class WorkerProcess:
             log.warning("replacing worker %d: %s", self.index, error)
 
     async def started(self) -> None:
-        """Wait until the process runs, or has ended. Call before :meth:`follow`."""
+        """Wait until the process runs, or has ended. Call before :meth:`receive_messages`."""
         try:
             await self.link.receive()
         except ProxyError as error:

@@ -9,7 +9,7 @@ import socket
 from collections.abc import Sequence
 
 from proxy.errors import PortUnavailable
-from proxy.listeners.kept_sockets import KeptSockets, shared_names
+from proxy.listeners.socket_store import SocketStore, shared_names
 from proxy.listeners.sockets import FIRST_PUBLIC_PORT, FIRST_UPSTREAM_PORT
 from proxy.roles.options import SidecarOptions
 from raftstate.model.address import LOOPBACK
@@ -19,7 +19,7 @@ from raftstate.model.sidecar import SidecarUpstream
 class WorkerSockets:
     """The sockets that the parent binds and its workers inherit."""
 
-    def __init__(self, kept: KeptSockets, workers: int) -> None:
+    def __init__(self, kept: SocketStore, workers: int) -> None:
         self.mesh: list[socket.socket] = []
         self.upstreams: dict[str, list[socket.socket]] = {}
         self._kept, self._workers = kept, workers

@@ -14,9 +14,9 @@ from collections.abc import AsyncIterator, Callable, Sequence
 import msgspec
 
 from proxy.config.configuration import Configuration
-from proxy.config.stream import follow_until
+from proxy.config.stream import apply_updates_until
 from proxy.errors import PortUnavailable, ProxyError
-from proxy.listeners.kept_sockets import KeptSockets
+from proxy.listeners.socket_store import SocketStore
 from proxy.net.tasks import Tasks
 from proxy.roles.options import BoundPorts, SidecarOptions, bind_admin
 from proxy.roles.report import ProxyReport
@@ -42,11 +42,11 @@ APPLY_TIMEOUT_S = 5.0
 class WorkerGroup:
     """A proxy of ``workers`` processes, with the interface of :class:`~proxy.runtime.proxy.Proxy`."""
 
-    def __init__(self, options: SidecarOptions, workers: int, sockets: KeptSockets | None = None) -> None:
+    def __init__(self, options: SidecarOptions, workers: int, sockets: SocketStore | None = None) -> None:
         """``sockets``: the listening sockets inherited from the previous process, and passed on to the next."""
         if not 1 <= workers <= MAX_WORKERS:
             raise ProxyError(f"workers must be from 1 to {MAX_WORKERS}, not {workers}")
-        self.sockets = sockets or KeptSockets()
+        self.sockets = sockets or SocketStore()
         self.config = Configuration()
         self._options = options
         self._tasks = Tasks("sidecar parent")
@@ -97,7 +97,7 @@ class WorkerGroup:
         self._running = True
         self._tasks.spawn(self._supervise())
         try:
-            await follow_until(self._closed, updates, self.apply, self._tasks, log)
+            await apply_updates_until(self._closed, updates, self.apply, self._tasks, log)
         finally:
             self._running = False
 

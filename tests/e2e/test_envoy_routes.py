@@ -125,7 +125,7 @@ def test_a_route_takes_the_same_requests(envoy: int) -> None:
         for number, match in enumerate(MATCHES)
         for asked in REQUESTS
         if takes(connection, number, asked)
-        is not Conditions(match).hold(
+        is not Conditions(match).matches(
             DecodedRequest(RequestView(asked.method, asked.target, headers_of(asked.fields)))
         )
     ]

@@ -146,10 +146,10 @@ async def test_what_a_stalled_stream_makes_the_sidecar_hold_is_counted() -> None
                 await stalled.write(b"x" * 50_000)  # nobody reads the answers
 
         flooding = asyncio.create_task(flood())
-        await until(lambda: memory.held > 100_000)
+        await until(lambda: memory.used > 100_000)
         flooding.cancel()
         stalled.cancel()
-        await until(lambda: memory.held == 0)
+        await until(lambda: memory.used == 0)
         with contextlib.suppress(asyncio.CancelledError):
             await flooding
 

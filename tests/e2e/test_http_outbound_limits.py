@@ -78,7 +78,11 @@ async def test_requests_wait_while_all_connections_that_may_be_are_in_use(mesh: 
     held.let(4)
     assert [status for ((status, _),) in await asyncio.gather(*asked)] == [200] * 4
     assert held.most == 2
-    assert (upstream.router.limits.pending, upstream.router.limits.slots_taken, upstream.router.limits.in_flight) == (
+    assert (
+        upstream.router.limits.pending,
+        upstream.router.limits.slots_in_use,
+        upstream.router.limits.in_flight,
+    ) == (
         0,
         0,
         0,
@@ -174,7 +178,11 @@ async def test_what_waits_for_a_connection_may_give_up_time_out_or_be_let_in(mes
     # Where there may be none, none is waited for.
     await client.route("backend", *endpoints, protocol="http", config={"limits": {"max_connections": 0}})
     assert (await ask(client, get()))[0][0] == 503
-    assert (upstream.router.limits.pending, upstream.router.limits.slots_taken, upstream.router.limits.in_flight) == (
+    assert (
+        upstream.router.limits.pending,
+        upstream.router.limits.slots_in_use,
+        upstream.router.limits.in_flight,
+    ) == (
         0,
         0,
         0,
@@ -221,15 +229,15 @@ async def test_heads_that_do_not_arrive_whole_count_in_the_memory_budget(mesh: M
     memory = client.sidecar.context.memory
     _, lost = await client.dial()
     lost.write(b"GET / HTTP/1.1\r\nHost: backend\r\nX-Slow: " + b"y" * 5000)
-    await until(lambda: memory.held > 5000)
+    await until(lambda: memory.used > 5000)
     assert re.search(r"(?m)^lictor_buffered_bytes 1\d{4}$", client.sidecar.metrics.render())
     await hang_up(lost)
-    await until(lambda: memory.held == 0)
+    await until(lambda: memory.used == 0)
     asked = asyncio.create_task(ask_for_head(client))
-    await until(lambda: memory.held > 5000)
+    await until(lambda: memory.used > 5000)
     answered.set()
     assert b"200 OK" in await asked
-    await until(lambda: memory.held == 0)
+    await until(lambda: memory.used == 0)
 
 
 async def ask_for_head(client: Member) -> bytes:

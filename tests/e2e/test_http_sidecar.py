@@ -8,7 +8,7 @@ import ssl
 
 import msgspec
 
-from proxy.identity.contexts import make_material
+from proxy.identity.contexts import build_material
 from raftstate.model.intention import HTTPMatch, Intention, Permission
 from tests.support.http_filter import App, Seen
 from tests.support.loops import with_mesh
@@ -142,7 +142,7 @@ async def test_a_foreign_peer_is_decided_request_by_request_too(mesh: Mesh) -> N
     """One TLS connection without mux, as Envoy makes them."""
     app = App()
     _, server = await pair(mesh, app)
-    material = make_material(mesh.ca.leaf("web", "web-9"), (mesh.ca.root_pem,))
+    material = build_material(mesh.ca.leaf("web", "web-9"), (mesh.ca.root_pem,))
     reader, writer = await asyncio.open_connection(
         "127.0.0.1", server.ports.public_port, ssl=material.client_for(mux=False, http2=False), server_hostname=""
     )

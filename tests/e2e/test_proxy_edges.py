@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from proxy.clusters import session_pool as pool
-from proxy.clusters.session_pool import ForeignChannel
+from proxy.clusters.session_pool import NonMuxChannel
 from proxy.errors import StreamClosed
 from proxy.mux import ALPN, frames
 from proxy.mux.core import MuxStream
@@ -126,7 +126,7 @@ async def test_a_slow_foreign_peer_makes_us_hold_little_though_much_had_waited_f
     loop = asyncio.get_running_loop()
     made: list[Narrow] = []
 
-    class Narrow(ForeignChannel):
+    class Narrow(NonMuxChannel):
         """Its kernel takes little."""
 
         def connection_made(self, transport: Any) -> None:
@@ -138,7 +138,7 @@ async def test_a_slow_foreign_peer_makes_us_hold_little_though_much_had_waited_f
             fd = self.transport._plain._fd  # type: ignore[attr-defined]
             with_socket(fd, lambda sock: sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size))
 
-    monkeypatch.setattr(pool, "ForeignChannel", Narrow)
+    monkeypatch.setattr(pool, "NonMuxChannel", Narrow)
     listener = socket.create_server(("127.0.0.1", 0))
     listener.setblocking(False)
     await client.route("backend", msgspec.structs.replace(server.endpoint, port=listener.getsockname()[1]))

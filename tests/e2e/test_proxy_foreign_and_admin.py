@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from proxy.channels.socket_channel import SocketChannel
-from proxy.identity.contexts import make_material
+from proxy.identity.contexts import build_material
 from proxy.net.poller import Poller
 from proxy.net.tls import TlsTransport
 from raftstate.model.certificates import Revocation
@@ -151,7 +151,7 @@ async def test_each_direction_of_a_foreign_peers_call_ends_by_itself(mesh: Mesh)
 
     _, server, _ = await mesh.pair(app)
     poller = Poller()
-    tls = make_material(mesh.ca.leaf("web", "web-9"), (mesh.ca.root_pem,)).client_for(mux=False, http2=False)
+    tls = build_material(mesh.ca.leaf("web", "web-9"), (mesh.ca.root_pem,)).client_for(mux=False, http2=False)
 
     async def call(line: bytes) -> Foreign:
         foreign = Foreign()

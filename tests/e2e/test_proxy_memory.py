@@ -82,10 +82,10 @@ async def test_what_all_slow_readers_together_make_us_hold_is_bounded(mesh: Mesh
         # The kernel must not take it all: this is about what we hold.
         writer.transport.pause_reading()  # type: ignore[attr-defined]
     await until(lambda: memory.overruns >= 3)
-    assert memory.held <= memory.limit + 512 * 1024
+    assert memory.used <= memory.limit + 512 * 1024
     for _, writer in slow:
         writer.transport.abort()
-    await until(lambda: memory.held == 0)
+    await until(lambda: memory.used == 0)
     assert await client.ask(b"now\n") == b"quick\n"
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from proxy.clusters import session_pool as pool
 from proxy.errors import ConnectFailed
-from proxy.identity.contexts import PeerProof, make_material, proof_of
+from proxy.identity.contexts import PeerProof, build_material, proof_of
 from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN
 from raftstate.model.sidecar import key_of
@@ -40,7 +40,7 @@ async def test_a_session_made_while_our_leaf_is_renewed_does_not_stay(
     sessions, config = client.sidecar.context.pool, client.sidecar.config
 
     def renew() -> None:
-        material = make_material(mesh.ca.leaf("web", "web-1"), (mesh.ca.root_pem,))
+        material = build_material(mesh.ca.leaf("web", "web-1"), (mesh.ca.root_pem,))
         sessions.use(material, mesh.ca.trust_domain, config.revoked)
 
     at_the_end_of_the_handshake(monkeypatch, pool, renew)

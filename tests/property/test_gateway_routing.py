@@ -159,7 +159,7 @@ def test_a_listeners_jwt_requirement_applies_to_rules_without_their_own() -> Non
         entries = with_routes(r={"Rules": each})
         entries["api-gateway", "edge"] = {"Listeners": [{"Name": "web", "Port": 80, **policy}]}
         table = routing(listener_plan(entries))
-        assert table.asks_tokens
+        assert table.requires_jwt
         return [[one.providers[0].name for one in take(table, f"/p{n}").jwt] for n in range(3)]
 
     assert required() == [["own"], [], []]

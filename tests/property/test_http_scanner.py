@@ -154,9 +154,9 @@ def requests_in(received: list[bytes]) -> list[object]:
     for piece in received:
         parser.feed(piece)
     return [
-        (one.head and described(one.head), b"".join(one.body), one.trailers, one.complete, bool(one.refusal))
+        (one.head and described(one.head), b"".join(one.body), one.trailers, one.complete, bool(one.rejection))
         for one in parser.messages
-    ] + [parser.stopped, parser.begun, parser.held and bytes(parser.held)]
+    ] + [parser.stopped, parser.head_started, parser.after_upgrade and bytes(parser.after_upgrade)]
 
 
 def test_pipelined_requests_are_the_same_whether_scanned_or_not() -> None:
@@ -177,7 +177,7 @@ class Client:
         self.output, self.outcome = b"", ""
 
     def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
-        head.dated = True
+        head.has_date = True
         return True
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:

@@ -109,7 +109,7 @@ class Taker:
         assert stream is not None
         return [
             bytes(self.sink.got), self.error, b"".join(core.out), core.out_bytes, sorted(core.streams), stream.closed,
-            (core.memory.held, core.memory.growth_left, core.memory.overruns, core.growth.left),
+            (core.memory.used, core.memory.growth_left, core.memory.overruns, core.growth.left),
         ]  # fmt: skip
 
 
@@ -161,16 +161,16 @@ def test_what_a_stream_counts_by_itself_is_what_its_window_would_count(steps: li
             stream.pause_reading()
             twin.pause()
         elif action == "resume":
-            wanted = 0 if twin.taking else twin.resume()
+            wanted = 0 if twin.reading else twin.resume()
             stream.resume_reading()
         elif action == "data" and not stream.closed and size <= twin.left:
             wanted = twin.received(size)
             taker.receive(frames.header(frames.DATA, 1, size) + b"d" * size)
         if stream.closed:
-            assert memory.over
+            assert memory.is_exceeded
             return
         granted = b"".join(taker.core.take_output())
         assert granted == (frames.window(1, wanted) if wanted else b"")
-        assert (taker.core.memory.held, taker.core.memory.growth_left) == (memory.held, memory.growth_left)
+        assert (taker.core.memory.used, taker.core.memory.growth_left) == (memory.used, memory.growth_left)
     if not stream.closed:
         assert taker.overrun() == f"peer sent {MAX_WINDOW_BYTES + 1 - twin.left} bytes beyond the stream's window"

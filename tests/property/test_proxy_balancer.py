@@ -12,7 +12,7 @@ from proxy.clusters.balancer import (
     POLICIES,
     RANDOM,
     ROUND_ROBIN,
-    SILENCES_TO_EJECT,
+    TIMEOUTS_TO_EJECT,
     Balancer,
     BalancerOptions,
     RetryBudget,
@@ -114,20 +114,20 @@ def test_requests_that_are_not_answered_eject_only_when_none_is_for_a_while() ->
     made = balancer(*endpoints(2))
     one, other = made.instances.values()
     for _ in range(3):
-        assert not any(made.silent(one, 0.0) for _ in range(SILENCES_TO_EJECT - 1))
-        made.answered(one, 500, 0.0)  # it speaks
-    assert [made.silent(one, 0.0) for _ in range(SILENCES_TO_EJECT)][-1]
+        assert not any(made.timed_out(one, 0.0) for _ in range(TIMEOUTS_TO_EJECT - 1))
+        made.responded(one, 500, 0.0)  # it speaks
+    assert [made.timed_out(one, 0.0) for _ in range(TIMEOUTS_TO_EJECT)][-1]
     assert set(picks(made, 50, now=0.5)) == {other.key.instance}
     assert len(picks(made, 50, now=1.5)) == 2
     judged = balancer(*endpoints(2), passive_health_check=True, failures_to_eject=2)
     bad = next(iter(judged.instances.values()))
-    assert [judged.silent(bad, 0.0), judged.answered(bad, 500, 0.0)] == [False, True], "as an answer of 504"
+    assert [judged.timed_out(bad, 0.0), judged.responded(bad, 500, 0.0)] == [False, True], "as an answer of 504"
 
 
 def test_where_all_are_ejected_for_their_answers_none_gets_the_load_of_all() -> None:
     made = balancer(*endpoints(4), passive_health_check=True, base_ejection_s=30.0)
     for number, instance in enumerate(made.instances.values()):
-        assert made.answered(instance, 500, number)
+        assert made.responded(instance, 500, number)
     assert min(picks(made, 400, now=5.0).values()) > 50, "they take connections, and may answer again"
     refusing = next(iter(made.instances.values()))
     made.refused(refusing, 5.0)
@@ -151,8 +151,8 @@ def test_panic_ignores_ejections_too_but_not_who_refuses_us() -> None:
 def test_what_was_under_way_when_an_instance_was_ejected_does_not_eject_it_again() -> None:
     made = balancer(*endpoints(2), passive_health_check=True, failures_to_eject=3, base_ejection_s=10.0)
     bad = next(iter(made.instances.values()))
-    assert [made.answered(bad, 500, 0.0) for _ in range(12)] == [False, False, True] + [False] * 9
-    assert [made.answered(bad, 500, 20.0) for _ in range(3)] == [False, False, True]
+    assert [made.responded(bad, 500, 0.0) for _ in range(12)] == [False, False, True] + [False] * 9
+    assert [made.responded(bad, 500, 20.0) for _ in range(3)] == [False, False, True]
 
 
 def test_refused_is_avoided_for_a_moment() -> None:
@@ -181,11 +181,11 @@ def test_locality_is_a_preference() -> None:
 
 
 def test_retry_budget_bounds_retries() -> None:
-    budget = RetryBudget(share=0.2, floor_per_s=0.0, most=10.0)
-    assert sum(budget.take(1.0) for _ in range(100)) == 10
+    budget = RetryBudget(share=0.2, floor_per_s=0.0, max_tokens=10.0)
+    assert sum(budget.try_acquire(1.0) for _ in range(100)) == 10
     for _ in range(50):
-        budget.connection()
-    assert sum(budget.take(1.0) for _ in range(100)) in (9, 10)
+        budget.record_first_attempt()
+    assert sum(budget.try_acquire(1.0) for _ in range(100)) in (9, 10)
 
 
 def test_answers_of_500_and_above_in_a_row_leave_an_instance_out() -> None:
@@ -194,17 +194,17 @@ def test_answers_of_500_and_above_in_a_row_leave_an_instance_out() -> None:
     )
     bad = next(iter(made.instances.values()))
     for status in (500, 503, 200, 500, 503):
-        assert not made.answered(bad, status, 0.0)
+        assert not made.responded(bad, status, 0.0)
         made.succeeded(bad)  # it goes on taking connections, which says nothing of its answers
-    assert made.answered(bad, 502, 0.0)
+    assert made.responded(bad, 502, 0.0)
     assert bad.key.instance not in picks(made, 200, now=9.9)
     assert bad.key.instance in picks(made, 200, now=10.0)
     for _ in range(2):
-        made.answered(bad, 500, 10.0)
-    assert made.answered(bad, 500, 10.0)
+        made.responded(bad, 500, 10.0)
+    assert made.responded(bad, 500, 10.0)
     assert bad.ejected_until == 30.0, "twice as long the second time"
     for _ in range(3):
-        made.answered(bad, 500, 400.0)
+        made.responded(bad, 500, 400.0)
     assert bad.ejected_until == 410.0, "it was well for so long that it begins anew"
 
 
@@ -213,7 +213,7 @@ def test_no_more_than_a_share_of_the_instances_is_left_out_but_one_always_may_be
     made = balancer(
         *endpoints(count), passive_health_check=True, base_ejection_s=10.0, ejected_share_max=percent / 100
     )
-    ejected = sum(made.answered(instance, 500, 0.0) for instance in made.instances.values())
+    ejected = sum(made.responded(instance, 500, 0.0) for instance in made.instances.values())
     assert ejected >= 1
     assert ejected <= max(1, percent / 100 * count + 1)
     if percent == 100:
@@ -222,11 +222,11 @@ def test_no_more_than_a_share_of_the_instances_is_left_out_but_one_always_may_be
 
 def test_ejections_are_enforced_for_a_share_and_end_at_intervals() -> None:
     made = balancer(*endpoints(1000), passive_health_check=True, enforced_share=0.3)
-    enforced = sum(made.answered(instance, 500, 0.0) for instance in made.instances.values())
+    enforced = sum(made.responded(instance, 500, 0.0) for instance in made.instances.values())
     assert 230 < enforced < 370
     made = balancer(*endpoints(2), passive_health_check=True, base_ejection_s=7.0, interval_s=10.0)
     one = next(iter(made.instances.values()))
-    made.answered(one, 500, 1.0)
+    made.responded(one, 500, 1.0)
     assert one.ejected_until == 10.0
 
 
@@ -235,15 +235,15 @@ def test_an_instance_that_answers_with_server_errors_only_is_left_out_by_default
     bad, good = made.instances.values()
     for _ in range(2):  # one good answer among four bad ones is no reason
         for status in (500, 503, 500, 502, 200):
-            assert not made.answered(bad, status, 0.0)
-    assert [made.answered(bad, 503, 0.0) for _ in range(5)] == [False] * 4 + [True]
+            assert not made.responded(bad, status, 0.0)
+    assert [made.responded(bad, 503, 0.0) for _ in range(5)] == [False] * 4 + [True]
     made.succeeded(bad)  # a connection that it accepts shows nothing
     assert set(picks(made, 20, 29.0)) == {good.key.instance}
     assert len(picks(made, 50, 31.0)) == 2
     for _ in range(5):
-        made.answered(bad, 500, 31.0)
+        made.responded(bad, 500, 31.0)
     assert set(picks(made, 20, 90.0)) == {good.key.instance}, "longer each time"
-    assert not any(made.answered(good, 500, 90.0) for _ in range(20)), "the other one stays"
+    assert not any(made.responded(good, 500, 90.0) for _ in range(20)), "the other one stays"
     made.failed(good, 90.0)
     assert made.pick(90.5) is not None
 
@@ -252,5 +252,5 @@ def test_a_single_instance_is_used_whatever_it_answers() -> None:
     made = balancer(*endpoints(1))
     (only,) = made.instances.values()
     for _ in range(20):
-        made.answered(only, 500, 0.0)
+        made.responded(only, 500, 0.0)
     assert made.pick(1.0) is only

@@ -234,7 +234,7 @@ def test_streams_carry_everything_in_order_whatever_happens(steps: list[tuple[st
             assert not sender.paused
         assert client.stream is not None
         assert client.stream.closed == (client in ended and server in ended)
-    assert (wire.client.memory.held, wire.server.memory.held) == (0, 0)
+    assert (wire.client.memory.used, wire.server.memory.used) == (0, 0)
 
 
 def test_paused_stream_holds_no_more_than_its_window() -> None:
@@ -249,8 +249,8 @@ def test_paused_stream_holds_no_more_than_its_window() -> None:
         slow.stream.write(bytes(50_000))
         wire.settle()
     assert len(wire.servers[0].got) <= INITIAL_WINDOW_BYTES
-    assert 0 < wire.server.memory.held <= INITIAL_WINDOW_BYTES
-    assert wire.client.memory.held >= 1
+    assert 0 < wire.server.memory.used <= INITIAL_WINDOW_BYTES
+    assert wire.client.memory.used >= 1
     quick.stream.write(b"still moving")
     wire.settle()
     assert bytes(wire.servers[1].got) == b"still moving"
@@ -268,7 +268,7 @@ def test_streams_beyond_the_memory_of_the_process_are_dropped_and_its_budget_com
         assert side.stream is not None
         side.stream.write(bytes(INITIAL_WINDOW_BYTES))
         wire.settle()
-    assert wire.server.memory.held <= wire.server.memory.limit
+    assert wire.server.memory.used <= wire.server.memory.limit
     dropped = [side for side in sides if side.error is not None]
     assert len(dropped) == wire.server.memory.overruns == 3
     late = wire.open()
@@ -278,7 +278,7 @@ def test_streams_beyond_the_memory_of_the_process_are_dropped_and_its_budget_com
         assert side.stream is not None
         side.stream.abort()
     wire.settle()
-    assert (wire.server.memory.held, wire.client.memory.held) == (0, 0)
+    assert (wire.server.memory.used, wire.client.memory.used) == (0, 0)
     assert wire.server.memory.growth_left == wire.client.memory.growth_left
 
 

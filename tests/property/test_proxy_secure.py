@@ -9,7 +9,7 @@ import ssl
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from proxy.identity.contexts import make_material
+from proxy.identity.contexts import build_material
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tls import RECORD_BYTES, TlsTransport
@@ -18,7 +18,7 @@ from tests.support.tls_peers import context
 
 CA = TestCA()
 PEER = context(CA.leaf("backend", "backend-1"), CA.root_pem, server=True)
-OURS = make_material(CA.leaf("web", "web-1"), (CA.root_pem,)).client_for(mux=False, http2=False)
+OURS = build_material(CA.leaf("web", "web-1"), (CA.root_pem,)).client_for(mux=False, http2=False)
 
 
 class Recorder(TransportProtocol):

@@ -143,7 +143,7 @@ async def staged(direction: str, decision: Decision = ALLOWED, **options: Any) -
         if decision is ALLOWED:
             link = Http2UpstreamConnection(
                 linger_s=0.01,
-                settings_timeout_s=http.greeting_timeout_s,
+                settings_timeout_s=http.settings_timeout_s,
                 on_end=lambda link, error: fleet.links.clear(),
             )
             fleet.links["a"], fleet.ends["a"] = link, far
@@ -154,8 +154,8 @@ async def staged(direction: str, decision: Decision = ALLOWED, **options: Any) -
     try:
         yield victim
     finally:
-        connection.cut()
-        assert side.memory.held == 0
+        connection.terminate()
+        assert side.memory.used == 0
         assert victim.under_way == 0
         await side.close()
 

@@ -268,7 +268,7 @@ SHORT_S = 0.03
 @both
 @pytest.mark.parametrize("said", [PREFACE[:5], PREFACE, PREFACE + SETTINGS, PREFACE + SETTINGS + OPEN])
 async def test_a_client_that_does_not_take_our_settings_is_cut_off(direction: str, said: bytes) -> None:
-    async with staged(direction, greeting_timeout_s=SHORT_S) as v:
+    async with staged(direction, settings_timeout_s=SHORT_S) as v:
         v.send(said)
         await until(lambda: v.client.over)
         assert v.client.codes == [E.SETTINGS_TIMEOUT]
@@ -277,7 +277,7 @@ async def test_a_client_that_does_not_take_our_settings_is_cut_off(direction: st
 @both
 @pytest.mark.parametrize("said", [b"", SETTINGS[:5], SETTINGS, SETTINGS + ANSWER])
 async def test_a_server_that_says_no_settings_or_does_not_take_ours_is_cut_off(direction: str, said: bytes) -> None:
-    async with staged(direction, greeting_timeout_s=SHORT_S) as v:
+    async with staged(direction, settings_timeout_s=SHORT_S) as v:
         v.send(PREFACE + SETTINGS + ACK + ASKED_ALL)
         await turns()
         v.far.peer.write(said)
@@ -290,7 +290,7 @@ async def test_a_server_that_says_no_settings_or_does_not_take_ours_is_cut_off(d
 
 @both
 async def test_who_greets_is_waited_for_no_longer(direction: str) -> None:
-    async with staged(direction, greeting_timeout_s=SHORT_S) as v:
+    async with staged(direction, settings_timeout_s=SHORT_S) as v:
         awaited = []
         for said in (b"", PREFACE + SETTINGS, ACK):
             v.send(said)

@@ -128,13 +128,13 @@ async def test_a_header_list_that_unfolds(direction: str) -> None:
         assert v.client.resets == [(at, ErrorCodes.ENHANCE_YOUR_CALM)]
         assert v.far.frames[1] == 2
         assert v.connection._endpoint.core._decoder._block == b""
-        held = v.side.memory.held
+        held = v.side.memory.used
         for n in range(2 * v.side.options.resets_max):
             v.send(frame(1, 4, at + 2 + 2 * n, ASKED + b"\xbf" * 100))
         assert v.client.aborted
         assert v.client.codes == [ErrorCodes.ENHANCE_YOUR_CALM]
         assert v.far.frames[1] == 2
-        assert v.side.memory.held <= held
+        assert v.side.memory.used <= held
 
 
 @both
@@ -191,4 +191,4 @@ async def test_what_asks_for_nothing_is_not_answered_and_not_kept(direction: str
         assert (v.client.bytes, v.far.bytes) == (sent, passed)
         assert not v.client.over
         assert v.connection._endpoint.core._streams == {}
-        assert v.side.memory.held == 0
+        assert v.side.memory.used == 0

@@ -33,7 +33,7 @@ async def test_data_in_very_small_pieces(direction: str, size: int) -> None:
         assert exchange.replay is not None
         assert len(exchange.replay.parts) <= 8
         assert v.client.bytes - sent <= 64, "no answer but a window or two"
-        assert v.side.memory.held <= STREAM_WINDOW_BYTES + 1024
+        assert v.side.memory.used <= STREAM_WINDOW_BYTES + 1024
 
 
 @both
@@ -43,7 +43,7 @@ async def test_data_beyond_a_window_of_which_nothing_was_given_back(direction: s
         v.far.peer.write(frame(4, 0, 0, struct.pack(">HL", 4, 0)))
         v.send(frame(0, 0, v._next - 2, bytes(16384)) * 100)
         assert v.client.codes == [ErrorCodes.FLOW_CONTROL_ERROR]
-        assert v.side.memory.held == 0
+        assert v.side.memory.used == 0
 
 
 @both
@@ -91,7 +91,7 @@ async def test_a_client_that_takes_nothing_of_what_it_asks_for(direction: str) -
             v.far.peer.write(frame(1, 4, stream_id, b"\x88"))
             for _ in range(STREAM_WINDOW_BYTES // 16384):
                 v.far.peer.write(frame(0, 0, stream_id, bytes(16384)))
-            peak = max(peak, budget.held)
+            peak = max(peak, budget.used)
         assert 500_000 < peak <= 1_000_000
         assert v.under_way <= 1_000_000 // 16384 + 1
         assert v.client.frames[0] == 0

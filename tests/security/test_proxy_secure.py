@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from proxy.identity.contexts import make_material, proof_of
+from proxy.identity.contexts import build_material, proof_of
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tcp import numeric
@@ -24,7 +24,7 @@ from tests.support.tls_peers import context
 
 CA = TestCA()
 PEER = context(CA.leaf("backend", "backend-1"), CA.root_pem, server=True)
-OURS = make_material(CA.leaf("web", "web-1"), (CA.root_pem,)).client_for(mux=False, http2=False)
+OURS = build_material(CA.leaf("web", "web-1"), (CA.root_pem,)).client_for(mux=False, http2=False)
 
 
 class Recorder(TransportProtocol):

@@ -87,7 +87,7 @@ def told_by_us(event: Event) -> tuple[Any, ...]:
     if isinstance(event, ResponseReceived):
         return "response", at, as_h2_reports(event.fields), event.end
     if isinstance(event, DataReceived):
-        return "data", at, event.data, event.flow, event.end
+        return "data", at, event.data, event.flow_bytes, event.end
     if isinstance(event, TrailersReceived):
         return "trailers", at, as_h2_reports(event.fields)
     if isinstance(event, StreamReset):
@@ -227,9 +227,9 @@ class Pair:
             except H2Error:
                 room, state = -1, "CLOSED"
             if state in ("CLOSED", "HALF_CLOSED_LOCAL"):
-                assert self.ours.room(at) == -1
+                assert self.ours.sendable_bytes(at) == -1
             else:
-                assert self.ours.room(at) == max(0, min(room, self.theirs.max_outbound_frame_size))
+                assert self.ours.sendable_bytes(at) == max(0, min(room, self.theirs.max_outbound_frame_size))
 
     def block(self, fields: list[tuple[bytes, bytes]]) -> bytes:
         return self.encoder.encode(fields, huffman=len(fields) % 2 == 0)
@@ -261,7 +261,7 @@ class Pair:
         self.compare()
 
     def send(self, at: int, size: int, *, end: bool) -> None:
-        room = self.ours.room(at)
+        room = self.ours.sendable_bytes(at)
         if room < 0:
             assert not self.ours.send_data(at, b"", end=end)
             return
@@ -283,6 +283,6 @@ class Pair:
     def give_back(self, at: int, size: int) -> None:
         if at % 2 == 0 or at > max(self.theirs.highest_inbound_stream_id, self.theirs.highest_outbound_stream_id):
             return
-        self.ours.give_back(at, size)
+        self.ours.acknowledge_data(at, size)
         self.theirs.acknowledge_received_data(size, at)
         self.compare()

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from proxy.authz import Decision, Policy, Request, compile_policy
-from proxy.channels.socket_channel import SocketChannel, as_protocol, dial_by
+from proxy.channels.socket_channel import SocketChannel, as_protocol, dial_with_poller
 from proxy.http.counters import HttpCounters
 from proxy.http.options import HttpOptions
 from proxy.net.channel import Channel
@@ -160,7 +160,7 @@ async def rig(app: App | None = None, policy: Policy = ALLOW_ALL, **options: Any
         made = SocketChannel()
         dialed.append(made)
         made.peer = peer
-        await dial_by(poller, made, "127.0.0.1", app.port)
+        await dial_with_poller(poller, made, "127.0.0.1", app.port)
         return made
 
     stats = HttpCounters()

@@ -22,7 +22,7 @@ from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckRe
 from node.agent.checks.tail import Tail
 from node.agent.definitions import CheckDefinition
 from node.host.datagrams import connected_datagrams
-from proxy.net.reachable import try_port
+from proxy.net.reachable import probe_port
 from raftstate.model.catalog import CRITICAL, PASSING, WARNING
 from raftstate.model.durations import format_duration
 
@@ -70,7 +70,7 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> 
             async with connected(resolve, host, port, tls_context(definition), definition.tls_server_name):
                 pass
         else:
-            await connect_first(resolve, host, lambda item: try_port(item, port))
+            await connect_first(resolve, host, lambda item: probe_port(item, port))
         return CheckResult(PASSING, f"TCP connect {definition.tcp}: Success")
 
     return probe

@@ -11,10 +11,10 @@ from typing import Any
 from proxy.clusters.external.host import Connected
 from proxy.logs.limited_log import LimitedLog
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
-from proxy.net.reachable import try_port
+from proxy.net.reachable import probe_port
+from proxy.net.resolver import NameNotFound, resolve_with_ttl
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric
-from proxy.net.timed_names import NameNotFound, resolve_for
 from raftstate.model.internal_address import Ip, internal_address_kind
 
 log = logging.getLogger("lictor.proxy.outside")
@@ -76,7 +76,7 @@ class HostAddresses:
 
     async def probe(self) -> None:
         """Check that a known address accepts connections. Raises OSError; has no timeout."""
-        attempts = (try_port(str(address[0]), self.port) for _, address in interleave(self.known))
+        attempts = (probe_port(str(address[0]), self.port) for _, address in interleave(self.known))
         await race(attempts, ATTEMPT_DELAY_S, lambda _: None)
 
     def moved_check(self, connected: Connected) -> Callable[[], bool]:
@@ -96,7 +96,7 @@ class HostAddresses:
         """Query DNS, and return the error if there is one. Cached addresses are kept only if DNS is unreachable."""
         ttl_s = 0.0
         try:
-            found, ttl_s = await resolve_for(self.host, self.port)
+            found, ttl_s = await resolve_with_ttl(self.host, self.port)
             self.known = self._external_only(found)
         except (NameNotFound, InternalAddress) as error:
             self.known = []

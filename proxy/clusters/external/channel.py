@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from proxy.channels.peer_channel import ForeignChannel
+from proxy.channels.peer_channel import NonMuxChannel
 from proxy.net.channel import READ_LIMIT_BYTES
 
 
-class ExternalChannel(ForeignChannel):
+class ExternalChannel(NonMuxChannel):
     """A connection that all callers share. It is in ``opened`` for as long as it is open."""
 
     def __init__(self, opened: set[ExternalChannel]) -> None:

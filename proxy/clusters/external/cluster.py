@@ -110,7 +110,7 @@ class ExternalCluster(Cluster):
         self._closed = True
         self._spares.clear()
         for channel in list(self._channels):
-            channel.cut("the gateway no longer serves this external service")
+            channel.terminate("the gateway no longer serves this external service")
             channel.transport.abort()  # one that is closing may wait for a server that reads nothing
 
 

@@ -9,7 +9,7 @@ from typing import Any
 
 from proxy.identity.certificate_files import file_stamp, no_password
 from proxy.net.hello import bytes_wanted
-from proxy.net.tls_client import tls_client_context, untrusting_context
+from proxy.net.tls_client import context_without_cas, tls_client_context
 from raftstate.model.external import ExternalTls
 from raftstate.model.plan import HTTP_PROTOCOLS
 
@@ -38,7 +38,7 @@ def file_stamps(tls: ExternalTls) -> tuple[object, ...]:
 def client_context(tls: ExternalTls, protocols: tuple[str, ...]) -> ssl.SSLContext:
     """Return the context for connections. Blocks while it reads files, perhaps all system CAs. Raises
     :class:`TlsConfigError`."""
-    context = untrusting_context() if tls.ca_file else tls_client_context()
+    context = context_without_cas() if tls.ca_file else tls_client_context()
     if tls.ca_file:
         try:
             context.load_verify_locations(cafile=tls.ca_file)
@@ -149,7 +149,7 @@ def sni_of(hello: bytes) -> str | None:
 
 def unverified_context() -> ssl.SSLContext:
     """Return a context that accepts any certificate, only to inspect one that was rejected."""
-    context = untrusting_context()
+    context = context_without_cas()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     return context

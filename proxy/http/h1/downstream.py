@@ -13,7 +13,7 @@ from proxy.http.body import BodyTransform, transformed_piece
 from proxy.http.client import Client
 from proxy.http.errors import BadRequest, OutOfMemoryBudget, describe_failure, timeout_reply
 from proxy.http.exchange import Exchange
-from proxy.http.h1.head import Http1Response, add_host, asks_for_login, local_response, trailer_lines
+from proxy.http.h1.head import Http1Response, add_host, local_response, requests_connection_auth, trailer_lines
 from proxy.http.h1.parser import Message
 from proxy.http.h1.request_reader import RequestReader
 from proxy.http.h1.transformed_response import TransformedResponse
@@ -23,7 +23,7 @@ from proxy.http.manager import ConnectionManager
 from proxy.http.pipeline import Pause, Pipeline
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
 from proxy.message.headers import headers_of
-from proxy.message.local_reply import CUT, HEADERS_TIMEOUT, OUT_OF_MEMORY, LocalReply
+from proxy.message.local_reply import ABORTED, HEADERS_TIMEOUT, OUT_OF_MEMORY, LocalReply
 from proxy.net.channel import Data
 
 _CHUNKED: Final = headers_of([(b"transfer-encoding", b"chunked")])
@@ -44,7 +44,7 @@ class Http1Connection(RequestReader):
         self._replay_bytes_max = replay_bytes_max
         self._server: UpstreamConnection | None = None
         """The connection on which the active request is sent."""
-        self._login = False
+        self._connection_auth = False
         """Whether the client uses connection-based authentication, such as NTLM. Its upstream connection is then
         never shared, and the two end together."""
         self._silent = False
@@ -94,7 +94,7 @@ class Http1Connection(RequestReader):
         if reply is None:
             return 0
         if exchange.status:
-            self.cut(StreamClosed(reply.message))
+            self.terminate(StreamClosed(reply.message))
         else:
             self._drop_server()
             self._reply(reply)
@@ -124,10 +124,10 @@ class Http1Connection(RequestReader):
             return 0
         return channel.received + channel.sent - channel.transport.get_write_buffer_size()
 
-    def cut(self, error: Exception | None = None) -> None:
+    def terminate(self, error: Exception | None = None) -> None:
         """Drop both connections immediately, with everything in flight."""
         if not self._done:
-            self._record_end(0, CUT)
+            self._record_end(0, ABORTED)
             self._channel.abort(error)
             self._finish()
 
@@ -144,7 +144,7 @@ class Http1Connection(RequestReader):
         if not self._tunnelled or timeouts is None:
             super().expire()
         elif timeouts.expired(self._now()) != NOT_EXPIRED:
-            self.cut(StreamClosed(f"idle timeout after {timeouts.idle_s:g} s"))
+            self.terminate(StreamClosed(f"idle timeout after {timeouts.idle_s:g} s"))
         else:
             self._arm(timeouts)
 
@@ -152,7 +152,7 @@ class Http1Connection(RequestReader):
 
     def abort(self, error: Exception | None = None) -> None:
         """Handle the loss of the client's connection."""
-        self._record_end(0, CUT)
+        self._record_end(0, ABORTED)
         self._finish()
 
     def pause_reading(self) -> None:
@@ -178,7 +178,7 @@ class Http1Connection(RequestReader):
                 add_host(head, self._options.service)
             exchange.receive(head)
         pipeline = self._pipeline = self._select_pipeline(exchange)
-        if message.refusal is not None:
+        if message.rejection is not None:
             self._reject(message)
             return
         verdict = pipeline.on_request(exchange)
@@ -250,11 +250,11 @@ class Http1Connection(RequestReader):
         server, exchange = self._server, self._exchange
         if server is not None and exchange is not None and exchange.request_transform is not None:
             self._transform_body(message, exchange.request_transform)
-        if message.refusal is not None:
+        if message.rejection is not None:
             responding = server is not None and server.head is not None
             self._drop_server()
             if responding:
-                self.cut()
+                self.terminate()
             else:
                 self._reject(message)
             return
@@ -276,7 +276,7 @@ class Http1Connection(RequestReader):
         try:
             output = transformed_piece(transform, b"".join(message.body), end=message.complete and not message.sent)
         except BadRequest as error:
-            message.refusal = error
+            message.rejection = error
             return
         message.body.clear()
         if output:
@@ -315,11 +315,11 @@ class Http1Connection(RequestReader):
 
     def _reject(self, message: Message) -> None:
         """Reply to a malformed request, and close."""
-        refusal = message.refusal
-        assert refusal is not None
-        if refusal.reason is OUT_OF_MEMORY:
-            self._manager.burst_log.warning(f"{self._options.service!r}: rejected a request: {refusal}")
-        self._reply(refusal.reply(), close=True)
+        rejection = message.rejection
+        assert rejection is not None
+        if rejection.reason is OUT_OF_MEMORY:
+            self._manager.burst_log.warning(f"{self._options.service!r}: rejected a request: {rejection}")
+        self._reply(rejection.reply(), close=True)
 
     # Timeouts
 
@@ -343,7 +343,7 @@ class Http1Connection(RequestReader):
         timeouts = exchange.timeouts
         expired = timeouts.expired(self._now()) if timeouts is not None else NOT_EXPIRED
         if exchange.status and (self._silent or expired != NOT_EXPIRED):
-            self.cut()
+            self.terminate()
         elif timeouts is None:
             self.deadline = NEVER
         elif expired == NOT_EXPIRED:
@@ -366,7 +366,7 @@ class Http1Connection(RequestReader):
         if server is not None and self._request_sent and server.end_requests() and server.head is not None:
             # A client that is gone and not just silent resets the connection, but only when the app sends something.
             self._silent = True
-            self.deadline = min(self.deadline, self._after(self._options.silence_s))
+            self.deadline = min(self.deadline, self._after(self._options.half_close_timeout_s))
             self._manager.note_deadline(self.deadline)
 
     # ResponseHandler: called by the upstream connection
@@ -411,10 +411,10 @@ class Http1Connection(RequestReader):
             server.close()
             self._server = None
         keep_client = server.keep_client  # another request may use the connection in a moment
-        logs_in, status = message.head is not None and message.head.logs_in, head.status
-        if self._login or logs_in or status == 401 or status == 407:
-            self._login = self._login or logs_in or asks_for_login(head)
-            keep_client = keep_client and not (self._login and self._server is None)
+        connection_auth, status = message.head is not None and message.head.connection_auth, head.status
+        if self._connection_auth or connection_auth or status == 401 or status == 407:
+            self._connection_auth = self._connection_auth or connection_auth or requests_connection_auth(head)
+            keep_client = keep_client and not (self._connection_auth and self._server is None)
         self._release_server(server, status)
         self._close_exchange()
         idle_s = self._options.idle_timeout_s
@@ -422,7 +422,7 @@ class Http1Connection(RequestReader):
         if not message.complete or not keep_client:
             self._close()
             return
-        if self._parser.held is not None:
+        if self._parser.after_upgrade is not None:
             self._parser.resume()
         self._advance()
 
@@ -438,7 +438,7 @@ class Http1Connection(RequestReader):
         if exchange.timeouts is not None:
             exchange.timeouts.upgraded()
             self._arm(exchange.timeouts)
-        early = [*message.body, self._parser.held or b"", *self._backlog]
+        early = [*message.body, self._parser.after_upgrade or b"", *self._backlog]
         self._backlog.clear()
         on_activity = self._note_activity if self.deadline != NEVER else None
         Tunnel(self._channel, server.channel, self._tunnel_ended, on_activity)
@@ -463,12 +463,14 @@ class Http1Connection(RequestReader):
         self._server_full = False
         message = self._active
         if message is None:
-            if self._login:
+            if self._connection_auth:
                 self._close()
             else:
                 self._settle()
-        elif server.head is not None or (self._login and server.request_count > 1 and not server.response_began):
-            self.cut(error)
+        elif server.head is not None or (
+            self._connection_auth and server.request_count > 1 and not server.response_began
+        ):
+            self.terminate(error)
         elif isinstance(error, OutOfMemoryBudget):
             self._manager.burst_log.warning(f"{self._options.service!r}: {error}")
             self._reply(error.reply())
@@ -511,7 +513,7 @@ class Http1Connection(RequestReader):
         self._channel.write(response.wire(extra=extra, body=b"" if exchange.method == b"HEAD" else body))
         if close:
             self._close()
-        elif self._parser.held is not None and not self._done:
+        elif self._parser.after_upgrade is not None and not self._done:
             self._parser.resume()
 
     def _record_end(self, status: int, origin: str) -> None:
@@ -538,7 +540,7 @@ class Http1Connection(RequestReader):
     def _finish(self) -> None:
         if self._done:
             return
-        self._record_end(0, CUT)
+        self._record_end(0, ABORTED)
         super()._finish()
         self._close_exchange()
         self._manager.connections.discard(self)

@@ -26,12 +26,12 @@ CODING: Final = 5
 UPGRADE: Final = 6
 EXPECT: Final = 7
 DATE: Final = 8
-LOGIN: Final = 9
+AUTHORIZATION: Final = 9
 KINDS: Final = {
     b"host": HOST, b"connection": CONNECTION, b"content-length": LENGTH, b"transfer-encoding": CODING,
     b"upgrade": UPGRADE, b"expect": EXPECT, b"keep-alive": DROP, b"proxy-connection": DROP, b"te": DROP,
-    b"http2-settings": DROP, CLIENT_CERT: DROP, b"date": DATE, b"authorization": LOGIN,
-    b"proxy-authorization": LOGIN,
+    b"http2-settings": DROP, CLIENT_CERT: DROP, b"date": DATE, b"authorization": AUTHORIZATION,
+    b"proxy-authorization": AUTHORIZATION,
 }  # fmt: skip
 """The headers that affect the proxy, or that it does not forward."""
 _NOT_BY_CONNECTION: Final = frozenset(
@@ -62,7 +62,7 @@ _STATUS_DIGITS: Final = {status.value: b"%d" % status.value for status in HTTPSt
 _BLANKS: Final = (b" ", b"\t")
 LENGTH_DIGITS_MAX: Final = 20
 """The length of a 64-bit number. Python refuses to parse numbers with thousands of digits."""
-_LOGIN_OF_CONNECTION: Final = re.compile(rb"(?:^|,)[ \t]*(?:NTLM|Negotiate|Nego2|Kerberos)(?![^ \t,])", re.IGNORECASE)
+_CONNECTION_AUTH: Final = re.compile(rb"(?:^|,)[ \t]*(?:NTLM|Negotiate|Nego2|Kerberos)(?![^ \t,])", re.IGNORECASE)
 """Connection-based authentication schemes. The login would also apply to the connection's next user."""
 
 _kinds_by_spelling: Final[dict[bytes, int]] = {}
@@ -82,11 +82,11 @@ def _kind_of(name: bytes) -> int:
     return kind
 
 
-def is_connection_login(value: bytes) -> bool:
+def is_connection_auth(value: bytes) -> bool:
     """Whether credentials or challenges use an authentication scheme that holds for the whole connection."""
     if ord(",") not in value:
-        return _LOGIN_OF_CONNECTION.match(value) is not None  # searching a long token would take microseconds
-    return _LOGIN_OF_CONNECTION.search(value) is not None
+        return _CONNECTION_AUTH.match(value) is not None  # searching a long token would take microseconds
+    return _CONNECTION_AUTH.search(value) is not None
 
 
 class Http1Request(RequestHead):
@@ -98,9 +98,9 @@ class Http1Request(RequestHead):
         self.keep_alive = keep_alive
         self.length: int | None = None
         self.chunked = False
-        self.expects = False
+        self.expects_continue = False
         """Whether the client waits for a 100 before it sends the body."""
-        self.logs_in = False
+        self.connection_auth = False
         """Whether the client authenticates by a scheme that holds for the whole connection."""
 
     @property
@@ -159,9 +159,9 @@ def read_request_head(
                 upgrade = value if upgrade is None else upgrade + b"," + value
                 continue
             elif kind == EXPECT:
-                head.expects = value.lower() == b"100-continue" and not head.http10
-            elif kind == LOGIN and is_connection_login(value):
-                head.logs_in = True
+                head.expects_continue = value.lower() == b"100-continue" and not head.http10
+            elif kind == AUTHORIZATION and is_connection_auth(value):
+                head.connection_auth = True
         lines += (b"\r\n", name, b": ", value)
     head.headers = Headers(None, b"".join(lines))
     head.authority = host or b""
@@ -260,7 +260,7 @@ class Http1Response(ResponseHead):
         self.chunked = False
         self.keep_alive = True
         """Whether the server accepts another request on the connection."""
-        self.dated = False
+        self.has_date = False
         """Whether the response has a ``Date``."""
         self.upgrade = b""
 
@@ -269,7 +269,7 @@ class Http1Response(ResponseHead):
 
         A final response without a date gets the current one (RFC 9110, section 6.6.1).
         """
-        if not self.dated and self.status >= 200:
+        if not self.has_date and self.status >= 200:
             extra = date_line() + extra
         status = _STATUS_DIGITS.get(self.status) or b"%d" % self.status
         return b"HTTP/1.1 %b %b%b\r\n%b\r\n%b" % (status, self.reason, self.headers.block(), extra, body)
@@ -287,10 +287,10 @@ def local_response(status: int, headers: Headers) -> Http1Response:
     return head
 
 
-def asks_for_login(head: Http1Response) -> bool:
+def requests_connection_auth(head: Http1Response) -> bool:
     """Whether a 401 or 407 asks for authentication by a scheme that holds for the whole connection."""
     challenges = head.headers.values(b"www-authenticate") + head.headers.values(b"proxy-authenticate")
-    return is_connection_login(b",".join(challenges))
+    return is_connection_auth(b",".join(challenges))
 
 
 def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http1Response:
@@ -303,8 +303,8 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http
             value = value.rstrip(b" \t")  # the parser keeps trailing whitespace, as above
         kind = _kind_of(name)
         if kind == DATE:
-            head.dated = True
-        elif kind and kind not in (HOST, EXPECT, LOGIN):
+            head.has_date = True
+        elif kind and kind not in (HOST, EXPECT, AUTHORIZATION):
             if kind == DROP:
                 continue
             if kind == CONNECTION:

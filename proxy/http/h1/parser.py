@@ -13,7 +13,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from proxy.http.errors import BadRequest
 from proxy.http.h1.head import Http1Request, read_request_head, without_upgrade
-from proxy.http.h1.refused_head import KEPT_BYTES_MAX, HeadRefused, RefusedHead, end_of_requests, may_be_rewritten
+from proxy.http.h1.head_rewriter import KEPT_BYTES_MAX, HeadRewriter, InvalidHead, end_of_requests, may_be_rewritten
 from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HttpOptions
 from proxy.message.headers import Field
@@ -34,9 +34,9 @@ _CHUNKED_HEAD: Final = b"PUT / HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n"
 class Message:
     """A request as parsed so far, or the reason for rejecting it."""
 
-    def __init__(self, head: Http1Request | None, refusal: BadRequest | None = None) -> None:
+    def __init__(self, head: Http1Request | None, rejection: BadRequest | None = None) -> None:
         self.head = head
-        self.refusal = refusal
+        self.rejection = rejection
         """If set: reply with it, then close. On a message with a head, the body is malformed."""
         self.body: list[bytes] = []
         """Parsed pieces of the body that the caller has not taken yet."""
@@ -65,14 +65,14 @@ class RequestParser:
         """Bytes counted in the memory budget for an incomplete head, trailers or chunk extensions."""
         self.messages: deque[Message] = deque()
         """Parsed requests that the caller has not taken yet, in order; the last may be incomplete."""
-        self.begun = False
+        self.head_started = False
         """Whether a part of a head was received."""
         self.stopped = False
         """Whether parsing has ended, after a rejection or the connection's last request."""
-        self.held: Data | None = None
+        self.after_upgrade: Data | None = None
         """What follows a request for an upgrade: raw bytes if the server switches, otherwise to be parsed
         (:meth:`resume`)."""
-        self._refused_head: RefusedHead | None = None
+        self._rewriter: HeadRewriter | None = None
         """A head that llhttp rejected, and that may be rewritten once it is complete."""
         self._rewritten = False
         """Whether the head that is parsed was rewritten."""
@@ -111,8 +111,8 @@ class RequestParser:
     def release(self) -> None:
         """End parsing, and release llhttp's parser, which refers to this object."""
         self.stopped = True
-        self.held = self._parser = None
-        self._refused_head = None
+        self.after_upgrade = self._parser = None
+        self._rewriter = None
         self._head_text = None
         self._url = b""
         self._fields = []
@@ -130,7 +130,7 @@ class RequestParser:
         while at < size and not self.stopped:
             message = self._message
             if message is None:
-                between_requests = not self.begun and self.held is None and self._refused_head is None
+                between_requests = not self.head_started and self.after_upgrade is None and self._rewriter is None
                 head = self._scanner.request(text, at) if between_requests else None
                 if head is None:
                     break
@@ -170,11 +170,11 @@ class RequestParser:
             data = self._feed_body(self._message, data)
         if self.stopped:
             return
-        if self.held is not None:
-            self.held = bytes(self.held) + bytes(data)
+        if self.after_upgrade is not None:
+            self.after_upgrade = bytes(self.after_upgrade) + bytes(data)
             return
-        if self._refused_head is not None:
-            self._rewrite(self._refused_head, bytes(data))
+        if self._rewriter is not None:
+            self._rewrite(self._rewriter, bytes(data))
             return
         if self._until_switch:
             self._feed_body_before_switch(bytes(data))
@@ -196,12 +196,12 @@ class RequestParser:
                 text += bytes(data)
                 self._head_text = b""
                 self._complete_before = 0
-                self._rewrite(RefusedHead(is_request=True), text[end_of_requests(text, whole) :])
+                self._rewrite(HeadRewriter(is_request=True), text[end_of_requests(text, whole) :])
             else:
                 self._refuse(self._bad or BadRequest(400, f"malformed request: {error}"))
         else:
             message = self._message
-            if message.body if message is not None else not self.begun:
+            if message.body if message is not None else not self.head_started:
                 self._incomplete_bytes = 0
                 self._head_text = b""
                 self._complete_before = 0
@@ -255,14 +255,14 @@ class RequestParser:
         elif not self._account_buffered(size):
             self._refuse(BadRequest(503, "the proxy is buffering too many incomplete requests", OUT_OF_MEMORY))
 
-    def _rewrite(self, refused: RefusedHead, data: bytes) -> None:
+    def _rewrite(self, refused: HeadRewriter, data: bytes) -> None:
         """Append ``data`` to a head that llhttp rejected, and parse it again once it is complete."""
-        self._refused_head = refused
+        self._rewriter = refused
         self._fields = []
         self._url = b""
         try:
             built = refused.add(data)
-        except HeadRefused as error:
+        except InvalidHead as error:
             self._refuse(BadRequest(400, f"malformed request: {error}"))
             return
         if built is None:
@@ -272,7 +272,7 @@ class RequestParser:
             else:
                 self._check_memory()
             return
-        self._refused_head = None
+        self._rewriter = None
         self._restart()
         self._method, self._target = refused.method, refused.target
         self._rewritten = True
@@ -284,25 +284,25 @@ class RequestParser:
 
     def resume(self) -> None:
         """Resume parsing, because the server did not switch protocols."""
-        existing, self.held = self.held, None
+        existing, self.after_upgrade = self.after_upgrade, None
         self._restart()
         if existing:
             self.feed(existing)
 
-    def _refuse(self, refusal: BadRequest) -> None:
-        self._refused_head = None
+    def _refuse(self, rejection: BadRequest) -> None:
+        self._rewriter = None
         self._account_buffered(0)
         if self.stopped:
             return  # what follows the connection's last request is ignored
         self.stopped = True
-        self.begun = False
+        self.head_started = False
         self._url = b""
         self._fields = []
         self._parser = None  # it may hold the beginning of a field
         if self._message is not None:
-            self._message.refusal = refusal
+            self._message.rejection = rejection
         else:
-            self.messages.append(Message(None, refusal))
+            self.messages.append(Message(None, rejection))
 
     def _upgrade(self, parser: HttpRequestParser, rest: Data) -> None:
         """Handle a head with ``Upgrade``, or a CONNECT, after which the parser has stopped."""
@@ -322,7 +322,7 @@ class RequestParser:
         if refused is not None:
             self._refuse(refused)
         elif method == b"CONNECT" or (head.upgrade and not head.chunked and not head.http10):
-            self.begun = False
+            self.head_started = False
             self._head_text = b""
             message = Message(head)
             self.messages.append(message)
@@ -332,7 +332,7 @@ class RequestParser:
                 self._feed_body_before_switch(bytes(rest))
             else:
                 message.complete = True
-                self.held = rest
+                self.after_upgrade = rest
         else:
             self._restart()
             self._parse(without_upgrade(method, url, version, fields))
@@ -349,7 +349,7 @@ class RequestParser:
         if not self._until_switch:
             message.complete = True
             self._message = None
-            self.held = data[left:]
+            self.after_upgrade = data[left:]
 
     def _check_size(self, url: bytes, fields: list[Field]) -> None:
         if (
@@ -365,7 +365,7 @@ class RequestParser:
     # Callbacks of httptools
 
     def on_message_begin(self) -> None:
-        self.begun = True
+        self.head_started = True
 
     def on_url(self, url: bytes) -> None:
         self._url += url
@@ -391,7 +391,7 @@ class RequestParser:
                 raise
         self._url = b""
         self._incomplete_bytes = 0
-        self.begun = False
+        self.head_started = False
         self._start(head)
 
     def on_body(self, body: bytes) -> None:

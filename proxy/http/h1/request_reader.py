@@ -91,7 +91,7 @@ class RequestReader(ChannelProtocol):
         """Handle the loss of the client's connection."""
         raise NotImplementedError
 
-    def cut(self, error: Exception | None = None) -> None:
+    def terminate(self, error: Exception | None = None) -> None:
         """Abort both connections, with everything in flight."""
         raise NotImplementedError
 
@@ -119,7 +119,7 @@ class RequestReader(ChannelProtocol):
                 self._advance()
         except Exception as error:  # a bug here must end this connection, not the whole mux session
             log.exception("a connection is cut")
-            self.cut(error)
+            self.terminate(error)
 
     def write_eof(self) -> None:
         """Handle EOF from the client."""
@@ -133,7 +133,7 @@ class RequestReader(ChannelProtocol):
 
     def drain(self) -> None:
         """Close when idle."""
-        if self._active is None and not self._parser.begun and not self._closing and not self._tunnelled:
+        if self._active is None and not self._parser.head_started and not self._closing and not self._tunnelled:
             self._close()
 
     def retire(self) -> None:
@@ -144,10 +144,10 @@ class RequestReader(ChannelProtocol):
     def expire(self) -> None:
         """Handle a deadline that has passed."""
         if self._closing:
-            self.cut()
+            self.terminate()
         elif self._active is not None:
             self._deadline_passed(self._active)
-        elif self._parser.begun:
+        elif self._parser.head_started:
             self._head_timed_out()
         else:
             self._close()
@@ -159,7 +159,7 @@ class RequestReader(ChannelProtocol):
         active = self._active
         if active is not None and (active.complete or self._connecting or self._server_full):
             return True
-        return bool(self._parser.messages) or self._parser.held is not None
+        return bool(self._parser.messages) or self._parser.after_upgrade is not None
 
     def _pump(self) -> None:
         """Parse as much of the backlog as possible."""
@@ -205,17 +205,17 @@ class RequestReader(ChannelProtocol):
         active, parser = self._active, self._parser
         if not self._backlog:
             if active is None and not parser.messages:
-                if self._client_ended or parser.stopped or (self._manager.draining and not parser.begun):
+                if self._client_ended or parser.stopped or (self._manager.draining and not parser.head_started):
                     self._close()
                     return
-                if parser.begun and not self._awaits_head:
+                if parser.head_started and not self._awaits_head:
                     self._awaits_head = True
                     self.deadline = self._after(self._options.head_timeout_s)
             elif self._client_ended and active is not None:
                 if not active.complete:
-                    self.cut()
+                    self.terminate()
                     return
-                if not parser.messages and not parser.held:
+                if not parser.messages and not parser.after_upgrade:
                     self._pass_end()
         paused = bool(self._backlog) or (self._server_full and not self._request_sent and self._active is not None)
         if paused is not self._reading_paused:

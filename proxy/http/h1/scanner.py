@@ -67,7 +67,7 @@ class HeadScanner:
         """The offset after the last head that was returned."""
         self._host = b""
         self._length: i64 = -1
-        self._chunked = self._closes = self._dated = self._connection_auth = False
+        self._chunked = self._closes = self._has_date = self._connection_auth = False
 
     def request(self, data: bytes, start: i64) -> Http1Request | None:
         """Return the request head at ``start``, if it is ordinary."""
@@ -86,7 +86,7 @@ class HeadScanner:
         head.headers = headers
         head.authority = host
         head.chunked = self._chunked
-        head.logs_in = self._connection_auth
+        head.connection_auth = self._connection_auth
         if self._length >= 0:
             head.length = self._length
         return head
@@ -105,7 +105,7 @@ class HeadScanner:
         head = Http1Response(status, data[13:reason_end])
         head.headers = headers
         head.chunked = self._chunked
-        head.dated = self._dated
+        head.has_date = self._has_date
         head.keep_alive = not self._closes
         if self._length >= 0:
             head.length = self._length
@@ -115,7 +115,7 @@ class HeadScanner:
         """Return the end-to-end headers of the head at ``start``, whose first line ends at ``at``."""
         self._host = b""
         self._length = -1
-        self._chunked = self._closes = self._dated = self._connection_auth = False
+        self._chunked = self._closes = self._has_date = self._connection_auth = False
         size: i64 = len(data)
         count: i64 = 0
         kept, run_start = b"", at  # the lines kept so far, and the offset after the last dropped line
@@ -166,9 +166,9 @@ class HeadScanner:
             self._chunked = _is_word(data, start, end, b"chunked")
             return self._chunked
         elif kind == heads.DATE:
-            self._dated = True
-        elif kind == heads.LOGIN:
-            self._connection_auth = self._connection_auth or heads.is_connection_login(data[start:end])
+            self._has_date = True
+        elif kind == heads.AUTHORIZATION:
+            self._connection_auth = self._connection_auth or heads.is_connection_auth(data[start:end])
         return kind != _UNUSUAL
 
 

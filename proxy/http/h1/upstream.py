@@ -13,8 +13,8 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from proxy.http.errors import BadResponse, DiscardedResponse, OutOfMemoryBudget
 from proxy.http.h1.head import Http1Request, Http1Response, protocols, read_response_head, trailer_lines
+from proxy.http.h1.head_rewriter import KEPT_BYTES_MAX, HeadRewriter, InvalidHead, may_be_rewritten
 from proxy.http.h1.parser import FIELD_BYTES
-from proxy.http.h1.refused_head import KEPT_BYTES_MAX, HeadRefused, RefusedHead, may_be_rewritten
 from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HttpOptions
 from proxy.message.headers import Field
@@ -116,7 +116,7 @@ class UpstreamConnection(ChannelProtocol):
         """After the server agreed to a CONNECT: the first bytes of the tunnel."""
         self._head_text: bytes | None = b""
         """The received part of an incomplete head; None if it is unknown or too long to keep."""
-        self._refused_head: RefusedHead | None = None
+        self._rewriter: HeadRewriter | None = None
         """A head that llhttp rejected, and that may be rewritten once it is complete."""
         self._closer: asyncio.TimerHandle | None = None
         self._scanner = HeadScanner(options.response_head_bytes_max, options.response_header_count_max)
@@ -177,7 +177,7 @@ class UpstreamConnection(ChannelProtocol):
         self.lost = True
         self.reusable = False
         self._parser = None
-        self._refused_head = None
+        self._rewriter = None
         self._head_text = None
         self._fields = []
         self._account_buffered(0)
@@ -271,8 +271,8 @@ class UpstreamConnection(ChannelProtocol):
         parser = self._parser
         if parser is None:
             parser = self._parser = HttpResponseParser(self)
-        if self._refused_head is not None:
-            return self._rewrite(self._refused_head, bytes(data), later)
+        if self._rewriter is not None:
+            return self._rewrite(self._rewriter, bytes(data), later)
         text = self._head_text if self.head is None else None
         problem: BadResponse | None = None
         try:
@@ -290,7 +290,7 @@ class UpstreamConnection(ChannelProtocol):
                 and may_be_rewritten(str(error), is_request=False)
             ):
                 self._head_text = None
-                return self._rewrite(RefusedHead(is_request=False), text + bytes(data), later)
+                return self._rewrite(HeadRewriter(is_request=False), text + bytes(data), later)
             problem = self._bad or BadResponse(_other_protocol(text or b"", data) or f"{_MALFORMED}: {error}")
         if self._tunnel is not None:
             tunnel, self._tunnel = self._tunnel, None
@@ -319,7 +319,7 @@ class UpstreamConnection(ChannelProtocol):
             return False
         return True
 
-    def _rewrite(self, refused: RefusedHead, data: bytes, later: Data) -> bool:
+    def _rewrite(self, refused: HeadRewriter, data: bytes, later: Data) -> bool:
         """Append ``data`` to a head that llhttp rejected, and parse it again once complete.
 
         The return value is the same as for :meth:`_feed`.
@@ -328,17 +328,17 @@ class UpstreamConnection(ChannelProtocol):
         self._reason = b""
         try:
             built = refused.add(data)
-        except HeadRefused as error:
+        except InvalidHead as error:
             self._fail(BadResponse(f"{_MALFORMED}: {error}"))
             return False
         if built is None:
-            self._refused_head = refused
+            self._rewriter = refused
             self._incomplete_bytes = 0
             problem = self._memory_problem(refused.size)
             if problem is not None:
                 self._fail(problem)
             return problem is None
-        self._refused_head = None
+        self._rewriter = None
         self._parser = None
         return self._feed(built[0] + built[1], later)
 

@@ -27,7 +27,7 @@ class BatchFlusher(TransportProtocol):
     def add(self, owner: ExchangeOwner, size: int) -> None:
         """Flush a connection that has buffered ``size`` more bytes: after the batch, or now if there is none."""
         poller = self._poller
-        if poller is None or not poller.inside:
+        if poller is None or not poller.in_batch:
             owner.flush()
             return
         if not self._owners:

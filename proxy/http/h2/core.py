@@ -216,20 +216,20 @@ class Http2Core(FrameSender):
         return not stream_id & 1 or stream_id > self.last_stream_id
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes, events: list[Event]) -> None:
-        flow = len(payload)
+        flow_bytes = len(payload)
         if not stream_id:
             raise protocol_error("DATA without a stream")
         data = without_padding(payload) if flags & PADDED else payload
-        self._window.take(flow)
+        self._window.consume(flow_bytes)
         stream = self._streams.get(stream_id)
         if stream is None or stream.end_received:
             if stream is None and self._is_idle(stream_id):
                 raise protocol_error("DATA on an idle stream")
             # It was in flight when the stream was reset, or breaks the rules; either way it is dropped.
-            self._return_to_connection(flow)
+            self._return_to_connection(flow_bytes)
             self._refuse_more(stream_id, events)
             return
-        stream.take(flow)
+        stream.consume(flow_bytes)
         if not stream.head_received:
             raise malformed("DATA before a response")
         end = flags & END_STREAM != 0
@@ -241,7 +241,7 @@ class Http2Core(FrameSender):
         stream.count(len(data), end=end)
         if end:
             self._end_received(stream)
-        events.append(DataReceived(stream_id, data, flow, end=end))
+        events.append(DataReceived(stream_id, data, flow_bytes, end=end))
 
     def _refuse_more(self, stream_id: int, events: list[Event]) -> None:
         """Reset a stream that received frames after its end, unless they crossed our own reset (section 5.1)."""
@@ -375,8 +375,8 @@ class Http2Core(FrameSender):
         if not stream_id:
             if not size:
                 raise protocol_error("WINDOW_UPDATE with a zero increment")
-            self._connection_room += size
-            if self._connection_room > WINDOW_MAX:
+            self._send_window += size
+            if self._send_window > WINDOW_MAX:
                 raise Http2Error(ErrorCodes.FLOW_CONTROL_ERROR, "a window larger than 2^31-1 bytes")
             events.append(WindowUpdated(0))
             return
@@ -387,8 +387,8 @@ class Http2Core(FrameSender):
             return
         if not size:
             raise StreamError(ErrorCodes.PROTOCOL_ERROR, "WINDOW_UPDATE with a zero increment")
-        stream.room += size
-        if stream.room > WINDOW_MAX:
+        stream.send_window += size
+        if stream.send_window > WINDOW_MAX:
             raise StreamError(ErrorCodes.FLOW_CONTROL_ERROR, "a window larger than 2^31-1 bytes")
         events.append(WindowUpdated(stream_id))
 
@@ -407,8 +407,8 @@ class Http2Core(FrameSender):
         grown = self._peer_window - before
         if grown:
             for stream in self._streams.values():
-                stream.room += grown
-                if stream.room > WINDOW_MAX:
+                stream.send_window += grown
+                if stream.send_window > WINDOW_MAX:
                     raise Http2Error(ErrorCodes.FLOW_CONTROL_ERROR, "a window larger than 2^31-1 bytes")
         self._frame(SETTINGS, ACK, 0, b"")
         events.append(SettingsReceived(windows=grown != 0))

@@ -34,7 +34,7 @@ from proxy.http.h2.relay import StreamRelay
 from proxy.http.manager import ConnectionManager
 from proxy.http.pipeline import Pause, Pipeline
 from proxy.http.timeouts import NEVER
-from proxy.message.local_reply import CUT, MALFORMED, LocalReply
+from proxy.message.local_reply import ABORTED, MALFORMED, LocalReply
 from proxy.net.channel import Channel
 
 log = logging.getLogger("lictor.proxy.http")
@@ -56,7 +56,7 @@ class Http2Connection(StreamRelay):
             client=False,
             linger_s=options.linger_s,
             list_bytes_max=options.head_bytes_max,
-            settings_timeout_s=options.greeting_timeout_s,
+            settings_timeout_s=options.settings_timeout_s,
             streams_max=options.streams_max,
             memory=manager.memory,
             on_events=self._client_events,
@@ -126,10 +126,10 @@ class Http2Connection(StreamRelay):
         """Return how many bytes of data the client has sent and read."""
         return self._endpoint.core.carried_bytes
 
-    def cut(self, error: Exception | None = None) -> None:
+    def terminate(self, error: Exception | None = None) -> None:
         """Drop the connection immediately, with everything in flight."""
         if not self._done:
-            self._endpoint.cut(error)
+            self._endpoint.terminate(error)
             self._finish()
 
     def drain(self) -> None:
@@ -157,7 +157,7 @@ class Http2Connection(StreamRelay):
         now = self.now = monotonic()
         late = [item for item in self._exchanges.values() if item.deadline <= now]
         for exchange in late:
-            if not exchange.over:
+            if not exchange.finished:
                 self._timed_out(exchange)
         idle = not late and not self._exchanges
         if idle and self._draining:
@@ -175,7 +175,7 @@ class Http2Connection(StreamRelay):
     def _client_events(self, endpoint: Http2Endpoint, events: list[Event]) -> None:
         self.now = monotonic()
         if self._guard.idle_frames_are_excessive(endpoint.core, self.now):
-            self._cut_abusive("sends too many empty, SETTINGS or PING frames")
+            self._terminate_abusive("sends too many empty, SETTINGS or PING frames")
             return
         try:
             for event in events:
@@ -189,12 +189,12 @@ class Http2Connection(StreamRelay):
             self.flush()
         except Exception as error:  # a bug here must end this connection, not the whole mux session
             log.exception("aborted an HTTP/2 connection of %s", self.client.name)
-            self.cut(error)
+            self.terminate(error)
 
-    def _cut_abusive(self, behavior: str) -> None:
+    def _terminate_abusive(self, behavior: str) -> None:
         self._manager.burst_log.warning(f"{self.client.name} {behavior}; cut off")
         self._endpoint.go_away(ErrorCodes.ENHANCE_YOUR_CALM)
-        self.cut()
+        self.terminate()
 
     def _client_event(self, event: Event) -> None:
         if isinstance(event, RequestReceived):
@@ -202,7 +202,7 @@ class Http2Connection(StreamRelay):
         elif isinstance(event, DataReceived):
             exchange = self._exchanges.get(event.stream_id)
             if exchange is None:
-                self._endpoint.acknowledge(event.stream_id, event.flow)
+                self._endpoint.acknowledge(event.stream_id, event.flow_bytes)
             else:
                 self._request_data(exchange, event)
         elif isinstance(event, TrailersReceived):
@@ -220,7 +220,7 @@ class Http2Connection(StreamRelay):
             self._client_reset(event)
         elif isinstance(event, SettingsReceived | PingReceived):
             if not self._endpoint.count_control_frame():
-                self.cut(ProxyError("client is not reading the replies to its frames"))
+                self.terminate(ProxyError("client is not reading the replies to its frames"))
                 return
             if isinstance(event, SettingsReceived) and event.windows:
                 self._windows_grew = True
@@ -236,15 +236,15 @@ class Http2Connection(StreamRelay):
         if event.text:
             self._manager.burst_log.warning(f"a request of {self.client.name} is refused: {event.text}")
         if exchange is not None:
-            self._record_cut(exchange, MALFORMED if event.text else CUT)
+            self._record_abort(exchange, MALFORMED if event.text else ABORTED)
             self._release_server(exchange, ErrorCodes.CANCEL if event.text else event.code)
             self._remove(exchange)
         elif event.text:
             exchange = self._new_exchange(event.stream_id)
             exchange.pipeline = self._manager.pipeline
-            self._record_cut(exchange, MALFORMED)
+            self._record_abort(exchange, MALFORMED)
         if self._guard.reset_is_excessive():
-            self._cut_abusive("resets streams faster than it uses them")
+            self._terminate_abusive("resets streams faster than it uses them")
 
     def _request(self, event: RequestReceived) -> None:
         self._guard.stream_opened()
@@ -261,12 +261,12 @@ class Http2Connection(StreamRelay):
             return
         exchange.receive(head)
         pipeline = exchange.pipeline = self._select_pipeline(exchange)
-        if self._drain_acknowledged or self._manager.memory.scarce:
+        if self._drain_acknowledged or self._manager.memory.is_low:
             self._refuse(exchange)
             return
         exchange.head_bytes = head.size
         self._account(exchange)
-        if exchange.over:
+        if exchange.finished:
             return
         verdict = pipeline.on_request(exchange)
         if verdict is None:
@@ -335,7 +335,7 @@ class Http2Connection(StreamRelay):
         self._done = True
         self.deadline = NEVER
         for exchange in list(self._exchanges.values()):
-            self._record_cut(exchange)
+            self._record_abort(exchange)
             self._release_server(exchange, ErrorCodes.CANCEL)
             self._remove(exchange)
         self._flush_servers()

@@ -130,17 +130,17 @@ class Http2Endpoint(StreamPeer):
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
         self.core.send_data(stream_id, data if isinstance(data, bytes) else bytes(data), end=end)
 
-    def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
-        return not self.full and not self.closed and self.core.send_whole(stream_id, data, end=end)
+    def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+        return not self.full and not self.closed and self.core.try_send_data(stream_id, data, end=end)
 
-    def room(self, stream_id: int) -> int:
-        return 0 if self.full or self.closed else self.core.room(stream_id)
+    def sendable_bytes(self, stream_id: int) -> int:
+        return 0 if self.full or self.closed else self.core.sendable_bytes(stream_id)
 
     def acknowledge(self, stream_id: int, size: int) -> None:
         if size and not self.closed:
-            self.core.give_back(stream_id, size)
+            self.core.acknowledge_data(stream_id, size)
 
-    def keeping_up(self, stream_id: int) -> None:
+    def grow_stream_window(self, stream_id: int) -> None:
         if self._growth is not None:
             self._growth.grow(stream_id)
 
@@ -191,7 +191,7 @@ class Http2Endpoint(StreamPeer):
             self.channel.write_eof()
             self._closer = asyncio.get_running_loop().call_later(self._linger_s, self.channel.abort)
 
-    def cut(self, error: Exception | None = None) -> None:
+    def terminate(self, error: Exception | None = None) -> None:
         """Drop the connection immediately."""
         if not self.closed:
             self._release()
@@ -218,7 +218,7 @@ class Http2Endpoint(StreamPeer):
         if self.full and self._unread_bytes > UNREAD_BYTES_MAX:
             on_end = self._on_end
             overflow_error = ProxyError("is not reading the replies to its frames")
-            self.cut(overflow_error)
+            self.terminate(overflow_error)
             on_end(self, overflow_error)
             return
         try:

@@ -45,12 +45,12 @@ class ResponseReceived(Event):
 
 
 class DataReceived(Event):
-    """A part of a body. ``flow`` is its flow-controlled length, including padding."""
+    """A part of a body. ``flow_bytes`` is its flow-controlled length, including padding."""
 
-    def __init__(self, stream_id: int, data: bytes, flow: int, *, end: bool) -> None:
+    def __init__(self, stream_id: int, data: bytes, flow_bytes: int, *, end: bool) -> None:
         super().__init__(stream_id)
         self.data = data
-        self.flow = flow
+        self.flow_bytes = flow_bytes
         self.end = end
 
 

@@ -21,15 +21,15 @@ JOINED_BYTES: Final = 16 * 1024
 class StreamPeer:
     """One side of exchanges, as the other side sends to it. Data for a stream that has ended is dropped."""
 
-    def room(self, stream_id: int) -> int:
+    def sendable_bytes(self, stream_id: int) -> int:
         """Return how many bytes may be sent in one piece now; -1 if the stream has ended."""
         raise NotImplementedError
 
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
-        """Send data for which there is :meth:`room`."""
+        """Send data for which there is :meth:`sendable_bytes`."""
         raise NotImplementedError
 
-    def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+    def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
         """Send data if there is room for all of it; return whether it was sent."""
         raise NotImplementedError
 
@@ -41,7 +41,7 @@ class StreamPeer:
         """Record that ``size`` bytes from this side were forwarded. ``stream_id`` may be 0 after the message ends."""
         raise NotImplementedError
 
-    def keeping_up(self, stream_id: int) -> None:
+    def grow_stream_window(self, stream_id: int) -> None:
         """Record that everything from this side was passed on, so its window may grow."""
 
 
@@ -70,8 +70,8 @@ class ExchangeOwner:
         """Handle the head of a final or informational response."""
         raise NotImplementedError
 
-    def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
-        """Handle part of the response body, which uses ``flow`` bytes of the upstream connection's window."""
+    def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
+        """Handle part of the response body, which uses ``flow_bytes`` bytes of the upstream connection's window."""
         raise NotImplementedError
 
     def response_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
@@ -105,11 +105,13 @@ class ExchangeOwner:
 class Part:
     """A queued piece of a message: data or trailers. The last one has ``end`` set."""
 
-    __slots__ = ("data", "end", "flow", "trailers")
+    __slots__ = ("data", "end", "flow_bytes", "trailers")
 
-    def __init__(self, data: bytes | bytearray, flow: int, *, end: bool, trailers: FieldList | None = None) -> None:
+    def __init__(
+        self, data: bytes | bytearray, flow_bytes: int, *, end: bool, trailers: FieldList | None = None
+    ) -> None:
         self.data = data
-        self.flow = flow
+        self.flow_bytes = flow_bytes
         """Its flow-controlled length, in bytes."""
         self.end = end
         self.trailers = trailers
@@ -123,7 +125,7 @@ class StreamExchange(Exchange):
         self.pipeline = NO_FILTERS
         self.owner = owner
         self.client_stream_id = client_stream_id
-        self.over = False
+        self.finished = False
         """Whether the exchange has ended, one way or another."""
         self.sent_fields: FieldList | None = None
         """The request's fields for an HTTP/2 server, once they are known."""
@@ -163,7 +165,7 @@ class StreamExchange(Exchange):
         """Whether the request can be sent again: all that was sent is stored, and no response has begun."""
         if self.status:
             return False
-        return self.no_body or (self.replay is not None and not self.replay.spent)
+        return self.no_body or (self.replay is not None and not self.replay.discarded)
 
     def request_fields(self) -> FieldList:
         """Return the request's fields for an HTTP/2 server, as the filters have left them."""
@@ -190,28 +192,28 @@ class StreamExchange(Exchange):
         return allowed
 
 
-def add_data(parts: list[Part], data: bytes | bytearray, flow: int, *, end: bool) -> None:
+def add_data(parts: list[Part], data: bytes | bytearray, flow_bytes: int, *, end: bool) -> None:
     """Append data to the queued parts."""
     last = parts[-1] if parts else None
     if last is None or last.end or (data and len(last.data) + len(data) > JOINED_BYTES):
-        parts.append(Part(data, flow, end=end))
+        parts.append(Part(data, flow_bytes, end=end))
         return
     if data:
         if not isinstance(last.data, bytearray):
             last.data = bytearray(last.data)
         last.data += data
-    last.flow += flow
+    last.flow_bytes += flow_bytes
     last.end = end
 
 
 class ReplayBuffer:
     """The beginning of a request's body, stored up to a limit so that the request can be sent again."""
 
-    __slots__ = ("_limit", "parts", "size", "spent")
+    __slots__ = ("_limit", "discarded", "parts", "size")
 
     def __init__(self, limit: int) -> None:
         self.parts: list[Part] = []
-        self.spent = False
+        self.discarded = False
         """True once more was sent than is stored, or a response has begun: the request cannot be sent again."""
         self.size = 0
         """Bytes stored."""
@@ -219,7 +221,7 @@ class ReplayBuffer:
 
     def add(self, data: bytes | bytearray, *, end: bool, trailers: FieldList | None = None) -> None:
         """Store a piece that was sent."""
-        if self.spent:
+        if self.discarded:
             return
         self.size += len(data)
         if self.size > self._limit:
@@ -231,7 +233,7 @@ class ReplayBuffer:
 
     def drop(self) -> None:
         """Store nothing more: the request will not be sent again."""
-        self.spent = True
+        self.discarded = True
         self.size = 0
         if self.parts:
             self.parts = []
@@ -267,7 +269,7 @@ def pump(
             return True
         size = len(part.data)
         if size:
-            room = target.room(target_id)
+            room = target.sendable_bytes(target_id)
             if room == 0:
                 return False
             if 0 < room < size:
@@ -277,8 +279,8 @@ def pump(
                     replay.add(piece, end=False)
                 part.data = part.data[room:]
                 exchange.waiting_bytes -= room
-                granted = room if room < part.flow else part.flow
-                part.flow -= granted
+                granted = room if room < part.flow_bytes else part.flow_bytes
+                part.flow_bytes -= granted
                 if source is not None:
                     source.acknowledge(source_id, granted)
                 continue
@@ -289,7 +291,7 @@ def pump(
             if replay is not None:
                 replay.add(part.data, end=part.end)
         if source is not None:
-            source.acknowledge(source_id, part.flow)
+            source.acknowledge(source_id, part.flow_bytes)
         if part.end:
             return True
     return False

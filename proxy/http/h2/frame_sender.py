@@ -51,7 +51,7 @@ class FrameSender:
         self._encoder = Encoder()
         self._window = Window(max(streams_max * stream_window, _WINDOW))
         """Bytes that the peer may send on all streams together."""
-        self._connection_room = _WINDOW
+        self._send_window = _WINDOW
         """The connection's send window."""
         self.peer_streams_max = WINDOW_MAX
         """The peer's limit on concurrent streams."""
@@ -122,22 +122,22 @@ class FrameSender:
         return True
 
     def send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
-        """Send data, for which there must be :meth:`room`. Return False when the stream has ended."""
-        sent = self.send_whole(stream_id, data, end=end)
-        assert sent or self.room(stream_id) < 0
+        """Send data, for which there must be :meth:`sendable_bytes`. Return False when the stream has ended."""
+        sent = self.try_send_data(stream_id, data, end=end)
+        assert sent or self.sendable_bytes(stream_id) < 0
         return sent
 
-    def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+    def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
         """Send data if one frame can carry all of it now; return whether it was sent."""
         stream = self._streams.get(stream_id)
         if stream is None or stream.end_sent:
             return False
         size = len(data)
         if size:
-            if size > stream.room or size > self._connection_room or size > self._peer_frame_bytes:
+            if size > stream.send_window or size > self._send_window or size > self._peer_frame_bytes:
                 return False
-            stream.room -= size
-            self._connection_room -= size
+            stream.send_window -= size
+            self._send_window -= size
             self.used_frames += 1
             self.carried_bytes += size
         self._frame(DATA, END_STREAM if end else 0, stream_id, data)
@@ -145,12 +145,12 @@ class FrameSender:
             self._end_sent(stream)
         return True
 
-    def room(self, stream_id: int) -> int:
+    def sendable_bytes(self, stream_id: int) -> int:
         """Return how many bytes one frame on a stream may carry: 0 for none, -1 when the stream has ended."""
         stream = self._streams.get(stream_id)
         if stream is None or stream.end_sent:
             return -1
-        room = stream.room if stream.room < self._connection_room else self._connection_room
+        room = stream.send_window if stream.send_window < self._send_window else self._send_window
         if room > self._peer_frame_bytes:
             return self._peer_frame_bytes
         return room if room > 0 else 0
@@ -164,7 +164,7 @@ class FrameSender:
         self._pings += 1
         self._frame(PING, 0, 0, PING_PAYLOAD)
 
-    def give_back(self, stream_id: int, size: int) -> None:
+    def acknowledge_data(self, stream_id: int, size: int) -> None:
         """Return flow-control credit for ``size`` consumed bytes.
 
         ``stream_id`` is 0 if the peer has ended the stream.
@@ -172,7 +172,7 @@ class FrameSender:
         self._return_to_connection(size)
         stream = self._streams.get(stream_id) if stream_id else None
         if stream is not None and not stream.end_received:
-            more = stream.give_back(size)
+            more = stream.replenish(size)
             if more:
                 self._update_window(stream_id, more)
 
@@ -201,7 +201,7 @@ class FrameSender:
 
     def _return_to_connection(self, size: int) -> None:
         """Return ``size`` bytes to the connection's window alone."""
-        more = self._window.give_back(size)
+        more = self._window.replenish(size)
         if more:
             self._update_window(0, more)
 

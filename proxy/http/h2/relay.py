@@ -25,7 +25,7 @@ from proxy.http.h2.transformed_response import transform_waiting
 from proxy.http.manager import ConnectionManager
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
 from proxy.message.headers import headers_of
-from proxy.message.local_reply import CUT, LocalReply
+from proxy.message.local_reply import ABORTED, LocalReply
 
 RESPONDED_EARLY_MAX: Final = 16
 """Streams that may stay open for uploads that already have their response; beyond it the oldest is reset."""
@@ -66,7 +66,7 @@ class StreamRelay(ExchangeOwner):
     def _update_timeouts(self, exchange: StreamExchange) -> None:
         """Note activity or progress of an exchange."""
         timeouts = exchange.timeouts
-        if timeouts is not None and not exchange.over:
+        if timeouts is not None and not exchange.finished:
             timeouts.active_at = self.now
             if exchange.request_complete:
                 timeouts.await_response(self.now, sent=exchange.server is not None)
@@ -113,7 +113,7 @@ class StreamRelay(ExchangeOwner):
             try:
                 data = transformed_piece(exchange.request_transform, data, end=event.end)
             except BadRequest as error:
-                self._endpoint.acknowledge(exchange.client_stream_id, event.flow)
+                self._endpoint.acknowledge(exchange.client_stream_id, event.flow_bytes)
                 self._revoke(exchange, error.reply())
                 return
         size = len(data)
@@ -122,28 +122,28 @@ class StreamRelay(ExchangeOwner):
         if event.end:
             exchange.request_complete = True
         elif not size:
-            self._endpoint.acknowledge(exchange.client_stream_id, event.flow)
+            self._endpoint.acknowledge(exchange.client_stream_id, event.flow_bytes)
             return
         server = exchange.server
         if (
             server is not None
             and not exchange.to_server
-            and server.send_whole(exchange.server_stream_id, data, end=event.end)
+            and server.try_send_data(exchange.server_stream_id, data, end=event.end)
         ):
             # The common case: nothing waits.
             self._unflushed.add(server)
-            self._endpoint.acknowledge(exchange.client_stream_id, event.flow)
+            self._endpoint.acknowledge(exchange.client_stream_id, event.flow_bytes)
             if exchange.replay is not None:
                 exchange.replay.add(data, end=event.end)
             if event.end:
                 exchange.request_ended = True
             self._account(exchange)
         else:
-            add_data(exchange.to_server, data, event.flow, end=event.end)
+            add_data(exchange.to_server, data, event.flow_bytes, end=event.end)
             exchange.waiting_bytes += size
             self._pump_to_server(exchange)
-        if not event.end and not exchange.to_server and not exchange.over:
-            self._endpoint.keeping_up(exchange.client_stream_id)
+        if not event.end and not exchange.to_server and not exchange.finished:
+            self._endpoint.grow_stream_window(exchange.client_stream_id)
         self._update_timeouts(exchange)
 
     def _request_trailers(self, exchange: StreamExchange, trailers: FieldList) -> None:
@@ -179,7 +179,7 @@ class StreamRelay(ExchangeOwner):
 
     def _continue_transform(self, exchange: StreamExchange) -> None:
         exchange.transform_budget = TURN_BYTES
-        if not exchange.over:
+        if not exchange.finished:
             self.now = monotonic()
             self._pump_to_client(exchange)
             self.flush()
@@ -213,16 +213,16 @@ class StreamRelay(ExchangeOwner):
         if exchange.replay is not None:
             buffered += exchange.replay.size
         grown = buffered - exchange.counted_bytes
-        if not grown or exchange.over:
+        if not grown or exchange.finished:
             return
         exchange.counted_bytes = buffered
         memory = self._manager.memory
-        memory.held += grown
-        if grown > 0 and memory.over:
+        memory.used += grown
+        if grown > 0 and memory.is_exceeded:
             memory.overruns += 1
             text = f"a request of {self.client.name} is dropped: the proxy's buffer limit is exceeded"
             self._manager.burst_log.warning(text)
-            self._record_cut(exchange)
+            self._record_abort(exchange)
             self._release_server(exchange, ErrorCodes.CANCEL)
             self._endpoint.reset(exchange.client_stream_id, ErrorCodes.ENHANCE_YOUR_CALM)
             self._remove(exchange)
@@ -262,7 +262,7 @@ class StreamRelay(ExchangeOwner):
         if end:
             self._response_sent(exchange)
 
-    def response_data(self, exchange: StreamExchange, data: bytes, flow: int, *, end: bool) -> None:
+    def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
         size = len(data)
         exchange.response_bytes += size
         if exchange.timeouts is not None:
@@ -271,21 +271,21 @@ class StreamRelay(ExchangeOwner):
         server = exchange.server
         if not size and not end:
             if server is not None:
-                server.acknowledge(exchange.server_stream_id, flow)
+                server.acknowledge(exchange.server_stream_id, flow_bytes)
         elif (
             server is not None
             and not exchange.to_client
             and exchange.response_transform is None
-            and client.send_whole(exchange.client_stream_id, data, end=end)
+            and client.try_send_data(exchange.client_stream_id, data, end=end)
         ):
             # The common case: nothing waits.
-            server.acknowledge(0 if end else exchange.server_stream_id, flow)
+            server.acknowledge(0 if end else exchange.server_stream_id, flow_bytes)
             if end:
                 self._response_sent(exchange)
             else:
-                server.keeping_up(exchange.server_stream_id)
+                server.grow_stream_window(exchange.server_stream_id)
         else:
-            add_data(exchange.to_client, data, flow, end=end)
+            add_data(exchange.to_client, data, flow_bytes, end=end)
             exchange.waiting_bytes += size
             self._pump_to_client(exchange)
 
@@ -306,7 +306,7 @@ class StreamRelay(ExchangeOwner):
         if exchange.response_received:
             exchange.request_ended = True  # the rest of the request is not wanted; the response goes to the client
             return
-        self._record_cut(exchange)
+        self._record_abort(exchange)
         self._endpoint.reset(exchange.client_stream_id, code)
         self._remove(exchange)
 
@@ -335,7 +335,7 @@ class StreamRelay(ExchangeOwner):
             exchange.request_ended = True  # complete, but the client has not read all of it yet
             return
         if not exchange.received.grpc:
-            self._record_cut(exchange)
+            self._record_abort(exchange)
             self._endpoint.reset(exchange.client_stream_id, code)
             self._remove(exchange)
             return
@@ -366,7 +366,7 @@ class StreamRelay(ExchangeOwner):
         pipeline.on_response(exchange, head)
         # A body that does not fit the window is neither sent nor declared: a wrong length would make the response
         # malformed (RFC 9113, section 8.1.1). A reply to HEAD declares the body that it omits.
-        fits = exchange.method != b"HEAD" and len(body) <= self._endpoint.core.room(stream_id)
+        fits = exchange.method != b"HEAD" and len(body) <= self._endpoint.core.sendable_bytes(stream_id)
         if body and (fits or exchange.method == b"HEAD"):
             head.headers = head.headers.plus(headers_of([(b"content-length", b"%d" % len(body))]))
         exchange.status = reply.status
@@ -410,7 +410,7 @@ class StreamRelay(ExchangeOwner):
 
     def _refuse(self, exchange: StreamExchange) -> None:
         """Refuse a request that was not processed: the client may send it again on another connection."""
-        self._record_cut(exchange)
+        self._record_abort(exchange)
         self._release_server(exchange, ErrorCodes.CANCEL)
         self._endpoint.reset(exchange.client_stream_id, ErrorCodes.REFUSED_STREAM)
         self._remove(exchange)
@@ -422,24 +422,24 @@ class StreamRelay(ExchangeOwner):
             server.release(exchange, code)
 
     def _remove(self, exchange: StreamExchange) -> None:
-        if exchange.over:
+        if exchange.finished:
             return
-        exchange.over = True
+        exchange.finished = True
         del self._exchanges[exchange.client_stream_id]
         self._endpoint.stream_ended(exchange.client_stream_id)
         if exchange.to_server:
             # Return the credit for bytes never forwarded, or the connection's window would shrink permanently.
             for part in exchange.to_server:
-                self._endpoint.acknowledge(exchange.client_stream_id, part.flow)
+                self._endpoint.acknowledge(exchange.client_stream_id, part.flow_bytes)
             exchange.to_server = []
         if exchange.to_client:
             exchange.to_client = []
-        self._manager.memory.held -= exchange.counted_bytes
+        self._manager.memory.used -= exchange.counted_bytes
         exchange.counted_bytes = 0
         exchange.pipeline.on_close(exchange)
         self._exchange_ended(exchange)
 
-    def _record_cut(self, exchange: StreamExchange, origin: str = CUT) -> None:
+    def _record_abort(self, exchange: StreamExchange, origin: str = ABORTED) -> None:
         """Record that an exchange ends without a complete response."""
         exchange.status, exchange.grpc_status, exchange.origin = 0, b"", origin
         exchange.pipeline.on_end(exchange, self.now)

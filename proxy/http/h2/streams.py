@@ -23,13 +23,13 @@ class Window:
         self.size_max = size
         self._done = 0
 
-    def take(self, size: int) -> None:
+    def consume(self, size: int) -> None:
         """Count received bytes. Raises :class:`Http2Error` when they exceed the window."""
         self.size -= size
         if self.size < 0:
             raise Http2Error(ErrorCodes.FLOW_CONTROL_ERROR, "the data exceeds the flow-control window")
 
-    def give_back(self, size: int) -> int:
+    def replenish(self, size: int) -> int:
         """Count consumed bytes; return the window increment to send now, or 0.
 
         An update is sent once half of the window has been consumed, or when the window is exhausted.
@@ -60,10 +60,10 @@ class Window:
 class Stream(Window):
     """An open or half-closed stream, with its receive window."""
 
-    def __init__(self, stream_id: int, window: int, room: int) -> None:
+    def __init__(self, stream_id: int, window: int, send_window: int) -> None:
         super().__init__(window)
         self.id = stream_id
-        self.room = room
+        self.send_window = send_window
         """The send window; may be negative (section 6.9.2)."""
         self.head_received = False
         """Whether the fields of a final response, or of a request, were received."""

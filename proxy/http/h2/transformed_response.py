@@ -28,7 +28,7 @@ def transform_waiting(exchange: StreamExchange, transform: BodyTransform, client
         if not part.data:
             waiting.pop(0)
             if exchange.server is not None:
-                exchange.server.acknowledge(exchange.server_stream_id, part.flow)
+                exchange.server.acknowledge(exchange.server_stream_id, part.flow_bytes)
         built = transform.convert(data, more=ends or len(waiting) > 0)
         if ends:
             built += transform.finish(part.trailers.fields if part.trailers is not None else [])

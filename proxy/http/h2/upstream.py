@@ -120,14 +120,14 @@ class Http2UpstreamConnection(Upstream):
 
     # Upstream
 
-    def room(self, stream_id: int) -> int:
-        return self.endpoint.room(stream_id)
+    def sendable_bytes(self, stream_id: int) -> int:
+        return self.endpoint.sendable_bytes(stream_id)
 
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
         self.endpoint.send_data(stream_id, data, end=end)
 
-    def send_whole(self, stream_id: int, data: bytes, *, end: bool) -> bool:
-        return self.endpoint.send_whole(stream_id, data, end=end)
+    def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
+        return self.endpoint.try_send_data(stream_id, data, end=end)
 
     def send_trailers(self, stream_id: int, trailers: FieldList) -> None:
         self.endpoint.send_trailers(stream_id, trailers)
@@ -135,8 +135,8 @@ class Http2UpstreamConnection(Upstream):
     def acknowledge(self, stream_id: int, size: int) -> None:
         self.endpoint.acknowledge(stream_id, size)
 
-    def keeping_up(self, stream_id: int) -> None:
-        self.endpoint.keeping_up(stream_id)
+    def grow_stream_window(self, stream_id: int) -> None:
+        self.endpoint.grow_stream_window(stream_id)
 
     def open(self, exchange: StreamExchange) -> bool:
         stream_id = self.endpoint.core.open()
@@ -158,7 +158,7 @@ class Http2UpstreamConnection(Upstream):
         exchange.server = None
         self._refuses = False
         for part in exchange.to_client:
-            self.endpoint.acknowledge(stream_id, part.flow)
+            self.endpoint.acknowledge(stream_id, part.flow_bytes)
         self.endpoint.stream_ended(stream_id)
         if code is not None:
             self.endpoint.reset(stream_id, code)
@@ -177,10 +177,10 @@ class Http2UpstreamConnection(Upstream):
         self.going_away = True
         self.flush()
 
-    def cut(self, error: Exception | None = None) -> None:
+    def terminate(self, error: Exception | None = None) -> None:
         """Drop the connection immediately and report it to the owners of its exchanges."""
         if not self.endpoint.closed:
-            self.endpoint.cut(error)
+            self.endpoint.terminate(error)
             self._ended(self.endpoint, error)
 
     # Events
@@ -206,7 +206,7 @@ class Http2UpstreamConnection(Upstream):
                     owners.add(owner)
                 self._stream_event(exchange, event)
             elif isinstance(event, DataReceived):
-                endpoint.acknowledge(stream_id, event.flow)
+                endpoint.acknowledge(stream_id, event.flow_bytes)
         if self._windows_grew:
             self._windows_grew = False
             self._send_more(owners)
@@ -217,7 +217,7 @@ class Http2UpstreamConnection(Upstream):
     def _stream_event(self, exchange: StreamExchange, event: Event) -> None:
         owner = exchange.owner
         if isinstance(event, DataReceived):
-            owner.response_data(exchange, event.data, event.flow, end=event.end)
+            owner.response_data(exchange, event.data, event.flow_bytes, end=event.end)
         elif isinstance(event, ResponseReceived):
             owner.response_began(exchange, event.status, event.message.forwarded, end=event.end)
         elif isinstance(event, WindowUpdated):
@@ -245,7 +245,7 @@ class Http2UpstreamConnection(Upstream):
                 self.release(item)
                 item.owner.not_processed(item, going_away=True)
         elif not self.endpoint.count_control_frame():
-            self.cut(ProxyError("is not reading the replies to its frames"))
+            self.terminate(ProxyError("is not reading the replies to its frames"))
         elif isinstance(event, SettingsReceived):
             self.settings_known = True
             if event.windows:

@@ -37,7 +37,7 @@ class WindowGrowth:
         if not window:
             return
         extra = min(window, self._window_max - window, self._left, self._memory.growth_left)
-        if extra > 0 and not self._memory.scarce:
+        if extra > 0 and not self._memory.is_low:
             self._left -= extra
             self._memory.growth_left -= extra
             self._grown[stream_id] = self._grown.get(stream_id, 0) + extra

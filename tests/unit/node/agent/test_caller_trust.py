@@ -117,7 +117,7 @@ def test_each_external_service_has_its_own_claim_headers() -> None:
     found = {}
     for name, protocol in (("CRM", "http"), ("db", "tcp")):
         config = ExternalServiceConfiguration()
-        config.follow(gateway, ExternalService(name=name, protocol=protocol))
+        config.update_from(gateway, ExternalService(name=name, protocol=protocol))
         assert (config.trust or CallerTrust()).gateways == gateways
         found[name] = config.claim_headers
     assert found == {"CRM": {b"x-user", b"x-staff"}, "db": set()}

@@ -15,7 +15,7 @@ from node.xds import rbac, types
 from node.xds.permissions import permission_rules
 from node.xds.resources import resources
 from proxy.authz import compile_policy
-from proxy.authz.request import Request, normal_path
+from proxy.authz.request import Request, normalize_path
 from proxy.message.headers import headers_of
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import Identity
@@ -186,7 +186,7 @@ def test_no_path_is_admitted_that_is_refused_or_read_otherwise(rest: str) -> Non
     target = re.sub("/+", "/", "/" + rest.partition("?")[0])
     assume(not {".", ".."} & set(target.split("/")) and "#" not in target)  # an Envoy refuses fragments itself
     if admits(rbac.access(make_snapshot(intention)).policies, Identity("web"), Request("GET", target)):
-        _, forwarded = normal_path(target)
+        _, forwarded = normalize_path(target)
         assert forwarded.lower() == target.lower(), "it is read as it stands"
 
 

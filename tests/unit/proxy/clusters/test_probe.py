@@ -9,7 +9,7 @@ import time
 import msgspec
 import pytest
 
-from proxy.clusters.probe import try_call
+from proxy.clusters.probe import probe_instance
 from raftstate.model.certificates import Leaf, Revocation
 from raftstate.model.sidecar import Endpoint, ProbeResult
 from tests.e2e.support_traffic import ask
@@ -20,7 +20,7 @@ from tests.support.sidecars import Mesh
 
 async def _try(mesh: Mesh, endpoint: Endpoint, leaf: Leaf | None = None) -> ProbeResult:
     leaf = leaf or mesh.ca.leaf("web", "web-1")
-    return await try_call(leaf, [mesh.ca.root_pem], endpoint, time.time())
+    return await probe_instance(leaf, [mesh.ca.root_pem], endpoint, time.time())
 
 
 async def test_the_cause_is_that_of_a_call() -> None:

@@ -94,7 +94,7 @@ async def test_a_client_that_leaves_is_not_kept_until_its_delay_ends(monkeypatch
         _, gone = await r.connect()
         gone.write(GET)
         await until(lambda: len(timers) == 1)
-        next(iter(r.http.connections)).cut(ConnectionResetError())
+        next(iter(r.http.connections)).terminate(ConnectionResetError())
         await until(timers[0].cancelled)
         gone.close()
     async with setting() as s:

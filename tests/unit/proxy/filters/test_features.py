@@ -165,7 +165,7 @@ async def test_max_connections(case) -> None:
         await until(lambda: limits.pending == 2 and len(s.server.seen) == 1 + capacity)
         s.server.open.set()
         assert {one.status for one in await asyncio.gather(*pending)} == {200}
-        assert (limits.in_flight, limits.pending, limits.slots_taken) == (0, 0, 0)
+        assert (limits.in_flight, limits.pending, limits.slots_in_use) == (0, 0, 0)
 
 
 async def test_responses_and_local_replies_are_logged_and_counted(case, tmp_path: Path) -> None:

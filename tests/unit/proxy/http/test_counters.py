@@ -35,5 +35,5 @@ async def test_an_http2_client_that_makes_up_methods_fills_no_memory_with_them()
             )
         s.client.push()
         await s.step()
-        s.connection.cut()
+        s.connection.terminate()
         assert {method for method, _, _ in s.counters.requests} == {"other"}

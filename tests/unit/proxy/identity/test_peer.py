@@ -7,7 +7,7 @@ import ssl
 import pytest
 
 from proxy.errors import BadCertificate, BadConfiguration
-from proxy.identity.contexts import make_material, presented_chain, proof_of
+from proxy.identity.contexts import build_material, presented_chain, proof_of
 from proxy.identity.peer import Revoked, TrustBundle, check_expected, check_peer, identity_of
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import Identity
@@ -94,17 +94,17 @@ def test_a_leaf_does_not_certify_another() -> None:
 def test_material_says_what_is_wrong_with_it() -> None:
     ca = TestCA()
     leaf, other = ca.leaf("web", "web-1"), ca.leaf("web", "web-1")
-    assert make_material(leaf, [ca.root_pem]).identity.instance == "web-1"
+    assert build_material(leaf, [ca.root_pem]).identity.instance == "web-1"
     import msgspec
 
     with pytest.raises(BadConfiguration, match="bundle is empty"):
-        make_material(leaf, [])
+        build_material(leaf, [])
     with pytest.raises(BadConfiguration, match="bundle cannot be used"):
-        make_material(leaf, ["nonsense"])
+        build_material(leaf, ["nonsense"])
     with pytest.raises(BadConfiguration, match="leaf or its key"):
-        make_material(msgspec.structs.replace(leaf, private_key_pem=other.private_key_pem), [ca.root_pem])
+        build_material(msgspec.structs.replace(leaf, private_key_pem=other.private_key_pem), [ca.root_pem])
     with pytest.raises(BadConfiguration, match="leaf certificate"):
-        make_material(msgspec.structs.replace(leaf, cert_pem="nonsense"), [ca.root_pem])
+        build_material(msgspec.structs.replace(leaf, cert_pem="nonsense"), [ca.root_pem])
 
 
 def test_a_leaf_alone_is_shown_with_its_root_and_a_chain_as_it_is() -> None:
@@ -121,7 +121,7 @@ def test_a_leaf_alone_is_shown_with_its_root_and_a_chain_as_it_is() -> None:
 
 def test_peers_see_the_chain_that_openssl_would_have_made() -> None:
     ca = TestCA()
-    ours, theirs = (make_material(ca.leaf(service, f"{service}-1"), [ca.root_pem]) for service in ("web", "db"))
+    ours, theirs = (build_material(ca.leaf(service, f"{service}-1"), [ca.root_pem]) for service in ("web", "db"))
     to_us, from_us = ssl.MemoryBIO(), ssl.MemoryBIO()
     client = ours.client_for(mux=False, http2=False).wrap_bio(to_us, from_us, server_side=False)
     server = theirs.server.current().wrap_bio(from_us, to_us, server_side=True)

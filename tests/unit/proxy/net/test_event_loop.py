@@ -137,10 +137,10 @@ async def test_a_data_plane_that_never_rests_starves_neither_timers_nor_descript
         if batches == 5:
             theirs.send(b"there")
         if busy:
-            pair.poller.again(pair)
+            pair.poller.mark_readable(pair)
 
     pair.told = again
-    pair.poller.again(pair)
+    pair.poller.mark_readable(pair)
     assert await loop.sock_recv(ours, 100) == b"there"
     assert 5 <= batches < BATCHES / 4
     batches = 5
@@ -184,12 +184,12 @@ async def test_cancelled_timers_are_forgotten_while_the_data_plane_is_busy(pair:
         timer.cancel()
         timers.append(weakref.ref(timer))
         if len(timers) < 20 * BATCHES:
-            pair.poller.again(pair)
+            pair.poller.mark_readable(pair)
         else:
             done.set()
 
     pair.told = again
-    pair.poller.again(pair)
+    pair.poller.mark_readable(pair)
     await done.wait()
     assert sum(timer() is not None for timer in timers) < 4 * BATCHES
 
@@ -198,7 +198,7 @@ async def test_cancelled_timers_are_forgotten_while_the_data_plane_is_busy(pair:
 async def test_it_looks_twice_for_what_is_to_leave_together_and_once_where_nothing_is(pair: Pair) -> None:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, SidecarLoop)
-    host, real, due = loop.host, loop.host.poll, loop.host.due
+    host, real, due = loop.host, loop.host.poll, loop.host.next_timer_at
     receiver = TransportProtocol()
     event = (pair.near.fileno(), select.EPOLLIN)
     batches: list[list[tuple[int, int]]] = []
@@ -208,7 +208,7 @@ async def test_it_looks_twice_for_what_is_to_leave_together_and_once_where_nothi
         waited.append(timeout_s > 0.0)
         if batches:
             return batches.pop(0)
-        host.called = True
+        host.has_callbacks = True
         return []
 
     for told, expected in (
@@ -218,9 +218,9 @@ async def test_it_looks_twice_for_what_is_to_leave_together_and_once_where_nothi
         pair.told = told
         batches[:] = [[event, event], [event], [event]]
         waited.clear()
-        host.poll, host.due, host.called = poll, time.monotonic() + LONG_S, False
+        host.poll, host.next_timer_at, host.has_callbacks = poll, time.monotonic() + LONG_S, False
         try:
             pair.poller.lead(host)
         finally:
-            host.poll, host.due, host.called = real, due, True
+            host.poll, host.next_timer_at, host.has_callbacks = real, due, True
         assert waited == expected

@@ -79,7 +79,7 @@ async def test_what_was_put_off_outside_of_a_batch_is_done_before_the_next_wait(
         order.append("end")
         ended.set()
 
-    pair.poller.end_later(end)
+    pair.poller.close_later(end)
     pair.poller.flush_later(Flushed())
     await ended.wait()
     assert order == ["flush", "end"]

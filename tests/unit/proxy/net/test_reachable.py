@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from proxy.net.reachable import try_port
+from proxy.net.reachable import probe_port
 from tests.support.both_loops import all_loops
 
 
@@ -17,15 +17,15 @@ async def test_the_program_behind_an_open_port_sees_no_connection(host: str) -> 
     with socket.create_server(("127.0.0.1" if host == "localhost" else host, 0), family=family) as server:
         port = server.getsockname()[1]
         for _ in range(20):
-            await try_port(host, port)
+            await probe_port(host, port)
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
             server.accept()
     with pytest.raises(ConnectionRefusedError):
-        await try_port(host, port)
+        await probe_port(host, port)
 
 
 @all_loops
 async def test_a_name_that_is_none_is_an_error_of_the_port() -> None:
     with pytest.raises(OSError, match="not a valid hostname"):
-        await try_port("a..b", 80)
+        await probe_port("a..b", 80)

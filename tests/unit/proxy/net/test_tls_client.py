@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption,
 from cryptography.x509.oid import NameOID
 
 from proxy.net.memory_file import memory_file
-from proxy.net.tls_client import tls_client_context, untrusting_context
+from proxy.net.tls_client import context_without_cas, tls_client_context
 
 NOW = datetime.datetime.now(datetime.UTC)
 
@@ -32,7 +32,7 @@ def test_a_certificate_without_an_authority_key_identifier_is_taken() -> None:
         builder = x509.CertificateBuilder(name("ca"), name(subject), public.public_key(), x509.random_serial_number())
         builder = builder.not_valid_before(NOW).not_valid_after(NOW + datetime.timedelta(days=1))
         made.append(builder.add_extension(extension, critical=False).sign(ca_key, hashes.SHA256()))
-    server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), untrusting_context()
+    server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), context_without_cas()
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()) + made[1].public_bytes(Encoding.PEM)
     with memory_file(pem) as file:
         server.load_cert_chain(file)

@@ -70,7 +70,7 @@ async def test_a_database_that_moves_is_followed_without_a_lost_call(monkeypatch
     async def where(_: str, __: int) -> tuple[list[Address], float]:
         return [(socket.AF_INET, ("127.0.0.1", now_at))], 60.0
 
-    monkeypatch.setattr(host_addresses, "resolve_for", where)
+    monkeypatch.setattr(host_addresses, "resolve_with_ttl", where)
     monkeypatch.setattr(host_addresses, "internal_address_kind", lambda *_: "")
     async with Mesh() as mesh, egress(mesh) as way:
         async with serving_tls(None, naming("old")) as now_at:
@@ -89,7 +89,7 @@ async def test_callers_that_speak_tls_get_the_host_that_they_ask_for(
         asked.append(name)
         return [(socket.AF_INET, ("127.0.0.1", port))], 60.0
 
-    monkeypatch.setattr(host_addresses, "resolve_for", here)
+    monkeypatch.setattr(host_addresses, "resolve_with_ttl", here)
     monkeypatch.setattr(host_addresses, "internal_address_kind", lambda *_: "")
     one, trusted = trusting(tmp_path, "localhost")
     two, _ = trusting(tmp_path / "two", "db.localhost")
@@ -132,10 +132,10 @@ async def test_live_calls_end_when_the_intention_goes(tmp_path: Path) -> None:
 
 async def trouble(way: object, endpoint: Endpoint) -> str:
     """Return what a trial call of ``web`` meets."""
-    from proxy.clusters.probe import try_calls
+    from proxy.clusters.probe import probe_instances
 
     mesh = way.caller.mesh  # type: ignore[attr-defined]
-    (tried,) = await try_calls(mesh.ca.leaf("web", "web-1"), [mesh.ca.root_pem], [endpoint])
+    (tried,) = await probe_instances(mesh.ca.leaf("web", "web-1"), [mesh.ca.root_pem], [endpoint])
     return f"{tried.cause}: {tried.text}" if tried.cause else ""
 
 
@@ -293,7 +293,7 @@ async def test_a_name_that_resolves_to_this_host_is_not_dialed(monkeypatch: pyte
     async def loopback(_: str, port: int) -> tuple[list[Address], float]:
         return [(socket.AF_INET, ("127.0.0.1", port))], 60.0
 
-    monkeypatch.setattr(host_addresses, "resolve_for", loopback)
+    monkeypatch.setattr(host_addresses, "resolve_with_ttl", loopback)
     async with serving_tls(None) as port, Mesh() as mesh, egress(mesh) as way:
         await way.lead(outside("db", port, host="db.example"))
         assert await way.caller.ask() == b""

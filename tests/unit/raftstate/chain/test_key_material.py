@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import (
     pkcs12,
 )
 
-from proxy.net.tls_client import trust_pem, untrusting_context
+from proxy.net.tls_client import context_without_cas, trust_pem
 from raftstate.chain import BadEntry, check_new_entry
 from raftstate.chain.key_material import certificate_fields
 from raftstate.model import pem
@@ -164,7 +164,7 @@ def test_pem_that_every_parser_reads_is_stored_as_written() -> None:
 
 
 def test_a_bundle_is_trusted_whatever_is_between_its_certificates() -> None:
-    context: ssl.SSLContext = untrusting_context()
+    context: ssl.SSLContext = context_without_cas()
     first, second, third = (Pair().certificate.encode() for _ in range(3))
     trust_pem(context, b"# caf\xe9\n-----\n" + first.strip() + second + PAIR.key.encode() + b"\xef\xbb\xbf" + third)
     assert context.cert_store_stats()["x509"] == 3

@@ -14,9 +14,9 @@ from proxy.clusters.external.addresses import HostAddresses
 from proxy.clusters.external.endpoints import ExternalEndpoints, authority
 from proxy.clusters.external.tunnel import EgressNetwork
 from proxy.net.happy_eyeballs import dial, interleave, race
+from proxy.net.resolver import NameNotFound
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address, numeric
-from proxy.net.timed_names import NameNotFound
 from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
 
 
@@ -41,7 +41,7 @@ class Dns:
 @pytest.fixture
 async def dns(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Dns]:
     made = Dns()
-    monkeypatch.setattr(addresses, "resolve_for", made.resolve)
+    monkeypatch.setattr(addresses, "resolve_with_ttl", made.resolve)
     yield made
     await made.tasks.close()
 

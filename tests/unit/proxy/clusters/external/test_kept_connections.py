@@ -127,7 +127,7 @@ async def stage(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch)
     async def loopback(_: str, port: int) -> tuple[list[Address], float]:
         return [(socket.AF_INET, ("127.0.0.1", port))], 60.0
 
-    monkeypatch.setattr(addresses, "resolve_for", loopback)
+    monkeypatch.setattr(addresses, "resolve_with_ttl", loopback)
     monkeypatch.setattr(addresses, "LOCAL_NAMES", ("one.example", "two.example"))
     async with AsyncExitStack() as stack:
         mesh = await stack.enter_async_context(Mesh())
@@ -244,7 +244,7 @@ async def test_requests_follow_a_dns_change(stage: Stage, monkeypatch: pytest.Mo
 
     await stage.endpoints(ExternalEndpoint("one.example", stage.one.port))
     await stage.request()
-    monkeypatch.setattr(addresses, "resolve_for", moved)
+    monkeypatch.setattr(addresses, "resolve_with_ttl", moved)
     stage.gateway.gateway.sidecar.roles.terminating.tick(asyncio.get_running_loop().time() + 60, sweep=False)
     await until(lambda: bool(queries))
     await stage.request()

@@ -298,7 +298,7 @@ async def test_a_websocket_can_be_cut() -> None:
         writer.write(b"GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
         await reader.readuntil(b"\r\n\r\n")
         for connection in list(r.http.connections):
-            connection.cut()
+            connection.terminate()
         await asyncio.wait_for(ended.wait(), PATIENCE_S)
         with pytest.raises(ConnectionError):
             await reader.read()

@@ -249,7 +249,7 @@ async def test_an_event_stream_ends_with_its_client_whatever_the_app_does() -> N
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\ndata: 0\n\n")
         await over.wait()
 
-    async with rig(App(answer=events), silence_s=0.1) as r:
+    async with rig(App(answer=events), half_close_timeout_s=0.1) as r:
         reader, writer = await r.connect()
         writer.write(GET)
         await reader.readuntil(b"data: 0\n\n")
@@ -266,7 +266,7 @@ async def test_a_client_that_has_ended_its_side_gets_a_response_that_goes_on() -
             writer.write(bytes((event,)))
             await asyncio.sleep(0.1)  # longer than a sweep, shorter than the silence
 
-    async with rig(App(answer=events), silence_s=0.5) as r:
+    async with rig(App(answer=events), half_close_timeout_s=0.5) as r:
         reader, writer = await r.connect()
         writer.write(GET)
         await reader.readuntil(b"1\r\n0\r\n")

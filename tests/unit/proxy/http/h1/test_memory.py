@@ -101,7 +101,7 @@ async def test_thousands_of_slow_heads_take_no_more_than_the_budget() -> None:
     for round in range(4):
         for _, connection in clients:
             connection.write(piece % round)
-            assert made.memory.held <= limit
+            assert made.memory.used <= limit
     refused = [wire for wire, _ in clients if wire.status]
     assert {wire.status for wire in refused} == {503}
     assert b"buffering too many incomplete requests" in refused[0].got
@@ -110,7 +110,7 @@ async def test_thousands_of_slow_heads_take_no_more_than_the_budget() -> None:
     for wire, connection in clients:
         if not wire.status:
             connection.write(b"\r\n")
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     await made.side.close()
 
 
@@ -119,8 +119,8 @@ async def test_a_request_is_refused_at_its_beginning_while_memory_is_scarce() ->
     _, filling = made.connect()
     filling.write(HEAD + b"a: " + b"x" * 12_000)
     filling.write(b"x" * 14_000)
-    made.memory.held += 60_000
-    assert made.memory.scarce
+    made.memory.used += 60_000
+    assert made.memory.is_low
     late, connection = made.connect()
     connection.write(HEAD)
     assert late.status == 503
@@ -129,7 +129,7 @@ async def test_a_request_is_refused_at_its_beginning_while_memory_is_scarce() ->
     whole, _ = await made.asked(), None
     assert whole[1].got.startswith(b"GET / "), "what arrives whole holds nothing"
     await made.side.close()
-    assert made.memory.held == 60_000
+    assert made.memory.used == 60_000
 
 
 async def test_what_counts_is_what_it_takes() -> None:
@@ -146,8 +146,8 @@ async def test_what_counts_is_what_it_takes() -> None:
         taken = tracemalloc.get_traced_memory()[0] - before
     finally:
         tracemalloc.stop()
-    assert made.memory.held > 0
-    assert taken <= made.memory.held * 1.5, (taken, made.memory.held)
+    assert made.memory.used > 0
+    assert taken <= made.memory.used * 1.5, (taken, made.memory.used)
     await made.side.close()
 
 
@@ -157,11 +157,11 @@ async def test_more_headers_than_may_be_are_refused_before_the_head_is_whole() -
     connection.write(HEAD)
     connection.write(b"a:b\r\n" * 11)
     assert wire.status == 431
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     app = await made.asked()
     app[1].peer.write(ANSWER + b"a:b\r\n" * 11)
     assert app[0].status == 502
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     await made.side.close()
 
 
@@ -184,7 +184,7 @@ REQUEST_ENDS: dict[str, tuple[bytes, End]] = {
     "the client's end": (HEAD, lambda f, w, c: c.write_eof()),
     "the client's loss": (HEAD, lambda f, w, c: c.abort(ConnectionResetError())),
     "the deadline": (HEAD, lambda f, w, c: c.expire()),
-    "cut": (HEAD, lambda f, w, c: c.cut()),
+    "cut": (HEAD, lambda f, w, c: c.terminate()),
 }  # fmt: skip
 
 
@@ -194,13 +194,13 @@ async def test_a_request_gives_back_what_it_held_however_it_ends(case: str) -> N
     made = Filter(1 << 20)
     wire, connection = made.connect()
     connection.write(begun)
-    assert made.memory.held >= min(len(begun), 9000) // 2, "it is counted"
+    assert made.memory.used >= min(len(begun), 9000) // 2, "it is counted"
     if b"\r\n\r\n" in begun:
         await made.app()
     end(made, wire, connection)
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     await made.side.close()
-    assert made.memory.held == 0
+    assert made.memory.used == 0
 
 
 @pytest.mark.parametrize("at", range(1, len(HEAD) + 2))
@@ -209,9 +209,9 @@ async def test_a_head_split_anywhere_is_served_and_counted_no_more(at: int) -> N
     made = Filter(1 << 20)
     _, connection = made.connect()
     connection.write(whole[:at])
-    assert made.memory.held > 0
+    assert made.memory.used > 0
     connection.write(whole[at:])
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     await made.dialled.wait()
     await made.side.close()
 
@@ -222,9 +222,9 @@ async def test_the_side_closing_gives_back_everything() -> None:
         made.connect()[1].write(HEAD)
     client, app = await made.asked()
     app.peer.write(ANSWER)
-    assert made.memory.held > 10 * len(HEAD)
+    assert made.memory.used > 10 * len(HEAD)
     await made.side.close()
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     assert client.aborted
 
 
@@ -259,13 +259,13 @@ async def test_a_response_gives_back_what_it_held_however_it_ends(case: str) -> 
     begun, end = RESPONSE_ENDS[case]
     made = Filter(1 << 20)
     client, app = await made.asked()
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     app.peer.write(begun)
-    assert made.memory.held >= min(len(begun), 9000) // 2, "it is counted"
+    assert made.memory.used >= min(len(begun), 9000) // 2, "it is counted"
     end(client, app)
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     await made.side.close()
-    assert made.memory.held == 0
+    assert made.memory.used == 0
 
 
 async def test_a_switch_of_protocols_gives_back_what_its_head_held() -> None:
@@ -273,9 +273,9 @@ async def test_a_switch_of_protocols_gives_back_what_its_head_held() -> None:
     ask = b"GET /x HTTP/1.1\r\nHost: db\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
     client, app = await made.asked(ask)
     app.peer.write(b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\n")
-    assert made.memory.held > 0
+    assert made.memory.used > 0
     app.peer.write(b"upgrade: websocket\r\n\r\nhello")
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     assert client.got.endswith(b"hello")
     await made.side.close()
 
@@ -289,14 +289,14 @@ async def test_slow_responses_take_no_more_than_the_budget_and_callers_are_told(
     for round in range(3):
         for _, app in pairs:
             app.peer.write(b"x-%d: " % round + b"y" * 8000 + b"\r\n")
-            assert made.memory.held <= limit
+            assert made.memory.used <= limit
     refused = [client for client, _ in pairs if client.status]
     assert refused
     assert {client.status for client in refused} == {503}
     for client, app in pairs:
         if client not in refused:
             app.peer.write(b"\r\nok")
-    assert made.memory.held == 0
+    assert made.memory.used == 0
     assert {client.status for client, _ in pairs} == {200, 503}
     await made.side.close()
 
@@ -332,8 +332,8 @@ async def test_a_kept_connection_holds_nothing_between_responses() -> None:
     upstream.channel = Wire()
     upstream.begin(Http1Request(b"GET", b"/", http10=False, keep_alive=True), keep_client=True)
     upstream.write(ANSWER)
-    assert memory.held > 0
+    assert memory.used > 0
     upstream.close()
-    assert memory.held == 0
+    assert memory.used == 0
     upstream.write(b"\r\nok")
-    assert memory.held == 0
+    assert memory.used == 0

@@ -26,7 +26,7 @@ def parsed(*pieces: bytes, head_bytes_max: int = 64 * 1024) -> list[tuple[bytes,
         parser.feed(piece)
     found = []
     for message in parser.messages:
-        head, refusal = message.head, message.refusal
+        head, refusal = message.head, message.rejection
         method, target = (head.method, head.target) if head is not None else (b"", b"")
         found.append((method, target, b"".join(message.body), refusal.status if refusal is not None else 0))
     return found

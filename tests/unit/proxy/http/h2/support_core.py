@@ -59,5 +59,5 @@ def reset_of(core: Http2Core, wrong: bytes) -> int:
     assert events[-1].text, "it is told why"
     code = events[-1].code
     assert core.to_send().endswith(frame(3, 0, 1, number(code)))
-    assert core.room(1) == -1
+    assert core.sendable_bytes(1) == -1
     return code

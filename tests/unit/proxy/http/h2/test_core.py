@@ -184,7 +184,7 @@ def test_a_call_from_its_request_to_its_trailers() -> None:
     assert isinstance(asked, RequestReceived)
     assert (asked.stream_id, asked.fields, asked.end) == (1, ASK, False)
     assert isinstance(body, DataReceived)
-    assert (body.data, body.flow, body.end) == (b"question", 8, False)
+    assert (body.data, body.flow_bytes, body.end) == (b"question", 8, False)
     assert isinstance(trailers, TrailersReceived)
     assert core.send_fields(1, FieldList([(b":status", b"200")]), end=False)
     assert core.send_data(1, b"answer", end=False)
@@ -216,7 +216,7 @@ def test_what_ends_a_stream_and_no_more() -> None:
         assert isinstance(events[-1], StreamReset)
         assert events[-1].code == code
         assert core.to_send() == frame(3, 0, 1, number(code))
-        assert core.room(1) == -1
+        assert core.sendable_bytes(1) == -1
         # What was under way when we reset it is of no interest, and no frame may be sent on it any more.
         assert core.receive(data(1, b"late") + head(1, [(b"x", b"y")], end=True) + frame(8, 0, 1, number(1))) == []
         assert core.to_send() == b""
@@ -241,7 +241,7 @@ def test_the_window_opens_again_as_bytes_are_dealt_with_and_for_those_that_nobod
     core.receive(OPEN)
     for _ in range(50):
         core.receive(data(1, bytes(16000)))
-        core.give_back(1, 16000)
+        core.acknowledge_data(1, 16000)
     opened = core.to_send()
     assert opened.count(b"\x00\x00\x04\x08\x00\x00\x00\x00\x01") >= 8
     core.reset(1, E.CANCEL)

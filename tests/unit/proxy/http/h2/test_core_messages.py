@@ -137,5 +137,5 @@ def test_responses_without_a_body_may_say_how_long_it_would_be() -> None:
             if not ending:
                 events += core.receive(data(1, end=True))
             assert isinstance(events[0], ResponseReceived)
-            assert core.room(1) == -1
+            assert core.sendable_bytes(1) == -1
     assert reset_of(client(method=b"HEAD"), head(1, [(b":status", b"200"), length]) + data(1, b"h"))

@@ -27,15 +27,15 @@ async def test_what_is_held_is_counted_and_given_back() -> None:
         memory = s.side.memory
         first = upload(s)
         await s.step()
-        assert STREAM_WINDOW_BYTES - 65535 <= memory.held <= STREAM_WINDOW_BYTES - 65535 + 1024
+        assert STREAM_WINDOW_BYTES - 65535 <= memory.used <= STREAM_WINDOW_BYTES - 65535 + 1024
         (app,) = s.apps
         (seen,) = app.of(h2.events.RequestReceived)
         app.conn.acknowledge_received_data(65535, seen.stream_id)
         await s.step()
-        assert memory.held < 1024, "the app took it"
+        assert memory.used < 1024, "the app took it"
         s.client.conn.reset_stream(first)
         await s.step()
-        assert memory.held == 0
+        assert memory.used == 0
         # The other way: an answer that the client does not take.
         s.client.conn.update_settings({4: 0})
         s.request("/down")
@@ -44,9 +44,9 @@ async def test_what_is_held_is_counted_and_given_back() -> None:
         app.conn.send_headers(stream_id, [(":status", "200")])
         app.conn.send_data(stream_id, b"y" * 10_000)
         await s.step()
-        assert 10_000 <= memory.held <= 11_000
-        s.connection.cut()
-        assert memory.held == 0
+        assert 10_000 <= memory.used <= 11_000
+        s.connection.terminate()
+        assert memory.used == 0
 
 
 async def test_streams_beyond_the_budget_are_dropped_and_new_ones_refused_while_it_is_scarce() -> None:
@@ -54,12 +54,12 @@ async def test_streams_beyond_the_budget_are_dropped_and_new_ones_refused_while_
         memory = s.side.manager.memory = MemoryBudget(300_000)
         ids = [upload(s) for _ in range(12)]
         await s.step()
-        assert memory.held <= 300_000
+        assert memory.used <= 300_000
         codes = {each.stream_id: each.error_code for each in s.client.of(h2.events.StreamReset)}
         assert set(codes.values()) == {ErrorCodes.REFUSED_STREAM}
         assert set(codes) < set(ids), "some have room"
-        s.connection.cut()
-        assert memory.held == 0
+        s.connection.terminate()
+        assert memory.used == 0
 
 
 async def test_a_stream_that_goes_over_the_budget_is_dropped_and_no_other() -> None:
@@ -75,7 +75,7 @@ async def test_a_stream_that_goes_over_the_budget_is_dropped_and_no_other() -> N
         (reset,) = s.client.of(h2.events.StreamReset)
         assert (reset.stream_id, reset.error_code) == (third, ErrorCodes.ENHANCE_YOUR_CALM)
         assert memory.overruns == 1
-        assert 0 < memory.held <= 200_000
+        assert 0 < memory.used <= 200_000
         assert s.apps[0].of(h2.events.StreamReset)
 
 
@@ -84,11 +84,11 @@ async def test_large_heads_count() -> None:
         for _ in range(4):
             s.request("/a", ("x-large", "h" * 10_000))
         await s.step()
-        assert 40_000 < s.side.memory.held < 42_000
+        assert 40_000 < s.side.memory.used < 42_000
         for each in s.apps[0].of(h2.events.RequestReceived):
             s.apps[0].conn.send_headers(each.stream_id, [(":status", "204")], end_stream=True)
         await s.step()
-        assert s.side.memory.held == 0
+        assert s.side.memory.used == 0
 
 
 @pytest.mark.parametrize("size", [0, 1])
@@ -112,7 +112,7 @@ def test_joined_pieces_keep_bytes_window_and_end() -> None:
         add_data(parts, b"%d" % n, 3, end=False)
     add_data(parts, b"", 2, end=True)
     (part,) = parts
-    assert (bytes(part.data), part.flow, part.end) == (b"01234", 17, True)
+    assert (bytes(part.data), part.flow_bytes, part.end) == (b"01234", 17, True)
     add_data(parts, b"next", 4, end=False)
     assert len(parts) == 2, "nothing is put behind an end"
     replay = ReplayBuffer(1000)

@@ -86,6 +86,6 @@ def test_a_window_returns_to_its_size_however_often_it_grows() -> None:
         assert window.size == 5000
         window.shrink(4000)
     for _ in range(50):
-        window.take(100)
-        window.give_back(100)
+        window.consume(100)
+        window.replenish(100)
     assert 500 < window.size <= 1000

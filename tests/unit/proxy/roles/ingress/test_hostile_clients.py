@@ -87,13 +87,13 @@ async def test_what_servers_read_in_two_ways_is_refused(edge: Gateway, head: byt
 
 def test_a_client_has_no_more_than_is_left_for_others() -> None:
     shares = FairShares(8)
-    assert [shares.take("a") for _ in range(6)].count(True) == 4
-    assert [shares.take("b") for _ in range(4)].count(True) == 2
-    assert shares.take("c")
-    assert not shares.take("a")
-    shares.give_back("a")
-    shares.give_back("a")
-    assert shares.take("b")
+    assert [shares.acquire("a") for _ in range(6)].count(True) == 4
+    assert [shares.acquire("b") for _ in range(4)].count(True) == 2
+    assert shares.acquire("c")
+    assert not shares.acquire("a")
+    shares.release("a")
+    shares.release("a")
+    assert shares.acquire("b")
     assert client_of("2001:db8::1") == client_of("2001:db8::ffff:1") != client_of("2001:db8:0:1::1")
     assert client_of("::ffff:10.0.0.1") == "10.0.0.1"
 
@@ -169,7 +169,7 @@ async def test_while_memory_is_short_who_keeps_most_waiting_loses_it(
     await until(all_wait)  # no more is buffered
 
     def cut() -> bool:
-        memory.limit = max(memory.held * 2, 2) - 1  # a little more than half of it is in use
+        memory.limit = max(memory.used * 2, 2) - 1  # a little more than half of it is in use
         return refusals(edge, "client-holds-memory") > 0
 
     await until(cut)

@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from proxy.net.trusted import TrustedProxies, plain_address
+from proxy.net.trusted_proxies import TrustedProxies, normalize_address
 from raftstate.chain import BadEntry, check_entry
 from raftstate.model.sidecar import GatewayListener
 from tests.support.apps import serving_http
@@ -43,7 +43,7 @@ def test_networks_are_taken_as_people_write_them() -> None:
     assert "2001:db8::9" in trusted
     assert "192.0.2.2" not in trusted
     assert "" not in trusted
-    assert plain_address(" 10.0.0.1:80 ") == "10.0.0.1"
+    assert normalize_address(" 10.0.0.1:80 ") == "10.0.0.1"
     listener = {"Name": "web", "Port": 8080, "TrustedProxies": ["10.1.2.3/8", "lb.example"]}
     with pytest.raises(BadEntry, match=r"lb\.example"):
         check_entry("api-gateway", "edge", {"Listeners": [listener]})

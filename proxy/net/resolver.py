@@ -16,7 +16,7 @@ class NameNotFound(OSError):
     """The name does not exist (NXDOMAIN) or has no address. Unlike a timeout, this is a definitive result."""
 
 
-async def resolve_for(host: str, port: int) -> tuple[list[Address], float]:
+async def resolve_with_ttl(host: str, port: int) -> tuple[list[Address], float]:
     """Return the addresses of a hostname and their TTL in seconds; 0 if they have none, as in ``/etc/hosts``.
 
     Raises :class:`NameNotFound`, or another OSError if the name is invalid or DNS does not respond.

@@ -1,4 +1,4 @@
-"""The *readings* of a request's path: the different ways in which apps may interpret it. Pure.
+"""Lists the ways in which apps may interpret a request's path. Pure.
 
 Apps differ in whether they drop ``;parameters``, treat a backslash as a slash, merge slashes and remove dot segments,
 and in whether they do so before or after they decode escapes. Some keep an escaped slash inside its segment, some
@@ -14,9 +14,9 @@ from string import ascii_letters, digits
 from typing import Final
 from urllib.parse import unquote
 
-READINGS_MAX: Final = 96
-READINGS_BYTES_MAX: Final = 1 << 19
-"""Bounds on the work for one request. Ordinary paths have fewer than ten readings."""
+INTERPRETATIONS_MAX: Final = 96
+INTERPRETATIONS_BYTES_MAX: Final = 1 << 19
+"""Bounds on the work for one request. Ordinary paths have fewer than ten interpretations."""
 
 _KEPT_SLASH: Final = "\u0100"
 """Stands for a ``%2F`` that an app leaves inside its segment."""
@@ -39,12 +39,12 @@ _SPELLINGS: Final = [
 _Step = Callable[[str], str]
 
 
-class TooManyReadings(ValueError):
-    """A path has too many readings to examine, so it must be assumed to match anything."""
+class TooManyInterpretations(ValueError):
+    """A path has too many interpretations to examine, so it must be assumed to match anything."""
 
 
-def readings_of(path: str) -> list[set[str]]:
-    """Return the common spellings of each reading of a path. Raises :class:`TooManyReadings`."""
+def path_interpretations(path: str) -> list[set[str]]:
+    """Return the common spellings of each interpretation of a path. Raises :class:`TooManyInterpretations`."""
     sent = _closure({path}, _BEFORE_DECODING)
     as_sent: dict[str, set[str]] = {}
     for item in sent:
@@ -52,14 +52,14 @@ def readings_of(path: str) -> list[set[str]]:
     return [_spellings(item) | as_sent.get(item, set()) for item in _closure(as_sent, _AFTER_DECODING)]
 
 
-def decoded_readings_of(path: str) -> set[str]:
-    """Return each reading of a path as text. Raises :class:`TooManyReadings`."""
+def decoded_path_interpretations(path: str) -> set[str]:
+    """Return each interpretation of a path as text. Raises :class:`TooManyInterpretations`."""
     sent = _closure({path}, _BEFORE_DECODING)
     decoded = {unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1") for item in sent}
     return {_text(item) for item in _closure(decoded, _AFTER_DECODING)}
 
 
-def leaves_prefix(prefix: str, rest: str) -> bool:
+def escapes_prefix(prefix: str, rest: str) -> bool:
     """Whether an app could resolve ``prefix + rest`` to a path outside ``prefix``, even temporarily.
 
     This assumes the worst about what the app decodes, treats as a separator, and ignores.
@@ -88,8 +88,8 @@ def _closure(paths: Iterable[str], steps: tuple[_Step, ...]) -> set[str]:
     pending = list(found)
     while pending:
         path = pending.pop()
-        if len(found) > READINGS_MAX or len(found) * len(path) > READINGS_BYTES_MAX:
-            raise TooManyReadings("the path has too many possible interpretations")
+        if len(found) > INTERPRETATIONS_MAX or len(found) * len(path) > INTERPRETATIONS_BYTES_MAX:
+            raise TooManyInterpretations("the path has too many possible interpretations")
         new = {step(path) for step in steps} - found
         found |= new
         pending += new

@@ -13,10 +13,10 @@ from dnslib import AAAA, CNAME, QTYPE, RCODE, RR, A, DNSRecord
 
 from proxy.clusters.external import addresses as host_addresses
 from proxy.clusters.external.addresses import TTL_MAX_S, TTL_MIN_S, HostAddresses
-from proxy.net import timed_names
+from proxy.net import resolver
+from proxy.net.resolver import NameNotFound, resolve_with_ttl
 from proxy.net.tasks import Tasks
 from proxy.net.tcp import Address
-from proxy.net.timed_names import NameNotFound, resolve_for
 
 
 class NameServer(asyncio.DatagramProtocol):
@@ -54,25 +54,25 @@ async def server(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NameServer]:
 
 
 async def test_addresses_come_with_the_time_that_the_name_server_says(server: NameServer) -> None:
-    addresses, valid_s = await resolve_for("db.example", 5432)
+    addresses, valid_s = await resolve_with_ttl("db.example", 5432)
     assert sorted(address for _, address in addresses) == [("192.0.2.7", 5432), ("2001:db8::7", 5432, 0, 0)]
     assert valid_s == 20
 
 
 async def test_a_name_is_asked_for_anew_although_its_time_is_not_over(server: NameServer) -> None:
-    await resolve_for("db.example", 5432)
+    await resolve_with_ttl("db.example", 5432)
     asked = server.questions
-    await resolve_for("db.example", 5432)
+    await resolve_with_ttl("db.example", 5432)
     assert server.questions == 2 * asked
 
 
 async def test_names_that_no_name_server_knows_are_asked_of_the_system(server: NameServer) -> None:
-    addresses, valid_s = await resolve_for("localhost", 80)
+    addresses, valid_s = await resolve_with_ttl("localhost", 80)
     assert ("127.0.0.1", 80) in [address for _, address in addresses]
     assert valid_s == 0
     for unknown in ("nothing.invalid", "a" * 70, ""):
         with pytest.raises(OSError):
-            await resolve_for(unknown, 80)
+            await resolve_with_ttl(unknown, 80)
 
 
 @pytest.mark.parametrize(("valid_s", "kept_s"), [(0.0, TTL_MIN_S), (20.0, 20.0), (86400.0, TTL_MAX_S)])
@@ -82,7 +82,7 @@ async def test_a_name_that_is_used_is_resolved_again_when_its_time_is_over(
     async def where(_: str, port: int) -> tuple[list[Address], float]:
         return [(socket.AF_INET, ("192.0.2.7", port))], valid_s
 
-    monkeypatch.setattr(host_addresses, "resolve_for", where)
+    monkeypatch.setattr(host_addresses, "resolve_with_ttl", where)
     tasks, loop = Tasks("test"), asyncio.get_running_loop()
     place = HostAddresses("db.example", 5432, tasks, frozenset)
     await place.resolve()
@@ -98,12 +98,12 @@ async def test_nxdomain_is_told_apart_from_an_outage(server: NameServer, monkeyp
     async def unknown(host: str, port: int) -> list[Address]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    monkeypatch.setattr(timed_names, "resolve", unknown)
+    monkeypatch.setattr(resolver, "resolve", unknown)
     with pytest.raises(NameNotFound):
-        await resolve_for("gone.example", 80)
+        await resolve_with_ttl("gone.example", 80)
     server.error = RCODE.SERVFAIL
     with pytest.raises(socket.gaierror):
-        await resolve_for("gone.example", 80)
+        await resolve_with_ttl("gone.example", 80)
 
 
 async def test_the_system_decides_on_addresses_without_a_ttl(
@@ -115,6 +115,6 @@ async def test_the_system_decides_on_addresses_without_a_ttl(
     async def system(host: str, port: int) -> list[Address]:
         return own
 
-    monkeypatch.setattr(timed_names, "resolve", system)
+    monkeypatch.setattr(resolver, "resolve", system)
     server.ttl = 0
-    assert await resolve_for("db.example", 80) == (own, 0.0)
+    assert await resolve_with_ttl("db.example", 80) == (own, 0.0)

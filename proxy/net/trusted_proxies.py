@@ -12,7 +12,7 @@ from collections.abc import Sequence
 _KNOWN_MAX = 4096
 
 
-def plain_address(text: str) -> str:
+def normalize_address(text: str) -> str:
     """Normalize an address as proxies write it (optionally with a port, or IPv4-mapped); empty if invalid."""
     text = text.strip().strip('"')
     if text.startswith("["):
@@ -45,7 +45,7 @@ class TrustedProxies:
         return known
 
     def _find(self, address: str) -> bool:
-        plain = plain_address(address)
+        plain = normalize_address(address)
         if not plain:
             return False
         found = ipaddress.ip_address(plain)
@@ -59,7 +59,7 @@ class TrustedProxies:
         """
         client = peer
         for text in reversed(b",".join(forwarded_for).decode("latin-1").split(",")):
-            address = plain_address(text)
+            address = normalize_address(text)
             if not address:
                 break
             client = address

@@ -45,7 +45,7 @@ _LENGTH: Final = re.compile(
 )
 
 
-class HeadRefused(ProxyError):
+class InvalidHead(ProxyError):
     """A rejected head that rewriting cannot fix."""
 
 
@@ -81,7 +81,7 @@ def end_of_requests(text: bytes, count: int) -> int:
     return low
 
 
-class RefusedHead:
+class HeadRewriter:
     """Buffers a head that llhttp rejected, until it is complete and can be rewritten."""
 
     __slots__ = ("_data", "_is_request", "_searched", "method", "target")
@@ -103,7 +103,7 @@ class RefusedHead:
     def add(self, data: bytes) -> tuple[bytes, bytes] | None:
         """Append received data; return the rewritten head and what follows it, or None if it is incomplete.
 
-        Raises :class:`HeadRefused`.
+        Raises :class:`InvalidHead`.
         """
         buffered = self._data
         buffered += data
@@ -117,12 +117,12 @@ class RefusedHead:
             return None
         bare = buffered[first - 1 : first] != b"\r"
         if bare and self._is_request and not buffered.startswith(b"CONNECT "):
-            raise HeadRefused("its lines end in a bare line feed")
+            raise InvalidHead("its lines end in a bare line feed")
         blank = b"\n\n" if bare else b"\r\n\r\n"
         end = buffered.find(blank, max(0, self._searched - len(blank)))
         self._searched = len(buffered)
         if bare and b"\r" in buffered[: end if end >= 0 else len(buffered)]:
-            raise HeadRefused("some of its lines end in a bare line feed and some do not")
+            raise InvalidHead("some of its lines end in a bare line feed and some do not")
         if end < 0:
             return None
         head, rest = bytes(buffered[: end + len(blank)]), bytes(buffered[end + len(blank) :])
@@ -141,11 +141,11 @@ class RefusedHead:
         """Validate the method at the start of ``text``, which may be incomplete."""
         method, space, _ = text.partition(b" ")
         if len(method) > _METHOD_BYTES_MAX or method.translate(None, _TOKEN_OCTETS):
-            raise HeadRefused("the method is malformed")
+            raise InvalidHead("the method is malformed")
         if space:
             name = method.decode("ascii")
             if name == "PRI" or (name.upper() in METHODS and name not in METHODS):
-                raise HeadRefused(f"the method {name} is not allowed")
+                raise InvalidHead(f"the method {name} is not allowed")
             if name != "CONNECT":
                 self.method = method
 

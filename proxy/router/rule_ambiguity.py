@@ -1,10 +1,10 @@
-"""Checks that all readings of a path (the ways an app might interpret it) select the same rule. Pure."""
+"""Checks that a path selects the same rule, however an app interprets it. Pure."""
 
 from __future__ import annotations
 
 from proxy.matching.conditions import DecodedRequest
-from proxy.matching.path_readings import leaves_prefix
-from proxy.matching.readings import Reading, other_readings
+from proxy.matching.interpretations import Interpretation, other_interpretations
+from proxy.matching.path_interpretations import escapes_prefix
 from proxy.message.head import RequestView
 from proxy.router.plan_nodes import Rules
 from proxy.router.route_index import IndexedMatch, RouteIndex
@@ -12,29 +12,29 @@ from raftstate.model.plan import Match
 
 
 def stays_in_prefix(match: Match | None, path: str) -> bool:
-    """Whether every reading of a path stays within the prefix that it matched, and within the root."""
+    """Whether every interpretation of a path stays within the prefix that it matched, and within the root."""
     size = max(len(match.path_prefix), 1) if match is not None else 1
-    return not leaves_prefix(path[:size], path[size:])
+    return not escapes_prefix(path[:size], path[size:])
 
 
 def selects_one_gateway_rule(index: RouteIndex, request: DecodedRequest, match: IndexedMatch | None) -> bool:
-    """Whether every reading of a request's path selects the rule of ``match``. Raises ``TooManyReadings``."""
+    """Whether all interpretations of the path select the rule of ``match``. Raises ``TooManyInterpretations``."""
     rule = match.rule if match is not None else None
-    for reading in _path_readings(request):
-        other = index.find_any(reading)
+    for interpretation in _interpretations(request):
+        other = index.find_any(interpretation)
         if (other.rule if other is not None else None) is not rule:
             return False
     return stays_in_prefix(match.match if match is not None else None, request.path)
 
 
 def selects_one_router_rule(rules: Rules, asked: RequestView) -> bool:
-    """Whether every reading of a request's path selects the same route of a router. Raises ``TooManyReadings``."""
+    """Whether all interpretations of the path select the same route. Raises ``TooManyInterpretations``."""
     request, rule = DecodedRequest(asked), rules.match(asked)
-    for reading in _path_readings(request):
-        if rules.match_any(reading) is not rule:
+    for interpretation in _interpretations(request):
+        if rules.match_any(interpretation) is not rule:
             return False
     return stays_in_prefix(rule.match, request.path)
 
 
-def _path_readings(request: DecodedRequest) -> list[Reading]:
-    return other_readings(request, by_values=False)
+def _interpretations(request: DecodedRequest) -> list[Interpretation]:
+    return other_interpretations(request, by_values=False)

@@ -1,7 +1,7 @@
-"""The *readings* of a request: the ways an app might interpret it, so that ambiguity cannot bypass a rule. Pure.
+"""Lists the ways in which an app might interpret a request, so that ambiguity cannot bypass a rule. Pure.
 
-Apps differ in how they read a path (:mod:`proxy.matching.path_readings`); in whether ``_`` in a header name means
-``-``; and in whether they use the first or the last of several values.
+Apps differ in how they read a path (:mod:`proxy.matching.path_interpretations`); in whether ``_`` in a header
+name means ``-``; and in whether they use the first or the last of several values.
 Conditions compare a path literally, so each interpretation is returned in the common spellings.
 """
 
@@ -12,18 +12,18 @@ from typing import Final
 from urllib.parse import parse_qsl
 
 from proxy.matching.conditions import EVERY_VALUE, FIRST_VALUE, LAST_VALUE, DecodedRequest
-from proxy.matching.path_readings import readings_of
+from proxy.matching.path_interpretations import path_interpretations
 
 _UNAMBIGUOUS: Final = re.compile(r"(?:/[A-Za-z0-9_~\-][A-Za-z0-9._~\-]*)*/?|\*")
 
-Reading = list[DecodedRequest]
+Interpretation = list[DecodedRequest]
 """One interpretation of a request, in each of its spellings."""
 
 
-def other_readings(request: DecodedRequest, *, by_values: bool) -> list[Reading]:
+def other_interpretations(request: DecodedRequest, *, by_values: bool) -> list[Interpretation]:
     """Return a request's non-literal interpretations. ``by_values``: headers or query parameters matter.
 
-    Raises :class:`~proxy.matching.path_readings.TooManyReadings`.
+    Raises :class:`~proxy.matching.path_interpretations.TooManyInterpretations`.
     """
     path = request.path
     plain = _UNAMBIGUOUS.fullmatch(path) is not None
@@ -35,13 +35,13 @@ def other_readings(request: DecodedRequest, *, by_values: bool) -> list[Reading]
         choices += [(FIRST_VALUE, dict(pairs[::-1])), (LAST_VALUE, dict(pairs))]
     return [
         [request.read_as(spelling, choice, query) for spelling in spellings]
-        for spellings in ([{path}] if plain else readings_of(path))
+        for spellings in ([{path}] if plain else path_interpretations(path))
         for choice, query in choices
     ]
 
 
-def readings_as(method: str, sent: DecodedRequest, *, by_values: bool) -> list[Reading]:
+def interpretations_as(method: str, sent: DecodedRequest, *, by_values: bool) -> list[Interpretation]:
     """Return all interpretations of a request, with its method replaced by ``method``."""
     request = sent.read_as(sent.path, EVERY_VALUE, None)
     request.method = method
-    return [[request], *other_readings(request, by_values=by_values)]
+    return [[request], *other_interpretations(request, by_values=by_values)]

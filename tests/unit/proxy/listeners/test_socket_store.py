@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from proxy.errors import PortUnavailable
-from proxy.listeners.kept_sockets import NAME_MAX, KeptSockets, kept_name, shared_names
+from proxy.listeners.socket_store import NAME_MAX, SocketStore, shared_names, stored_name
 from proxy.listeners.sockets import bind
 from tests.support.ports import free_ports
 
@@ -35,16 +35,16 @@ def left() -> Iterator[socket.socket]:
 
 
 def test_what_the_last_process_has_left_is_used(left: socket.socket) -> None:
-    sockets = KeptSockets({"upstream db": left})
+    sockets = SocketStore({"upstream db": left})
     port = left.getsockname()[1]
     with pytest.raises(PortUnavailable):
-        KeptSockets().bind("upstream", "db", HOST, port)
+        SocketStore().bind("upstream", "db", HOST, port)
     assert sockets.bind("upstream", "db", HOST, port) is left
 
 
 def test_a_socket_elsewhere_is_closed_and_another_one_bound(left: socket.socket) -> None:
     (port,) = free_ports(1)
-    with KeptSockets({"public": left}).bind("public", "", HOST, port) as sock:
+    with SocketStore({"public": left}).bind("public", "", HOST, port) as sock:
         assert sock.getsockname()[1] == port
     assert left.fileno() < 0
 
@@ -52,7 +52,7 @@ def test_a_socket_elsewhere_is_closed_and_another_one_bound(left: socket.socket)
 def test_the_service_manager_has_what_is_listened_on_from_the_beginning_on(left: socket.socket) -> None:
     manager = Manager()
     manager.kept["upstream old"] = left
-    sockets = KeptSockets({"upstream old": left}, manager.keep, manager.forget)
+    sockets = SocketStore({"upstream old": left}, manager.keep, manager.forget)
     with bind(HOST, 0) as first, bind(HOST, 0) as second:
         sockets.keep("upstream", {"db": first})
         assert list(manager.kept) == ["upstream old"], "the last process may still serve"
@@ -66,9 +66,9 @@ def test_the_service_manager_has_what_is_listened_on_from_the_beginning_on(left:
 
 
 def test_workers_get_as_many_sockets_as_they_are() -> None:
-    made = KeptSockets().bind_shared("public", "", HOST, 0, 0, 2)
-    left = {kept_name("public", name): sock for name, sock in shared_names("", made).items()}
-    again = KeptSockets(left).bind_shared("public", "", HOST, 0, 0, 3)
+    made = SocketStore().bind_shared("public", "", HOST, 0, 0, 2)
+    left = {stored_name("public", name): sock for name, sock in shared_names("", made).items()}
+    again = SocketStore(left).bind_shared("public", "", HOST, 0, 0, 3)
     assert again[:2] == made
     assert len({sock.getsockname() for sock in again}) == 1
     for sock in again:
@@ -77,9 +77,9 @@ def test_workers_get_as_many_sockets_as_they_are() -> None:
 
 @pytest.mark.parametrize("name", ["платежи", "a:b", "x" * 500, "ё" * 200])
 def test_names_are_such_as_service_managers_take(name: str) -> None:
-    kept = kept_name("upstream", name)
+    kept = stored_name("upstream", name)
     assert len(kept) <= NAME_MAX
     assert kept.isascii()
     assert kept.isprintable()
     assert ":" not in kept
-    assert kept != kept_name("upstream", name + "1")
+    assert kept != stored_name("upstream", name + "1")

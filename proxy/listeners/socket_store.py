@@ -20,18 +20,18 @@ FREED_WITHIN_S = 2.0
 Keep = Callable[[str, socket.socket], None]
 
 
-def kept_name(kind: str, name: str = "") -> str:
+def stored_name(kind: str, name: str = "") -> str:
     """Return the name under which a socket is stored, in characters that a service manager accepts."""
     text = quote(f"{kind} {name}".strip(), safe=" /")
     return text if len(text) <= NAME_MAX else f"{kind} {hashlib.sha256(name.encode()).hexdigest()}"
 
 
 def shared_names(name: str, sockets: Sequence[socket.socket]) -> dict[str, socket.socket]:
-    """Return the sockets of one address by the names under which :meth:`KeptSockets.bind_shared` finds them."""
+    """Return the sockets of one address by the names under which :meth:`SocketStore.bind_shared` finds them."""
     return {f"{name} {number}" if number else name: sock for number, sock in enumerate(sockets)}
 
 
-class KeptSockets:
+class SocketStore:
     """The listening sockets of this process, and those inherited from the previous one."""
 
     def __init__(
@@ -77,14 +77,14 @@ class KeptSockets:
 
     def take(self, kind: str, name: str, host: str, port: int) -> socket.socket | None:
         """Return the inherited socket for this purpose, if it has that address; port 0 matches any."""
-        sock = self._inherited.pop(kept_name(kind, name), None)
+        sock = self._inherited.pop(stored_name(kind, name), None)
         if sock is None:
             return None
         bound = sock.getsockname()
         if _same_address(bound[0], host) and port in (0, bound[1]):
             return sock
         sock.close()
-        self._forget(kept_name(kind, name))
+        self._forget(stored_name(kind, name))
         self._freed_by = time.monotonic() + FREED_WITHIN_S
         return None
 
@@ -99,10 +99,10 @@ class KeptSockets:
         now = self._held[kind]
         for name, sock in before.items():
             if now.get(name) is not sock:
-                self._forget(kept_name(kind, name))
+                self._forget(stored_name(kind, name))
         for name, sock in now.items():
             if before.get(name) is not sock:
-                self._keep(kept_name(kind, name), sock)
+                self._keep(stored_name(kind, name), sock)
 
     def begin(self) -> None:
         """Close the inherited sockets that are unused, and store the others with the service manager."""
@@ -118,7 +118,7 @@ class KeptSockets:
     def all(self) -> dict[str, socket.socket]:
         """Return the open sockets by the names under which the next process finds them."""
         return {
-            kept_name(kind, name): sock
+            stored_name(kind, name): sock
             for kind, sockets in self._held.items()
             for name, sock in sockets.items()
             if sock.fileno() >= 0
