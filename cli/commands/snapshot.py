@@ -108,12 +108,12 @@ def save(args: Args) -> None:
 
 def _stored(args: Args) -> Iterator[bytes]:
     """Yield the snapshot of a stopped server's state, as an agent would send it."""
-    from node.server.forced_recovery import stored_state_of
+    from node.server.forced_recovery import load_stored_state
     from raftstate.storage.archive import ArchiveWriter
 
     with tempfile.TemporaryFile() as spool:
         archive = ArchiveWriter(spool)
-        for piece in stored_state_of(Path(args.text("data-dir"))).snapshot():
+        for piece in load_stored_state(Path(args.text("data-dir"))).snapshot():
             archive.add(piece)
         yield from archive.packed()
 

@@ -121,12 +121,12 @@ def _rules_problem(text: str) -> str:
 
 def _looks_like_acl_rules(content: dict[str, Any]) -> bool:
     """Whether all keys are ACL rule keys, as in ``acl = "read"`` and ``key "config/" { … }``."""
-    from raftstate.acl.rules import NAMED, SINGLETON_RESOURCES
+    from raftstate.acl.rules import NAMED_RESOURCES, SINGLETON_RESOURCES
 
     return all(
         (key in SINGLETON_RESOURCES and isinstance(value, str))
         or (
-            key.removesuffix("_prefix") in NAMED
+            key.removesuffix("_prefix") in NAMED_RESOURCES
             and isinstance(value, dict)
             and value
             and all(isinstance(item, dict) and _SERVICE_ONLY_KEYS.isdisjoint(item) for item in value.values())

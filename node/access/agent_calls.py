@@ -89,7 +89,11 @@ class RpcAuthorizer:
         elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
             authorizer = (await self._tokens.resolve(token or "")).authorizer
             is_visible = visible_keys(authorizer, params)
-            return None if authorizer.everything else lambda value: [row for row in value or () if is_visible(row)]
+            return (
+                None
+                if authorizer.allows_everything
+                else lambda value: [row for row in value or () if is_visible(row)]
+            )
         elif name in ("acl.list", "acl.token"):
             bearer = await self._tokens.resolve(token or "")
             if name == "acl.list" or params.get("accessor_id") != bearer.accessor_id:

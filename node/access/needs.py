@@ -12,7 +12,7 @@ import msgspec
 
 from node.acl_tokens import Bearer, is_anonymous
 from raftstate.acl import READ, WRITE, Authorizer
-from raftstate.acl.rules import INTENTION, SINGLETON_RESOURCES, word
+from raftstate.acl.rules import INTENTION, SINGLETON_RESOURCES, access_keyword
 
 ONE, BELOW, ALL, ANY = "one", "below", "all", "any"
 """Scope of a need: one name, all names with that prefix, every name, or at least one name."""
@@ -67,7 +67,7 @@ def lacks(bearer: Bearer, need: Need) -> str:
         need = need.hidden_as
     anonymous = is_anonymous(bearer)
     who = "anonymous token" if anonymous else f"token with AccessorID '{bearer.accessor_id}'"
-    text = f"Permission denied: {who} lacks permission '{need.resource}:{word(need.access)}'"
+    text = f"Permission denied: {who} lacks permission '{need.resource}:{access_keyword(need.access)}'"
     if need.resource not in SINGLETON_RESOURCES and (need.name or need.scope == ONE):
         text += f" on {json.dumps(need.name, ensure_ascii=False)}"
     if anonymous:
@@ -78,7 +78,7 @@ def lacks(bearer: Bearer, need: Need) -> str:
 def first_unmet(bearer: Bearer, needs: Iterable[Need]) -> Need | None:
     """Return the first need that the token does not meet, or None."""
     authorizer = bearer.authorizer
-    return None if authorizer.everything else next((need for need in needs if not need.met(authorizer)), None)
+    return None if authorizer.allows_everything else next((need for need in needs if not need.met(authorizer)), None)
 
 
 def service_write(name: str) -> Need:

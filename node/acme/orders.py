@@ -60,7 +60,7 @@ class Secrets(Protocol):
 
     def seal(self, name: str, secret: str) -> bytes: ...
 
-    def opened(self, name: str, data: bytes) -> str: ...
+    def decrypt(self, name: str, data: bytes) -> str: ...
 
 
 class CertificateOrders:
@@ -171,7 +171,7 @@ class CertificateOrders:
         index, usable = self._usable.get(row.name, (None, False))
         if index != row.modify_index:
             try:
-                key = self._secrets.opened(issued_name(row.name), row.sealed_key)
+                key = self._secrets.decrypt(issued_name(row.name), row.sealed_key)
             except ValueError:
                 key = ""
             usable = not await asyncio.to_thread(key_problem, row.certificate, key)
@@ -181,7 +181,7 @@ class CertificateOrders:
     def _can_decrypt(self, name: str, sealed: bytes) -> bool:
         """Whether a secret was encrypted with this cluster's key."""
         try:
-            self._secrets.opened(name, sealed)
+            self._secrets.decrypt(name, sealed)
         except ValueError:
             return False
         return True
@@ -337,4 +337,4 @@ class CertificateOrders:
                 id = account_id(spec)
                 account = AcmeAccount(id, self._secrets.seal(id, new_account_key()))
                 await self._write(SetAcmeAccount(account))
-        return self._secrets.opened(account.id, account.sealed_key)
+        return self._secrets.decrypt(account.id, account.sealed_key)

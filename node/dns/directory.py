@@ -159,7 +159,9 @@ def _health(row: Any) -> InstanceHealth:
 
 def _visible_to(authorizer: Authorizer) -> Callable[[Any], bool] | None:
     """Return a predicate for the instances that may be shown; None if all may be."""
-    if authorizer.everything or (authorizer.allows_all("node", READ) and authorizer.allows_all("service", READ)):
+    if authorizer.allows_everything or (
+        authorizer.allows_all("node", READ) and authorizer.allows_all("service", READ)
+    ):
         return None
 
     def visible(row: Any) -> bool:

@@ -24,7 +24,7 @@ async def permit_command(ctx: Context, request: web.Request, command: Any) -> No
     bearer = request.get(BEARER)
     if bearer is None:  # an open endpoint must not write
         raise Refused("Permission denied: an open endpoint tried to write; please report this bug", http_status=403)
-    if bearer.authorizer.everything or request.get(COVERED):
+    if bearer.authorizer.allows_everything or request.get(COVERED):
         return
     permit(request, *await needs_of(command, _cached_queries(ctx)))
 
@@ -32,7 +32,7 @@ async def permit_command(ctx: Context, request: web.Request, command: Any) -> No
 async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.TxnOp, ...]) -> list[dict[str, Any]]:
     """Return an error for each operation of a transaction that the token does not permit."""
     bearer = request.get(BEARER)
-    if bearer is None or bearer.authorizer.everything:
+    if bearer is None or bearer.authorizer.allows_everything:
         return []
     ask, errors = _cached_queries(ctx), []
     for number, op in enumerate(ops):

@@ -37,7 +37,7 @@ AclCommand = (
     | c.UpsertPreparedQuery | c.UpsertAuthMethod | c.DeleteAuthMethod | c.UpsertBindingRule | c.DeleteBindingRule
 )  # fmt: skip
 """ACL commands, and prepared queries that have their own token."""
-Check = Callable[[c.UpsertAuthMethod | c.UpsertBindingRule], Awaitable[None]]
+Validator = Callable[[c.UpsertAuthMethod | c.UpsertBindingRule], Awaitable[None]]
 _decoder = msgspec.msgpack.Decoder(AclCommand)
 _encoder = msgspec.msgpack.Encoder()
 
@@ -69,15 +69,15 @@ def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> Acl
     raise BadRequest("acl.write: the secret does not match the token being written")
 
 
-def outcome(applied: Applied) -> Outcome:
+def to_outcome(applied: Applied) -> Outcome:
     """Convert a write's outcome to an RPC result."""
     refusal = applied.refusal
     rendered = None if refusal is None else (refusal.code, refusal.message, refusal.http_status)
     return {"index": applied.index, "value": applied.value, "refusal": rendered}
 
 
-def value_of(reply: Outcome) -> Any:
-    """Return the value from a result of `outcome`. Raises Refused if the command was rejected."""
+def unwrap_outcome(reply: Outcome) -> Any:
+    """Return the value from a result of `to_outcome`. Raises Refused if the command was rejected."""
     if reply["refusal"] is not None:
         code, message, http_status = reply["refusal"]
         raise Refused(message, reason=code, http_status=http_status)
@@ -93,13 +93,13 @@ class AclWrites:
         tokens: TokenResolver,
         secrets: TokenSecrets,
         data_dir: Path,
-        ask: RunQuery,
-        check: Check | None = None,
+        run_query: RunQuery,
+        validate: Validator | None = None,
     ) -> None:
-        """``ask`` reads this server's state. ``check`` rejects auth methods and binding rules that cannot work."""
-        self._apply, self._tokens, self._secrets, self._run_query = apply, tokens, secrets, ask
+        """``run_query`` reads this server's state. ``validate`` rejects unusable auth methods and binding rules."""
+        self._apply, self._tokens, self._secrets, self._run_query = apply, tokens, secrets, run_query
         self._reset_file = data_dir / RESET_FILE
-        self._check = check
+        self._validate = validate
 
     async def run(self, request: WriteAcl) -> Outcome:
         """Authorize and apply the write. Raises Refused (403)."""
@@ -108,17 +108,17 @@ class AclWrites:
             reset_index = await asyncio.to_thread(self._reset_index)
             command = c.BootstrapACL(command.token, reset_index)
         elif isinstance(command, c.UpsertPreparedQuery):
-            bearer = await self._tokens.resolve(token)
-            if unmet := first_unmet(bearer, await needs_of(command, self._run_query)):
-                raise Refused(lacks(bearer, unmet), http_status=403)
+            principal = await self._tokens.resolve(token)
+            if unmet := first_unmet(principal, await needs_of(command, self._run_query)):
+                raise Refused(lacks(principal, unmet), http_status=403)
         elif not await self._may_write(token):
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)
-        if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._check is not None:
-            await self._check(command)
+        if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._validate is not None:
+            await self._validate(command)
         applied = await self._apply(command, request_id=request.request_id or None)
         if isinstance(command, c.BootstrapACL) and applied.value is True:
             await asyncio.to_thread(self._reset_file.unlink, missing_ok=True)
-        return outcome(applied)
+        return to_outcome(applied)
 
     async def secrets(self, request: OpenSecrets) -> dict[str, str]:
         """Decrypt secrets, by name, for a caller who may write tokens; other callers get none."""
@@ -156,4 +156,4 @@ async def write_acl(
 
     ``secret``: the secret of the token that the command writes.
     """
-    return value_of(await ask(backend, encode_write(token, command, request_id or "", secret)))
+    return unwrap_outcome(await ask(backend, encode_write(token, command, request_id or "", secret)))

@@ -25,15 +25,15 @@ from raftstate.state import config_entries, intentions
 from raftstate.state.refusal import INVALID, Refused
 from raftstate.state.store import Store
 
-Admitted = c.SetConfigEntry | c.DeleteConfigEntry | c.UpsertIntention | c.Batch
-_ENTRY_WRITES = frozenset(one.tag() for one in (c.SetConfigEntry, c.DeleteConfigEntry, c.Batch))
-_NAMES = _ENTRY_WRITES | {c.UpsertIntention.tag()}
-_decoder = msgspec.msgpack.Decoder(Admitted)
+AdmissibleCommand = c.SetConfigEntry | c.DeleteConfigEntry | c.UpsertIntention | c.Batch
+_ENTRY_WRITES = frozenset(kind.tag() for kind in (c.SetConfigEntry, c.DeleteConfigEntry, c.Batch))
+_ADMITTED_TAGS = _ENTRY_WRITES | {c.UpsertIntention.tag()}
+_decoder = msgspec.msgpack.Decoder(AdmissibleCommand)
 
 
 def needs_admission(name: str) -> bool:
     """Whether commands of this name must pass :meth:`Admission.admit`."""
-    return name in _NAMES
+    return name in _ADMITTED_TAGS
 
 
 class Admission:
@@ -41,19 +41,19 @@ class Admission:
 
     def __init__(self, store: Callable[[], Store]) -> None:
         self._store = store
-        self._entry_write = asyncio.Lock()
+        self._entry_write_lock = asyncio.Lock()
         self.keys: KeyAdmission | None = None
         """Set once the server has its cluster key, which is before it accepts any write."""
 
-    def turn(self, command: msgspec.Raw) -> AbstractAsyncContextManager[Any]:
+    def lock_for(self, command: msgspec.Raw) -> AbstractAsyncContextManager[Any]:
         """Return the lock to hold from a command's admission until it is applied. Entries are checked against the
         stored ones, so each write must see the one before it."""
-        return self._entry_write if command_name(command) in _ENTRY_WRITES else nullcontext()
+        return self._entry_write_lock if command_name(command) in _ENTRY_WRITES else nullcontext()
 
     async def admit(self, encoded: msgspec.Raw) -> msgspec.Raw:
         """Validate a command, and return what to append to the log. Raises the state machine's ``Refused``."""
         try:
-            command: Admitted = _decoder.decode(encoded)
+            command: AdmissibleCommand = _decoder.decode(encoded)
         except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
             return encoded  # the state machine reports what is malformed
         require_within_limits(self._store(), command)
@@ -61,20 +61,22 @@ class Admission:
         return encoded if admitted == command else msgspec.Raw(to_msgpack(admitted))
 
 
-def require_within_limits(store: Store, command: Admitted) -> None:
+def require_within_limits(store: Store, command: AdmissibleCommand) -> None:
     """Reject a write of entries that are too large, alone or together with the stored ones. Raises ``Refused``."""
-    changes = [one.command for one in command.changes] if isinstance(command, c.Batch) else [command]
+    changes = [change.command for change in command.changes] if isinstance(command, c.Batch) else [command]
     for problem in _problems(store, changes):
         if problem:
             raise Refused(INVALID, problem)
 
 
 def _problems(store: Store, changes: list[Any]) -> Iterator[str]:
-    for one in changes:
-        if isinstance(one, c.SetConfigEntry):
-            yield limit_problem(one.kind, one.name, one.entry, config_entries.get(store, one.kind, one.name).value)
-        elif isinstance(one, c.UpsertIntention) and (one.intention.permissions or one.intention.jwt):
-            yield _intention_problem(store, one)
+    for change in changes:
+        if isinstance(change, c.SetConfigEntry):
+            yield limit_problem(
+                change.kind, change.name, change.entry, config_entries.get(store, change.kind, change.name).value
+            )
+        elif isinstance(change, c.UpsertIntention) and (change.intention.permissions or change.intention.jwt):
+            yield _intention_problem(store, change)
     try:
         entries = dict(_entry_changes(changes))
     except BadEntry:
@@ -90,18 +92,18 @@ def _problems(store: Store, changes: list[Any]) -> Iterator[str]:
 
 
 def _intention_problem(store: Store, command: c.UpsertIntention) -> str:
-    held = None
+    existing = None
     with suppress(Refused):  # the state machine reports a name that it cannot resolve
-        held = intentions.stored_for_pair(store, command)
+        existing = intentions.stored_for_pair(store, command)
     name = command.intention.destination_name
-    stored = intention_entry(held) if held is not None else None
+    stored = intention_entry(existing) if existing is not None else None
     return limit_problem(INTENTIONS, name, intention_entry(command.intention), stored)
 
 
 def _entry_changes(changes: list[Any]) -> Iterator[tuple[tuple[str, str], dict[str, Any] | None]]:
     """Yield the entries as they would be stored, None for a deleted one. Raises BadEntry."""
-    for one in changes:
-        if isinstance(one, c.DeleteConfigEntry):
-            yield (one.kind, one.name), None
-        elif isinstance(one, c.SetConfigEntry) and one.kind in KINDS and KINDS[one.kind].stored:
-            yield (one.kind, one.name), check_entry(one.kind, one.name, own_fields(one.entry))
+    for change in changes:
+        if isinstance(change, c.DeleteConfigEntry):
+            yield (change.kind, change.name), None
+        elif isinstance(change, c.SetConfigEntry) and change.kind in KINDS and KINDS[change.kind].stored:
+            yield (change.kind, change.name), check_entry(change.kind, change.name, own_fields(change.entry))

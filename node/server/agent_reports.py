@@ -10,14 +10,14 @@ from collections.abc import Callable, Collection, Iterable
 from node.errors import BadRequest
 from node.protocol import AgentsReport, Heartbeat, decode
 
-REPORT_EVERY_S = 1.0
+REPORT_INTERVAL_S = 1.0
 
 
 class LaggingNodes:
     """The nodes that lag behind one change, according to all servers. Pure: times are arguments."""
 
     def __init__(self, quiet_s: float) -> None:
-        self._quiet_s = quiet_s
+        self._quiet_period_s = quiet_s
         self._clean_since: dict[str, float] = {}
         """By server: when its current run of reports without lagging nodes began."""
         self._reported_at: dict[str, float] = {}
@@ -25,7 +25,7 @@ class LaggingNodes:
 
     def report(self, server: str, nodes: Collection[str], now: float) -> None:
         """Record a server's report."""
-        if nodes or now - self._reported_at.get(server, now) > self._quiet_s:
+        if nodes or now - self._reported_at.get(server, now) > self._quiet_period_s:
             self._clean_since.pop(server, None)
         self._reported_at[server] = now
         self._seen_at.update(dict.fromkeys(nodes, now))
@@ -34,11 +34,11 @@ class LaggingNodes:
 
     def names(self, now: float) -> list[str]:
         """Return the nodes that were reported within the quiet period."""
-        return sorted(node for node, at in self._seen_at.items() if now - at < self._quiet_s)
+        return sorted(node for node, at in self._seen_at.items() if now - at < self._quiet_period_s)
 
     def no_lagging_nodes(self, servers: Iterable[str], now: float) -> bool:
         """Whether all of these servers have reported no lagging node for the whole quiet period."""
-        return all(now - self._clean_since.get(server, now) >= self._quiet_s for server in servers)
+        return all(now - self._clean_since.get(server, now) >= self._quiet_period_s for server in servers)
 
 
 class AgentReports:
@@ -48,7 +48,7 @@ class AgentReports:
     """
 
     def __init__(self, quiet_s: float, trust: Callable[[], str] = lambda: "") -> None:
-        self._quiet_s, self.trust = quiet_s, trust
+        self._quiet_period_s, self.trust = quiet_s, trust
         self._without_tokens: set[str] = set()
         self._without_trust: set[str] = set()
         self._due_at = float("-inf")
@@ -56,33 +56,33 @@ class AgentReports:
         self.without_trust = LaggingNodes(quiet_s)
         self._trust = ""
 
-    def note(self, node: str, beat: Heartbeat) -> None:
+    def record_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:
         """Record the status in a node's heartbeat."""
-        if not beat.sends_tokens:
+        if not heartbeat.sends_tokens:
             self._without_tokens.add(node)
-        if beat.trust != self.trust():
+        if heartbeat.trust != self.trust():
             self._without_trust.add(node)
 
-    def due(self, now: float) -> AgentsReport | None:
+    def next_report(self, now: float) -> AgentsReport | None:
         """Return this server's next report to the leader, if one is due."""
         if now < self._due_at:
             return None
-        self._due_at = now + REPORT_EVERY_S
+        self._due_at = now + REPORT_INTERVAL_S
         report = AgentsReport(sorted(self._without_tokens), self.trust(), sorted(self._without_trust))
         self._without_tokens, self._without_trust = set(), set()
         return report
 
-    def take(self, server: str, report: AgentsReport, now: float) -> None:
+    def merge(self, server: str, report: AgentsReport, now: float) -> None:
         """Combine a server's report with those of the others. Only the leader needs it."""
         self.without_tokens.report(server, report.without_tokens, now)
         current = self.trust()
         if current != self._trust:
-            self._trust, self.without_trust = current, LaggingNodes(self._quiet_s)
+            self._trust, self.without_trust = current, LaggingNodes(self._quiet_period_s)
         if report.trust == current:
             self.without_trust.report(server, report.without_trust, now)
 
 
-def heartbeat_of(body: bytes) -> Heartbeat:
+def parse_heartbeat(body: bytes) -> Heartbeat:
     """Parse a heartbeat. Agents of older releases send just `true`."""
     try:
         return decode(body, Heartbeat)

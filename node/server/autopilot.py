@@ -1,7 +1,7 @@
 """Autopilot: server health in Consul's format, and which failed servers may be removed. Pure.
 
 The replicated `AutopilotConfig` holds what an operator can set. The other fields of Consul's configuration are
-read-only; `shown` returns their fixed values.
+read-only; `settings_response` returns their fixed values.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 DEFAULTS = AutopilotConfig()
 
 
-def shown(config: AutopilotConfig, liveness: Liveness) -> AutopilotSettings:
+def settings_response(config: AutopilotConfig, liveness: Liveness) -> AutopilotSettings:
     """Return Consul's ``/v1/operator/autopilot/configuration``, plus the delay before removing dead servers."""
     return {
         "CleanupDeadServers": config.cleanup_dead_servers,
@@ -45,14 +45,14 @@ def health(
     *,
     version: Callable[[str], str],
     config: AutopilotConfig = DEFAULTS,
-    silent_s_max: float = Liveness().node_ttl_s,
+    last_contact_max_s: float = Liveness().node_ttl_s,
     names: Mapping[str, str] = MappingProxyType({}),
 ) -> AutopilotHealth:
     """Return Consul's ``/v1/operator/autopilot/health`` from the leader's status.
 
     `alive` reports whether a node's heartbeats arrive and `version` which version it runs. `names` has the servers'
     node names by id, and `since` when each server's health last changed. A server is healthy if it follows the leader
-    of this term, over a working connection, and has responded within `silent_s_max`.
+    of this term, over a working connection, and has responded within `last_contact_max_s`.
     """
     servers: list[AutopilotServer] = []
     healthy_voters = voters = 0
@@ -61,7 +61,7 @@ def health(
         lag = 0 if is_leader else status.lag.get(member.id, status.last_index)
         last_index = max(0, status.last_index - lag)
         silent_s = 0.0 if is_leader else status.silent_s.get(member.id, 0.0)
-        in_contact = member.id not in status.cut_off and silent_s <= silent_s_max
+        in_contact = member.id not in status.cut_off and silent_s <= last_contact_max_s
         healthy = is_leader or (alive(name) and in_contact and last_index > 0 and lag <= config.max_trailing_logs)
         voters += member.voter
         healthy_voters += member.voter and healthy
@@ -93,9 +93,9 @@ def state(report: Mapping[str, Any]) -> dict[str, Any]:
     """Return Consul's ``/v1/operator/autopilot/state`` from its health report."""
     servers = {}
     for row in report["Servers"]:
-        kept = {key: value for key, value in row.items() if key not in ("SerfStatus", "Leader", "Voter")}
+        fields = {key: value for key, value in row.items() if key not in ("SerfStatus", "Leader", "Voter")}
         servers[row["ID"]] = {
-            **kept,
+            **fields,
             "NodeStatus": row["SerfStatus"],
             "ReadReplica": False,
             "Status": "leader" if row["Leader"] else "voter" if row["Voter"] else "non-voter",
@@ -123,16 +123,16 @@ def removable(
     if not config.cleanup_dead_servers:
         return None
 
-    def follows(server: str) -> bool:
+    def is_replicating(server: str) -> bool:
         return server == status.leader or status.lag.get(server, status.last_index) <= config.max_trailing_logs
 
     voters = [member for member in status.members if member.voter]
     for member in sorted(status.members, key=lambda item: -dead_for_s.get(item.id, 0.0)):
         if member.id == status.leader or dead_for_s.get(member.id, 0.0) < after_s:
             continue
-        left = [voter for voter in voters if voter.id != member.id]
-        healthy = [item for item in left if item.id not in dead_for_s and follows(item.id)]
-        if member.voter and (len(left) < config.min_quorum or len(healthy) <= len(left) // 2):
+        remaining = [voter for voter in voters if voter.id != member.id]
+        healthy = [item for item in remaining if item.id not in dead_for_s and is_replicating(item.id)]
+        if member.voter and (len(remaining) < config.min_quorum or len(healthy) <= len(remaining) // 2):
             continue
         return member.id
     return None

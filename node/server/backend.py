@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from raftstate.replica.types import ReadStamp
     from raftstate.state.commands import Command
 
-SEEN_WAIT_S = 2.0
+CATCH_UP_TIMEOUT_S = 2.0
 """How long a read waits for this server to catch up with the index that its client has already seen."""
 
 
@@ -57,11 +57,11 @@ class ServerBackend:
         """This server's applied index, in the form stored in rows."""
         return self.replica.applied_index
 
-    def _seen_index(self, query: str) -> int:
+    def _min_read_index(self, query: str) -> int:
         """Return the index that this server must have applied, so that stale reads never go back in time."""
         writes = self.writes
-        own = writes.newest_grant_index if query == "acl.resolve" else writes.newest_index
-        return max(self._read_index, own)
+        written = writes.newest_grant_index if query == "acl.resolve" else writes.newest_index
+        return max(self._read_index, written)
 
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
@@ -90,10 +90,10 @@ class ServerBackend:
         deadline = loop.time() + min(wait_s, WAIT_S_MAX)
         while True:
             result = await self._read(name, params, mode)
-            left_s = deadline - loop.time()
-            if min_index <= 0 or left_s <= 0 or result.ends_wait(min_index):
+            remaining_s = deadline - loop.time()
+            if min_index <= 0 or remaining_s <= 0 or result.ends_wait(min_index):
                 return result
-            await self.reads.park(name, params, min_index, left_s)
+            await self.reads.park(name, params, min_index, remaining_s)
 
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """See Backend.newer."""
@@ -121,7 +121,7 @@ class ServerBackend:
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """See Backend.query_now. A stale read barrier never awaits, so its coroutine is run synchronously."""
-        if self.replica.applied_index < self._seen_index(name):
+        if self.replica.applied_index < self._min_read_index(name):
             return None
         barrier = self.replica.reads.barrier("stale")
         try:
@@ -136,11 +136,13 @@ class ServerBackend:
         found = self.reads.ask(name, params)
         return QueryResult(found.index, stamp.known_leader, stamp.last_contact_ms, found.value, "stale", stamp.index)
 
-    async def _read_locally(self, name: str, params: Mapping[str, Any], mode: ReadMode, left_s: float) -> QueryResult:
+    async def _read_locally(
+        self, name: str, params: Mapping[str, Any], mode: ReadMode, remaining_s: float
+    ) -> QueryResult:
         """Read this server's state. Raises RaftError when it may not be read in this mode."""
         if mode == "stale":
-            await self.catch_up(self._seen_index(name))
-        stamp = await self.replica.reads.barrier(mode, left_s)
+            await self.catch_up(self._min_read_index(name))
+        stamp = await self.replica.reads.barrier(mode, remaining_s)
         response = self.reads.ask(name, params)
         return QueryResult(
             response.index, stamp.known_leader, stamp.last_contact_ms, response.value, mode, stamp.index
@@ -149,7 +151,7 @@ class ServerBackend:
     async def catch_up(self, index: int) -> None:
         """Wait until this server has applied `index`. Raises TimedOut."""
         try:
-            await self.replica.reads.wait_applied(index, SEEN_WAIT_S)
+            await self.replica.reads.wait_applied(index, CATCH_UP_TIMEOUT_S)
         except RaftError as error:
             raise TimedOut(
                 f"this server has not caught up with the index that the client has already seen ({error}): retry, "
@@ -159,20 +161,20 @@ class ServerBackend:
     async def query_leader(self, request: QueryRequest, *, forwarded: bool) -> bytes:
         """Run a query on the leader; return an encoded QueryReply."""
         mode = protocol.read_mode(request.mode)
-        forward = encode(request)
+        body = encode(request)
 
-        async def here(left_s: float) -> bytes:
-            return self.reply_of(await self._read_locally(request.name, request.params, mode, left_s))
+        async def run_locally(remaining_s: float) -> bytes:
+            return self.encode_reply(await self._read_locally(request.name, request.params, mode, remaining_s))
 
         return await self.route.run(
-            here,
-            lambda leader, left_s: leader.call(protocol.QUERY, forward, left_s),
+            run_locally,
+            lambda leader, remaining_s: leader.call(protocol.QUERY, body, remaining_s),
             timeout_s=QUERY_TIMEOUT_S,
             write=False,
             forwarded=forwarded,
         )
 
-    def reply_of(self, result: QueryResult) -> bytes:
+    def encode_reply(self, result: QueryResult) -> bytes:
         """Encode a local query result."""
         return encode(
             QueryReply(
@@ -199,8 +201,8 @@ class ServerBackend:
     async def sign_raw(self, request: SignRequest, *, forwarded: bool) -> bytes:
         """Sign a leaf certificate for `request.node`; return the PEM chain."""
 
-        async def here(left_s: float) -> bytes:
-            await self.replica.reads.barrier("default", left_s)
+        async def run_locally(remaining_s: float) -> bytes:
+            await self.replica.reads.barrier("default", remaining_s)
             await self._await_registration(request)
             assert self.authority is not None, "the CA is set when the server starts"
             chain = self.authority.sign(
@@ -210,8 +212,8 @@ class ServerBackend:
 
         body = encode(request)
         return await self.route.run(
-            here,
-            lambda leader, left_s: leader.call(protocol.SIGN, body, left_s),
+            run_locally,
+            lambda leader, remaining_s: leader.call(protocol.SIGN, body, remaining_s),
             timeout_s=SIGN_TIMEOUT_S,
             write=False,
             forwarded=forwarded,
@@ -224,7 +226,7 @@ class ServerBackend:
         if request.instance and key not in store.services.rows:
             params = {"node": request.node}
             index = self.reads.ask("catalog.node", params).index
-            await self.reads.park("catalog.node", params, index, SEEN_WAIT_S)
+            await self.reads.park("catalog.node", params, index, CATCH_UP_TIMEOUT_S)
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Backend.operator."""
@@ -235,8 +237,8 @@ class ServerBackend:
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
         assert self.verbs is not None, "the verbs are set when the server starts"
-        async for piece in self.verbs.snapshot_save(forwarded=False):
-            yield piece
+        async for chunk in self.verbs.snapshot_save(forwarded=False):
+            yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""

@@ -15,7 +15,7 @@ from node.access.needs import first_unmet, lacks
 from node.acl_tokens import TokenResolver
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
-from node.server.acl_writes import outcome, value_of
+from node.server.acl_writes import to_outcome, unwrap_outcome
 from node.verbs import Outcome, WriteBatch, ask
 from raftstate.state import commands as c
 
@@ -35,21 +35,23 @@ def decode_batch(request: WriteBatch) -> c.Batch:
 class BatchWrites:
     """Handles the ``batch.write`` RPC on a server. ``tokens`` is None if ACLs are disabled."""
 
-    def __init__(self, apply: Callable[..., Awaitable[Applied]], tokens: TokenResolver | None, ask: RunQuery) -> None:
-        self._apply, self._tokens, self._run_query = apply, tokens, ask
+    def __init__(
+        self, apply: Callable[..., Awaitable[Applied]], tokens: TokenResolver | None, run_query: RunQuery
+    ) -> None:
+        self._apply, self._tokens, self._run_query = apply, tokens, run_query
 
     async def run(self, request: WriteBatch) -> Outcome:
         """Authorize and apply the batch. Raises Refused (403), BadRequest."""
         command = decode_batch(request)
         if self._tokens is not None:
-            bearer = await self._tokens.resolve(request.token)
-            if unmet := first_unmet(bearer, await needs_of(command, self._run_query)):
-                raise Refused(lacks(bearer, unmet), http_status=403)
+            principal = await self._tokens.resolve(request.token)
+            if unmet := first_unmet(principal, await needs_of(command, self._run_query)):
+                raise Refused(lacks(principal, unmet), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)
-        return outcome(await self._apply(command, request_id=request.request_id or None))
+        return to_outcome(await self._apply(command, request_id=request.request_id or None))
 
 
 async def write_batch(backend: Backend, token: str, command: c.Batch, request_id: str | None = None) -> Any:
     """Write a batch from any node; return its value. Raises Refused."""
-    return value_of(await ask(backend, WriteBatch(token, _encoder.encode(command), request_id or "")))
+    return unwrap_outcome(await ask(backend, WriteBatch(token, _encoder.encode(command), request_id or "")))

@@ -46,12 +46,12 @@ from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.external")
 
-MONITOR = "consul-esm"
+ESM_SERVICE = "consul-esm"
 """While a service with this name or ``external-source`` is healthy, it runs the checks instead."""
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 3.0
-"""Throttling of catalog reads, as in `node.server.monitored_nodes.Roster`."""
-NO_PING = "no agent may send ICMP: allow it with the sysctl net.ipv4.ping_group_range"
-NOT_RUN = "it defines no HTTP, TCP, UDP, GRPC or H2PING check that an agent could run"
+"""Throttling of catalog reads, as in `node.server.monitored_nodes.MonitoredNodes`."""
+NO_PING_REASON = "no agent may send ICMP: allow it with the sysctl net.ipv4.ping_group_range"
+NOT_RUNNABLE_REASON = "it defines no HTTP, TCP, UDP, GRPC or H2PING check that an agent could run"
 
 _PING = frozenset((PING,))
 
@@ -60,8 +60,8 @@ class _Assignment(NamedTuple):
     """A check of an external node and the agent that runs it, or the reason why no agent does."""
 
     check: Check
-    by: str = ""
-    why_not: str = ""
+    agent: str = ""
+    unassigned_reason: str = ""
 
 
 class _NodeChecks(NamedTuple):
@@ -76,7 +76,7 @@ class ExternalChecks:
 
     def __init__(self, store: Callable[[], Store], apply: Callable[..., Awaitable[Applied]]) -> None:
         self._store, self._apply = store, apply
-        self._read: tuple[Any, ...] = ()
+        self._catalog_version: tuple[Any, ...] = ()
         self._next_read_at = 0.0
         self._nodes: dict[str, _NodeChecks] = {}
         self._sharing = Sharing(())
@@ -94,12 +94,13 @@ class ExternalChecks:
         """Return the checks assigned to an agent."""
         if not (version := self.version(request.by)):
             return AssignedChecks()
-        built = ((node.node.address, check) for node in self._nodes.values() for check in node.checks.values())
+        assignments = ((node.node.address, check) for node in self._nodes.values() for check in node.checks.values())
         return AssignedChecks(
-            version, tuple([AssignedCheck(address, item.check) for address, item in built if item.by == request.by])
+            version,
+            tuple([AssignedCheck(address, item.check) for address, item in assignments if item.agent == request.by]),
         )
 
-    async def result(self, request: TellResult) -> bool:
+    async def record_result(self, request: TellResult) -> bool:
         """Write a result if it has changed. Raises Refused if the check is not assigned to the agent."""
         if request.status not in STATUSES:
             raise BadRequest(f"{request.verb}: status must be one of {', '.join(STATUSES)}")
@@ -123,7 +124,7 @@ class ExternalChecks:
         log.warning("%s: deregistered %s: %s was critical for too long", request.node, check.service_id, check.name)
         return bool((await self._apply(DeregisterService(request.node, check.service_id))).unwrap())
 
-    async def listed(self, request: ListExternal) -> list[ExternalNode]:
+    async def list_nodes(self, request: ListExternal) -> list[ExternalNode]:
         """Return all external nodes."""
         self._refresh()
         return [
@@ -131,14 +132,14 @@ class ExternalChecks:
             for name, item in sorted(self._nodes.items())
         ]
 
-    def _assigned_to(self, node: str, check_id: str, by: str) -> Check:
+    def _assigned_to(self, node: str, check_id: str, agent: str) -> Check:
         """Return the current state of a check. Raises Refused if it is assigned to another agent."""
         self._refresh()
-        built = self._nodes[node].checks.get(check_id) if node in self._nodes else None
-        if built is None or not by or built.by != by:
-            raise Refused(f"check {check_id!r} of {node!r} is not assigned to {by!r}", http_status=403)
+        assignment = self._nodes[node].checks.get(check_id) if node in self._nodes else None
+        if assignment is None or not agent or assignment.agent != agent:
+            raise Refused(f"check {check_id!r} of {node!r} is not assigned to {agent!r}", http_status=403)
         existing: Check | None = self._store().checks.rows.get((node, check_id))
-        return existing or built.check
+        return existing or assignment.check
 
     # -- reading the catalog ---------------------------------------------------------------------------------------
 
@@ -146,10 +147,10 @@ class ExternalChecks:
         """Reread the catalog if it has changed and the last read is old enough."""
         now, store = time.monotonic(), self._store()
         changed = [store.changed_at((family,)) for family in ("nodes", "checks", "service-places")]
-        read = (id(store), *changed)
-        if now < self._next_read_at or read == self._read:
+        catalog_version = (id(store), *changed)
+        if now < self._next_read_at or catalog_version == self._catalog_version:
             return
-        self._read = read
+        self._catalog_version = catalog_version
         self._nodes = {item.node.node: item for item in self._assign_all(store)}
         self._versions = _versions(self._nodes.values())
         self._next_read_at = time.monotonic() + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.monotonic() - now))
@@ -163,47 +164,51 @@ class ExternalChecks:
         ]
         if not external:
             return
-        monitor = _healthy_esm(store)
-        checkers = () if monitor else tuple(_checkers(store))
+        esm_service = _healthy_esm(store)
+        checkers = () if esm_service else tuple(_checkers(store))
         if self._sharing.checkers != checkers:
             self._sharing = Sharing(checkers)
         for node in external:
             existing = store.checks.by_node.get(node.node, {}).values()
-            shared = _shared(node, {check.check_id: check for check in existing}, self._sharing, monitor)
-            yield _NodeChecks(node, {item.check.check_id: item for item in shared})
+            assignments = _assign_checks(
+                node, {check.check_id: check for check in existing}, self._sharing, esm_service
+            )
+            yield _NodeChecks(node, {item.check.check_id: item for item in assignments})
 
 
-def _shared(node: Node, held: dict[str, Check], sharing: Sharing, monitor: str) -> Iterator[_Assignment]:
+def _assign_checks(
+    node: Node, checks_by_id: dict[str, Check], sharing: Sharing, esm_service: str
+) -> Iterator[_Assignment]:
     """Yield the checks of an external node, each with its assigned agent."""
     default_checker = sharing.checker_of(node.node)
-    unassigned_reason = f"the service {monitor} runs it" if monitor else NO_AGENT
+    unassigned_reason = f"the service {esm_service} runs it" if esm_service else NO_AGENT
     if is_set(node.meta, EXTERNAL_PROBE) and node.address:
-        ping = held.pop(NODE_HEALTH, None) or Check(node.node, NODE_HEALTH, "External Node Status", status="")
+        ping = checks_by_id.pop(NODE_HEALTH, None) or Check(node.node, NODE_HEALTH, "External Node Status", status="")
         ping_needs = _PING | needs_of_host(node.address)
-        by = sharing.checker_of(node.node, ping_needs) or sharing.checker_of(node.node, _PING)
-        yield _Assignment(ping, by, "" if by else NO_PING if default_checker else unassigned_reason)
-    for check in held.values():
+        agent = sharing.checker_of(node.node, ping_needs) or sharing.checker_of(node.node, _PING)
+        yield _Assignment(ping, agent, "" if agent else NO_PING_REASON if default_checker else unassigned_reason)
+    for check in checks_by_id.values():
         if is_runnable(check.definition):
-            by = sharing.checker_of(node.node, needs_of(check.definition)) or default_checker
-            yield _Assignment(check, by, "" if by else unassigned_reason)
+            agent = sharing.checker_of(node.node, needs_of(check.definition)) or default_checker
+            yield _Assignment(check, agent, "" if agent else unassigned_reason)
         else:
-            yield _Assignment(check, why_not=NOT_RUN)
+            yield _Assignment(check, unassigned_reason=NOT_RUNNABLE_REASON)
 
 
 def _checkers(store: Store) -> Iterator[Checker]:
     """Yield the live agents that run external checks."""
     servers = {row.node for row in store.services.by_name.get(SERVER_SERVICE, {}).values()}
     for row in store.nodes.rows.values():
-        if offers := offers_of(row.meta):
+        if capabilities := offers_of(row.meta):
             alive = store.checks.rows.get((row.node, SERF_HEALTH))
             if alive is not None and alive.status == PASSING:
-                yield Checker(row.node, offers, row.node in servers)
+                yield Checker(row.node, capabilities, row.node in servers)
 
 
 def _healthy_esm(store: Store) -> str:
     """Return the service of a healthy consul-esm; empty if there is none."""
     for name, rows in store.services.by_name.items():
-        if name != MONITOR and next(iter(rows.values())).meta.get("external-source") != MONITOR:
+        if name != ESM_SERVICE and next(iter(rows.values())).meta.get("external-source") != ESM_SERVICE:
             continue
         for key, row in rows.items():
             groups = store.checks.node_level.get(row.node, {}), store.checks.by_instance.get(key, {})
@@ -217,13 +222,17 @@ def _versions(nodes: Iterable[_NodeChecks]) -> dict[str, str]:
     totals: dict[str, int] = {}
     for node, checks in nodes:
         for check_id, item in checks.items():
-            if item.by:
+            if item.agent:
                 state = hash((node.node, check_id, node.modify_index, item.check.modify_index))
-                totals[item.by] = totals.get(item.by, 1) + state
+                totals[item.agent] = totals.get(item.agent, 1) + state
     return {agent: f"{total & 0xFFFFFFFFFFFFFFFF:016x}" for agent, total in totals.items()}
 
 
-def _external_check(one: _Assignment) -> ExternalCheck:
+def _external_check(assignment: _Assignment) -> ExternalCheck:
     return from_fields_of(
-        ExternalCheck, one.check, service=one.check.service_name, checked_by=one.by, why=one.why_not
+        ExternalCheck,
+        assignment.check,
+        service=assignment.check.service_name,
+        checked_by=assignment.agent,
+        why=assignment.unassigned_reason,
     )

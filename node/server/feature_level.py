@@ -27,7 +27,7 @@ from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.server")
 
-CHECK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 QUERY_TIMEOUT_S = 2.0
 
 
@@ -51,17 +51,17 @@ class FeatureLevel:
         return self._replica.machine.store
 
     @property
-    def reached(self) -> int:
+    def current(self) -> int:
         """The cluster's level, as far as this server has applied the log."""
         return level_of(self._store)
 
     # -- writes ----------------------------------------------------------------------------------------------------
 
-    def lacking(self, command: Command | msgspec.Raw) -> Needed | None:
+    def missing_level(self, command: Command | msgspec.Raw) -> Needed | None:
         """Return the level that a command needs, if the cluster has not reached it."""
         if self._at_own_level:
             return None
-        reached = self.reached
+        reached = self.current
         self._at_own_level = reached >= LEVEL
         needed = needed_by_encoded(command) if isinstance(command, msgspec.Raw) else needed_by(command)
         return needed if needed.level > reached else None
@@ -75,9 +75,9 @@ class FeatureLevel:
 
     # -- older servers ---------------------------------------------------------------------------------------------
 
-    def refusal(self, server: str, known: int) -> str:
+    def rejection_reason(self, server: str, supported: int) -> str:
         """Return why a server that supports only this level may not take part, or ""."""
-        if known >= self.reached:
+        if supported >= self.current:
             return ""
         return (
             f"{server} runs an older release of Lictor, which cannot apply what this cluster stores: upgrade it to "
@@ -90,19 +90,19 @@ class FeatureLevel:
         A server that does not respond is allowed, because it may be added before it starts. Its Raft connections are
         checked too.
         """
-        if self.reached and server != self._replica.id:
-            known = await self._query_level(server, address)
-            if known is not None and (reason := self.refusal(server, known)):
+        if self.current and server != self._replica.id:
+            supported = await self._query_level(server, address)
+            if supported is not None and (reason := self.rejection_reason(server, supported)):
                 raise Refused(reason, reason="level", http_status=409)
 
-    async def ready(self) -> list[str]:
+    async def prepare_restore(self) -> list[str]:
         """Raise the level if all servers support the next one; describe those that do not. Runs on the leader."""
-        return _describe_older_servers(await self._raise(), LEVEL) if self.reached < LEVEL else []
+        return _describe_older_servers(await self._raise_level(), LEVEL) if self.current < LEVEL else []
 
-    def admit_backup(self, store: Store, behind: list[str]) -> None:
+    def admit_backup(self, store: Store, outdated: list[str]) -> None:
         """Reject a backup from a level that this cluster has not reached. Raises Refused.
 
-        ``behind``: the result of `ready`.
+        ``outdated``: the result of `prepare_restore`.
         """
         if level_of(store) > LEVEL:
             raise Refused(
@@ -110,8 +110,8 @@ class FeatureLevel:
                 reason="level",
                 http_status=409,
             )
-        if level_of(store) > self.reached:
-            raise too_new("this backup", behind)
+        if level_of(store) > self.current:
+            raise too_new("this backup", outdated)
 
     # -- the leader ------------------------------------------------------------------------------------------------
 
@@ -120,29 +120,31 @@ class FeatureLevel:
 
         ``on_raised`` is called when this server sees a level above 0, including one loaded from disk.
         """
-        seen = 0
+        last_level = 0
         while True:
-            if self.reached != seen:
-                seen = self.reached
+            if self.current != last_level:
+                last_level = self.current
                 on_raised()
-            if self._replica.started and self._replica.is_leader and self.reached < LEVEL:
+            if self._replica.started and self._replica.is_leader and self.current < LEVEL:
                 try:
-                    await self._raise()
+                    await self._raise_level()
                 except (NodeError, RaftError) as error:
-                    log.debug("server: the feature level stays at %d: %s", self.reached, error)
-            await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
+                    log.debug("server: the feature level stays at %d: %s", self.current, error)
+            await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
 
     async def reach(self, request: ReachLevel) -> int:
         """Raise the level now if the other servers support it, and return this server's own. Raises Refused."""
-        if self.reached < request.level and (behind := _describe_older_servers(await self._raise(), request.level)):
-            raise too_new(request.by, behind)
+        if self.current < request.level and (
+            outdated := _describe_older_servers(await self._raise_level(), request.level)
+        ):
+            raise too_new(request.by, outdated)
         return LEVEL
 
-    async def _raise(self) -> dict[str, int | None]:
+    async def _raise_level(self) -> dict[str, int | None]:
         """Raise the level to the highest that all servers support; return the other servers' responses."""
         responses = await self._query_levels()
-        level = min([LEVEL, *(known or 0 for known in responses.values())])
-        if level > self.reached:
+        level = min([LEVEL, *(supported or 0 for supported in responses.values())])
+        if level > self.current:
             row = self._store.kv.rows.get(KEY)
             await self._apply(KVCas(KEY, str(level).encode(), row.modify_index if row is not None else 0))
             log.info("server: raised the cluster to feature level %d, which all servers support", level)
@@ -150,7 +152,7 @@ class FeatureLevel:
 
     # -- supported levels ------------------------------------------------------------------------------------------
 
-    async def known(self, request: AskLevel) -> int:
+    async def supported_level(self, request: AskLevel) -> int:
         """Return the level that this server supports."""
         return LEVEL
 
@@ -158,7 +160,7 @@ class FeatureLevel:
         """Return the levels that the other servers support, by name."""
         others = [member for member in self._replica.members() if member.id != self._replica.id]
         responses = await asyncio.gather(*(self._query_level(member.id, member.address) for member in others))
-        return {member.id: known for member, known in zip(others, responses, strict=True)}
+        return {member.id: supported for member, supported in zip(others, responses, strict=True)}
 
     async def _query_level(self, server: str, address: str) -> int | None:
         """Return the level that a server supports: 0 for an older release, None if it does not respond."""
@@ -175,7 +177,7 @@ class FeatureLevel:
 def _describe_older_servers(levels: dict[str, int | None], level: int) -> list[str]:
     """Describe the servers that do not support a level."""
     return [
-        f"{server} {'does not respond' if known is None else 'runs an older release'}"
-        for server, known in sorted(levels.items())
-        if known is None or known < level
+        f"{server} {'does not respond' if supported is None else 'runs an older release'}"
+        for server, supported in sorted(levels.items())
+        if supported is None or supported < level
     ]

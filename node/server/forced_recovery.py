@@ -93,7 +93,7 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
     disk, directory = RealDisk(), node.data_dir / "raft"
     try:
         state = read_stored_state(disk, str(directory))
-        members = _by_ids(members, state.members)
+        members = _with_stored_ids(members, state.members)
         origin = state.cluster_id or trust_domain_of(state.machine.store)
         cluster_id = str(uuid.uuid5(_NAMESPACE, " ".join((origin, *members.voters))))
         recovery = Recovery(state.current_term, members, cluster_id)
@@ -107,16 +107,16 @@ def force_members(config: ClusterConfig, node: NodeConfig, members: Members) -> 
     return Recovered(state, recovery)
 
 
-def _by_ids(members: Members, stored: Members) -> Members:
+def _with_stored_ids(members: Members, stored: Members) -> Members:
     """Return the members by Raft ID, which stays the same when a server is renamed in the file."""
-    ids, at = {item.id for item in stored.all}, {item.address: item.id for item in stored.all}
+    ids, id_by_address = {item.id for item in stored.all}, {item.address: item.id for item in stored.all}
     return Members.of(
-        item if item.id in ids else msgspec.structs.replace(item, id=at.get(item.address, item.id))
+        item if item.id in ids else msgspec.structs.replace(item, id=id_by_address.get(item.address, item.id))
         for item in members.all
     )
 
 
-def stored_state_of(data_dir: Path) -> StoredState:
+def load_stored_state(data_dir: Path) -> StoredState:
     """Read a stopped server's state from its data directory. Raises NodeError."""
     if not data_dir.is_dir():
         raise NodeError(f"{data_dir} is not a directory: specify the data directory of a server")

@@ -37,29 +37,29 @@ class GatewayKeys:
         name, key = request.name, request.key
         kind = (ACME_CERTIFICATE if request.account else INLINE_CERTIFICATE).name
         if not request.account and self._is_stored(name, request.certificate, key):
-            return key if key.startswith(SEALED) else self.sealed(kind, name, key)
+            return key if key.startswith(SEALED) else self.encrypt(kind, name, key)
         if key.startswith(SEALED):
             try:
-                key = self.opened(account_name(name) if request.account else _bound(name), key)
+                key = self.decrypt(account_name(name) if request.account else _certificate_name(name), key)
             except ValueError:
                 raise BadRequest(
                     f"{kind} {name!r}: {' or '.join(SECRET_FIELDS[kind])} was stored by another cluster"
                 ) from None
         if not request.account and (problem := await asyncio.to_thread(key_problem, request.certificate, key)):
             raise BadRequest(f"{kind} {name!r}: {problem}")
-        return self.sealed(kind, name, key)
+        return self.encrypt(kind, name, key)
 
-    def sealed(self, kind: str, name: str, key: str) -> str:
+    def encrypt(self, kind: str, name: str, key: str) -> str:
         """Return the encrypted value of an entry's secret field, without validating it."""
         if kind == ACME_CERTIFICATE.name:
             data = self._secrets.seal(account_name(name), key)
         else:
-            data = self._secrets.seal(_bound(name), pem.private_keys(key) or key)
+            data = self._secrets.seal(_certificate_name(name), pem.private_keys(key) or key)
         return SEALED + base64.b64encode(data).decode()
 
-    def sealed_once(self, kind: str, name: str, key: str) -> str:
-        """Like `sealed`, but a value that is empty or encrypted already is returned unchanged."""
-        return self.sealed(kind, name, key) if key and not key.startswith(SEALED) else key
+    def encrypt_if_plain(self, kind: str, name: str, key: str) -> str:
+        """Like `encrypt`, but a value that is empty or encrypted already is returned unchanged."""
+        return self.encrypt(kind, name, key) if key and not key.startswith(SEALED) else key
 
     def _is_stored(self, name: str, certificate: str, key: str) -> bool:
         entries = self._store().config_entries
@@ -67,17 +67,17 @@ class GatewayKeys:
         if row is None or entries.readable(row)[CERTIFICATE_FIELD] != certificate:
             return False
         stored = str(row.entry.get(KEY_FIELD, ""))
-        sealed = [item if item.startswith(SEALED) else self.sealed(row.kind, name, item) for item in (stored, key)]
+        sealed = [item if item.startswith(SEALED) else self.encrypt(row.kind, name, item) for item in (stored, key)]
         return sealed[0] == sealed[1]
 
-    def opened(self, bound: str, key: str) -> str:
+    def decrypt(self, name: str, key: str) -> str:
         """Decrypt a key that was encrypted under a name. Raises ValueError."""
-        return self._secrets.opened(bound, base64.b64decode(key.removeprefix(SEALED), validate=True))
+        return self._secrets.decrypt(name, base64.b64decode(key.removeprefix(SEALED), validate=True))
 
     def account_key(self, name: str, sealed: str) -> str:
         """Return the key of an ``acme-certificate``'s external account, or its TSIG secret. Raises Refused."""
         try:
-            return self.opened(account_name(name), sealed)
+            return self.decrypt(account_name(name), sealed)
         except ValueError:
             raise Refused(
                 f"{' or '.join(SECRET_FIELDS[ACME_CERTIFICATE.name])} was stored by another cluster: write it again"
@@ -91,26 +91,28 @@ class GatewayKeys:
         if not any(row.node == node and row.kind in GATEWAYS for row in instances.values()):
             raise Refused(f"there is no gateway {gateway!r} on {node}", http_status=403)
         row = store.config_entries.rows.get((API_GATEWAY.name, gateway))
-        form = msgspec.convert(row.entry, GatewayEntry) if row is not None else GatewayEntry()
-        refs = {item for listener in form.listeners if listener.tls is not None for item in listener.tls.certificates}
+        entry = msgspec.convert(row.entry, GatewayEntry) if row is not None else GatewayEntry()
+        refs = {
+            item for listener in entry.listeners if listener.tls is not None for item in listener.tls.certificates
+        }
         if names := set(request.names):
             refs = {ref for ref in refs if ref.name in names}
-        stored = {name: (certificate, key) for ref in refs for name, certificate, key in _stored(store, ref)}
+        stored = {name: (certificate, key) for ref in refs for name, certificate, key in _stored_keys(store, ref)}
         opened = self._secrets.open({name: key for name, (_, key) in stored.items()})
         return {stored[name][0]: key for name, key in opened.items()}
 
 
-def _stored(store: Store, one: CertificateRef) -> Iterator[tuple[str, str, bytes]]:
+def _stored_keys(store: Store, ref: CertificateRef) -> Iterator[tuple[str, str, bytes]]:
     """Yield the encryption name, the certificate and the encrypted key, if they are stored."""
-    if one.kind == ACME_CERTIFICATE.name:
-        issued = store.of(AcmeCertificates).rows.get(one.name)
+    if ref.kind == ACME_CERTIFICATE.name:
+        issued = store.of(AcmeCertificates).rows.get(ref.name)
         if issued is not None and issued.certificate:
-            yield issued_name(one.name), issued.certificate, issued.sealed_key
-    row = store.config_entries.rows.get((one.kind, one.name))
-    if row is not None and one.kind == INLINE_CERTIFICATE.name:
+            yield issued_name(ref.name), issued.certificate, issued.sealed_key
+    row = store.config_entries.rows.get((ref.kind, ref.name))
+    if row is not None and ref.kind == INLINE_CERTIFICATE.name:
         entry = store.config_entries.readable(row)
         sealed = str(entry.get(KEY_FIELD, "")).removeprefix(SEALED)
-        yield _bound(one.name), str(entry[CERTIFICATE_FIELD]), base64.b64decode(sealed)
+        yield _certificate_name(ref.name), str(entry[CERTIFICATE_FIELD]), base64.b64decode(sealed)
 
 
 def account_name(name: str) -> str:
@@ -118,5 +120,5 @@ def account_name(name: str) -> str:
     return f"external-account/{name}"
 
 
-def _bound(name: str) -> str:
+def _certificate_name(name: str) -> str:
     return f"certificate/{name}"

@@ -30,19 +30,19 @@ QUERY_TIMEOUT_S = 5.0
 ADD_TIMEOUT_S = 60.0
 REMOVE_TIMEOUT_S = 4.0
 VOTE_WAIT_S = 30.0
-PAUSE_S = 1.0
-STUCK_AFTER_S, LOG_EVERY_S = 5.0, 60.0
+RETRY_INTERVAL_S = 1.0
+STUCK_AFTER_S, LOG_INTERVAL_S = 5.0, 60.0
 """When a server that cannot rejoin first logs advice, and how often it repeats it."""
 
 
-async def leave_first(node: NodeConfig, others: Sequence[NodeConfig], peers: PeerConnections) -> None:
+async def leave_before_rejoin(node: NodeConfig, others: Sequence[NodeConfig], peers: PeerConnections) -> None:
     """Return once this server's removal is committed; until then it must not take part in Raft.
 
     Retries forever, because the other servers may be down, holding an election, or without a quorum.
     """
     request = encode(OperatorRequest("raft.leave", {"id": node.name}))
     loop = asyncio.get_running_loop()
-    say_at = loop.time() + STUCK_AFTER_S
+    log_at = loop.time() + STUCK_AFTER_S
     while True:
         failures = []
         for other in random.sample(others, len(others)):
@@ -53,8 +53,8 @@ async def leave_first(node: NodeConfig, others: Sequence[NodeConfig], peers: Pee
                 return
             except NodeError as error:
                 failures.append(f"{other.name}: {error}")
-        if loop.time() > say_at:
-            say_at = loop.time() + LOG_EVERY_S
+        if loop.time() > log_at:
+            log_at = loop.time() + LOG_INTERVAL_S
             log.warning(
                 "server: %s has no raft data and cannot rejoin, because the other servers have no leader (%s). "
                 "Start the servers that still have their data. If too few are left for a quorum, stop the one with "
@@ -63,7 +63,7 @@ async def leave_first(node: NodeConfig, others: Sequence[NodeConfig], peers: Pee
                 node.name,
                 "; ".join(failures),
             )
-        await asyncio.sleep(PAUSE_S * random.uniform(0.5, 1.5))
+        await asyncio.sleep(RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
 
 
 async def query_members(
@@ -108,10 +108,12 @@ async def join_if_unknown(
             try:
                 connection = await peers.get(other.name, other.rpc_endpoint)
                 addresses = {server["ID"]: server["Address"] for server in await _members(connection)}
-                if (known := addresses.get(node.name)) == node.rpc_endpoint:
+                if (stored_address := addresses.get(node.name)) == node.rpc_endpoint:
                     break  # the leader will connect to this server
                 reason = (
-                    f"has moved from {known} to {node.rpc_endpoint}" if known else "is not a member of the cluster"
+                    f"has moved from {stored_address} to {node.rpc_endpoint}"
+                    if stored_address
+                    else "is not a member of the cluster"
                 )
                 log.warning("server: %s %s: asking %s to add it", node.name, reason, other.name)
                 request = OperatorRequest("raft.add_peer", {"id": node.name, "address": node.rpc_endpoint})
@@ -119,10 +121,12 @@ async def join_if_unknown(
                 return
             except NodeError as error:
                 log.info("server: cannot ask %s whether this server is a member: %s", other.name, error)
-        await asyncio.sleep(PAUSE_S * random.uniform(0.5, 1.5))
+        await asyncio.sleep(RETRY_INTERVAL_S * random.uniform(0.5, 1.5))
 
 
-async def wait_vote(node: NodeConfig, others: Sequence[NodeConfig], replica: Replica, peers: PeerConnections) -> None:
+async def wait_until_voter(
+    node: NodeConfig, others: Sequence[NodeConfig], replica: Replica, peers: PeerConnections
+) -> None:
     """Return once this server is a voter.
 
     Its own log is not reliable while it catches up: it starts with old memberships, in which a previous server with
@@ -136,6 +140,6 @@ async def wait_vote(node: NodeConfig, others: Sequence[NodeConfig], replica: Rep
                 for member in members
             ):
                 return
-            await asyncio.sleep(PAUSE_S * random.uniform(0.1, 0.5))
+            await asyncio.sleep(RETRY_INTERVAL_S * random.uniform(0.1, 0.5))
         else:
             log.info("server: %s is still catching up with the cluster", node.name)

@@ -38,10 +38,12 @@ class KeyAdmission:
         try:
             match command:
                 case c.Batch():
-                    changes = [replace(one, command=await self.admit(one.command)) for one in command.changes]
+                    changes = [
+                        replace(change, command=await self.admit(change.command)) for change in command.changes
+                    ]
                     return replace(command, changes=tuple(changes))
                 case c.SetConfigEntry():
-                    return await self._entry(command)
+                    return await self._admit_entry(command)
                 case c.SetEntryJwt():
                     _reject_keys(INTENTIONS, command.service, {"JWT": msgspec.to_builtins(command.jwt)})
                 case c.UpsertIntention():
@@ -50,14 +52,14 @@ class KeyAdmission:
             raise Refused(INVALID, str(error)) from None
         return command
 
-    async def _entry(self, command: c.SetConfigEntry) -> c.SetConfigEntry:
+    async def _admit_entry(self, command: c.SetConfigEntry) -> c.SetConfigEntry:
         kind, name = command.kind, command.name
         _reject_keys(kind, name, {"Name": name})
         if kind not in KINDS or not KINDS[kind].stored:
             _reject_keys(kind, name, command.entry)
             return command
-        given = spell(own_fields(command.entry), shape_of(KINDS[kind].form), kind, name)
-        entry = key_material.with_normalized_certificates(kind, given)
+        submitted = spell(own_fields(command.entry), shape_of(KINDS[kind].form), kind, name)
+        entry = key_material.with_normalized_certificates(kind, submitted)
         _reject_keys(kind, name, entry)
         row = self._store().config_entries.rows.get((kind, name))
         stored = self._store().config_entries.readable(row) if row is not None else {}
@@ -66,8 +68,8 @@ class KeyAdmission:
             entry[KEY_FIELD] = await self._keys.seal(SealKey(name, str(entry.get(CERTIFICATE_FIELD, "")), key))
         else:
             await require_loadable_cas(kind, name, entry, stored)
-        entry = key_material.with_secret(kind, entry, lambda secret: self._keys.sealed_once(kind, name, secret))
-        return command if entry == given else replace(command, entry=entry)
+        entry = key_material.with_secret(kind, entry, lambda secret: self._keys.encrypt_if_plain(kind, name, secret))
+        return command if entry == submitted else replace(command, entry=entry)
 
 
 def _reject_keys(kind: str, name: str, entry: dict[str, Any]) -> None:

@@ -29,9 +29,9 @@ from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.server")
 
-CHECK_S = 0.25
-RETRY_S = 5.0
-_INTENTIONS_PER_TURN = 200
+CHECK_INTERVAL_S = 0.25
+RETRY_INTERVAL_S = 5.0
+_INTENTIONS_PER_YIELD = 200
 
 
 class KeyRepair:
@@ -47,9 +47,9 @@ class KeyRepair:
     async def run(self, is_current: Callable[[], bool]) -> None:
         """Run repairs as needed, forever. ``is_current``: whether this server has caught up with a leader."""
         while True:
-            await asyncio.sleep(CHECK_S)
+            await asyncio.sleep(CHECK_INTERVAL_S)
             if is_current() and not await self.repair():
-                await asyncio.sleep(RETRY_S)
+                await asyncio.sleep(RETRY_INTERVAL_S)
 
     async def repair(self) -> bool:
         """Repair everything once; return whether all of it succeeded."""
@@ -66,14 +66,14 @@ class KeyRepair:
         for number, row in enumerate(list(store.intentions.rows.values())):
             if changes := tuple(_intention_changes(row)):
                 succeeded &= await self._write(f"intention {row.id}", *changes)
-            if number % _INTENTIONS_PER_TURN == 0:
+            if number % _INTENTIONS_PER_YIELD == 0:
                 await asyncio.sleep(0)
         self._scanned = state if succeeded else None
         return succeeded
 
     def _entry_changes(self, row: ConfigEntry) -> Iterator[c.BatchChange]:
         sealed = key_material.with_secret(
-            row.kind, row.entry, lambda key: self._keys.sealed_once(row.kind, row.name, key)
+            row.kind, row.entry, lambda key: self._keys.encrypt_if_plain(row.kind, row.name, key)
         )
         entry = key_material.sanitized(row.kind, sealed)
         yield c.BatchChange(c.SetConfigEntry(row.kind, row.name, entry), row.modify_index)
@@ -81,16 +81,16 @@ class KeyRepair:
             exposed = ExposedKey(row.kind, row.name, _affected_certificates(row))
             yield c.BatchChange(exposed_keys.recorded(exposed, row.modify_index))
 
-    async def _write(self, what: str, *changes: c.BatchChange) -> bool:
+    async def _write(self, subject: str, *changes: c.BatchChange) -> bool:
         try:
             refusal = (await self._apply(c.Batch(changes))).refusal
         except NodeError as error:
-            log.warning("server: %s is not repaired yet: %s", what, error)
+            log.warning("server: %s is not repaired yet: %s", subject, error)
             return False
         if refusal is None and len(changes) > 1:
-            log.warning("server: removed a private key that %s stored unencrypted; replace that key", what)
+            log.warning("server: removed a private key that %s stored unencrypted; replace that key", subject)
         elif refusal is not None and refusal.code != CONFLICT:  # a conflict: another server was faster
-            log.warning("server: %s is not repaired yet: %s", what, refusal.message)
+            log.warning("server: %s is not repaired yet: %s", subject, refusal.message)
         return refusal is None
 
 

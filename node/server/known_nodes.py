@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from node.config import Liveness
-from node.server.autopilot import DEFAULTS, health, shown
+from node.server.autopilot import DEFAULTS, health, settings_response
 from node.server_names import SERVER_SERVICE, node_names
 from node.verbs import AutopilotHealth, AutopilotSettings
 from node.version import LICTOR_VERSION
@@ -19,7 +19,7 @@ from raftstate.replica.replica import Replica
 from raftstate.state.machine import StateMachine
 
 
-def names_in(store: Any, members: Iterable[Member]) -> dict[str, str]:
+def server_names_in(store: Any, members: Iterable[Member]) -> dict[str, str]:
     """Return each server's node name by Raft ID, according to a state store."""
     registered = {}
     for row in store.services.by_name.get(SERVER_SERVICE, {}).values():
@@ -46,12 +46,12 @@ class KnownNodes:
 
     def autopilot_settings(self) -> AutopilotSettings:
         """Return autopilot's settings as operators see them."""
-        return shown(self._autopilot(), self._liveness)
+        return settings_response(self._autopilot(), self._liveness)
 
     def server_names(self) -> dict[str, str]:
         """Return each server's node name by Raft ID."""
         try:
-            return names_in(self.store, self._replica.members())
+            return server_names_in(self.store, self._replica.members())
         except RaftError:
             return {}
 
@@ -79,7 +79,7 @@ class KnownNodes:
             stable_since,
             version=self.version_of,
             config=self._autopilot(),
-            silent_s_max=self._liveness.node_ttl_s,
+            last_contact_max_s=self._liveness.node_ttl_s,
             names=self.server_names(),
         )
 

@@ -19,9 +19,9 @@ from node.errors import NodeError
 from node.protocol import ApplyReply, ApplyRequest, decode
 from node.server.autopilot import DEFAULTS, removable
 from node.server.backend import ServerBackend
-from node.server.known_nodes import names_in
+from node.server.known_nodes import server_names_in
 from node.server.liveness import ALIVE_OUTPUT, DEAD_OUTPUT, Deadlines, GracePeriod
-from node.server.monitored_nodes import Roster
+from node.server.monitored_nodes import MonitoredNodes
 from node.tasks import Tasks
 from raftstate.clock import utc_now
 from raftstate.errors import RaftError
@@ -49,12 +49,12 @@ CLEANUP_TICK_S = 1.0
 PROPOSE_TIMEOUT_S = 10.0
 PROPOSALS_MAX = 64
 """Maximum concurrent status changes: a rack failure affects many nodes at once."""
-SESSION_GRACE = 2.0
+SESSION_TTL_MULTIPLIER = 2.0
 """Consul invalidates a session after one to two times its TTL. This is the upper end, which favors the holder."""
 
 
 class LeaderDuties:
-    """Runs while this server is the leader. `beats` may be called at any time."""
+    """Runs while this server is the leader. `record_heartbeats` may be called at any time."""
 
     def __init__(
         self,
@@ -70,14 +70,14 @@ class LeaderDuties:
         self._first_token = first_token
         self.node_ttl_s = liveness.node_ttl_s
         self._nodes = Deadlines(liveness.node_ttl_s)
-        self._grace = GracePeriod(liveness.node_ttl_s)
+        self._grace_period = GracePeriod(liveness.node_ttl_s)
         self.session_deadlines = Deadlines(0.0)
-        self._roster = Roster()
+        self._monitored = MonitoredNodes()
         self._dead_since: dict[str, float] = {}
         self._servers: dict[str, tuple[bool, float, str]] = {}
         """(healthy, loop time, RFC 3339 time) of each server's last health change."""
         self._tasks = Tasks("leader")
-        self._room = asyncio.Semaphore(PROPOSALS_MAX)
+        self._proposal_slots = asyncio.Semaphore(PROPOSALS_MAX)
         self._wake = asyncio.Event()
         self._status_pending: set[str] = set()
         self.leading = False
@@ -95,28 +95,28 @@ class LeaderDuties:
 
     # -- heartbeats --------------------------------------------------------------------------------------------------
 
-    def beats(self, nodes: Iterable[str]) -> None:
+    def record_heartbeats(self, nodes: Iterable[str]) -> None:
         """Record heartbeats, and mark nodes that were critical as passing again."""
         if not self.leading:
             return
         now = asyncio.get_running_loop().time()
         checks = self._store.checks.rows
         for node in nodes:
-            self._nodes.beat(node, now)
+            self._nodes.renew(node, now)
             check = checks.get((node, SERF_HEALTH))
             if check is not None and check.status != PASSING:
                 self._set_status(node, PASSING, ALIVE_OUTPUT)
 
-    def note_overload(self) -> None:
+    def record_overload(self) -> None:
         """Record that a server is overloaded: agents with missing heartbeats may be waiting to connect to it."""
-        self._grace.note(asyncio.get_running_loop().time())
+        self._grace_period.record_overload(asyncio.get_running_loop().time())
 
     def _set_status(self, node: str, status: str, output: str) -> None:
         if node not in self._status_pending:
             self._status_pending.add(node)
-            self._tasks.spawn(self._verdict(node, status, output))
+            self._tasks.spawn(self._write_status(node, status, output))
 
-    async def _verdict(self, node: str, status: str, output: str) -> None:
+    async def _write_status(self, node: str, status: str, output: str) -> None:
         try:
             check = self._store.checks.rows.get((node, SERF_HEALTH))
             if check is None or check.status == status:
@@ -144,7 +144,7 @@ class LeaderDuties:
                 continue
             try:
                 if not self.leading:
-                    await self._begin_leading()
+                    await self._establish_leadership()
                     next_slow = loop.time() + SLOW_TICK_S
                 self._tick(loop.time())
                 if loop.time() >= next_slow:
@@ -162,43 +162,43 @@ class LeaderDuties:
             except TimeoutError:
                 pass
 
-    async def _begin_leading(self) -> None:
+    async def _establish_leadership(self) -> None:
         await self._replica.reads.barrier("consistent", PROPOSE_TIMEOUT_S)
         await self._authority.ensure_root()
         if self._first_token is not None and not self._store.acl_bootstrap.rows:
             await self._propose(BootstrapACL(self._first_token))
         now = asyncio.get_running_loop().time()
-        self._roster.forget()
-        self._roster.refresh(self._store, now)
-        self._nodes.begin(self._roster.living, now)
+        self._monitored.invalidate()
+        self._monitored.refresh(self._store, now)
+        self._nodes.reset(self._monitored.alive, now)
         self._ticked_at = now
-        self.session_deadlines.begin((), now)
+        self.session_deadlines.reset((), now)
         self._dead_since.clear()
         self._servers.clear()
         self.leading = True
         log.info("became leader; monitoring %d agents", len(self._nodes))
 
     def _tick(self, now: float) -> None:
-        roster = self._roster
-        if roster.refresh(self._store, now):
-            self._nodes.keep_only(roster.living, now)
+        monitored = self._monitored
+        if monitored.refresh(self._store, now):
+            self._nodes.sync(monitored.alive, now)
         if now - self._ticked_at > STALL_S:
             # This process was paused, so heartbeats from that time are still unread in the sockets.
-            self._nodes.begin(roster.living, now)
+            self._nodes.reset(monitored.alive, now)
         self._ticked_at = now
         for node in self._nodes.expired(now):
-            if self._grace.holds(now):
-                self._nodes.beat(node, now)
+            if self._grace_period.is_active(now):
+                self._nodes.renew(node, now)
                 continue
             self._set_status(node, CRITICAL, DEAD_OUTPUT)
-            roster.forget()  # if the status write fails, the node gets a full deadline again
-        self._reap_nodes(roster.critical, now)
-        self._end_sessions(now)
-        self._note_servers(now)
+            monitored.invalidate()  # if the status write fails, the node gets a full deadline again
+        self._reap_nodes(monitored.critical, now)
+        self._expire_sessions(now)
+        self._track_server_health(now)
 
     def _reap_nodes(self, critical: set[str], now: float) -> None:
         """Deregister nodes that have been critical for days, counted from the start of this leadership."""
-        for node in [known for known in self._dead_since if known not in critical]:
+        for node in [name for name in self._dead_since if name not in critical]:
             del self._dead_since[node]
         for node in critical:
             since = self._dead_since.setdefault(node, now)
@@ -209,9 +209,9 @@ class LeaderDuties:
 
     # -- servers -----------------------------------------------------------------------------------------------------
 
-    def _note_servers(self, now: float) -> None:
+    def _track_server_health(self, now: float) -> None:
         """Record when each server's health last changed, for operators and for dead server cleanup."""
-        names = names_in(self._store, self._replica.members())
+        names = server_names_in(self._store, self._replica.members())
         for member in self._replica.members():
             check = self._store.checks.rows.get((names[member.id], SERF_HEALTH))
             healthy = check is None or check.status != CRITICAL
@@ -227,10 +227,12 @@ class LeaderDuties:
         dead_for_s = {server: now - at for server, (healthy, at, _) in self._servers.items() if not healthy}
         config = self._store.autopilot.rows.get("", DEFAULTS)
         after_s = self._liveness.remove_server_after_s
-        gone = removable(self._replica.status(), dead_for_s, after_s=after_s, config=config)
-        if gone is not None:
-            log.warning("leader: removing server %s, which has been dead for %g s", gone, dead_for_s[gone])
-            await self._replica.membership.remove(gone)
+        dead_server = removable(self._replica.status(), dead_for_s, after_s=after_s, config=config)
+        if dead_server is not None:
+            log.warning(
+                "leader: removing server %s, which has been dead for %g s", dead_server, dead_for_s[dead_server]
+            )
+            await self._replica.membership.remove(dead_server)
 
     # -- sessions ----------------------------------------------------------------------------------------------------
 
@@ -239,9 +241,9 @@ class LeaderDuties:
             return
         row = self._store.sessions.rows.get(session["ID"] if isinstance(session, dict) else session)
         if row is not None and (ttl_s := _ttl_s(row)) > 0:
-            self.session_deadlines.beat(row.id, asyncio.get_running_loop().time(), SESSION_GRACE * ttl_s)
+            self.session_deadlines.renew(row.id, asyncio.get_running_loop().time(), SESSION_TTL_MULTIPLIER * ttl_s)
 
-    def _end_sessions(self, now: float) -> None:
+    def _expire_sessions(self, now: float) -> None:
         rows = self._store.sessions.rows
         for row in rows.values():
             # A new leader does not know when a session was last renewed, so it gives each its full TTL.
@@ -250,13 +252,13 @@ class LeaderDuties:
                 and row.id not in self._status_pending
                 and (ttl_s := _ttl_s(row)) > 0
             ):
-                self.session_deadlines.beat(row.id, now, SESSION_GRACE * ttl_s)
+                self.session_deadlines.renew(row.id, now, SESSION_TTL_MULTIPLIER * ttl_s)
         for session in self.session_deadlines.expired(now):
             if session in rows:
                 self._status_pending.add(session)
-                self._tasks.spawn(self._end_session(session))
+                self._tasks.spawn(self._invalidate_session(session))
 
-    async def _end_session(self, session: str) -> None:
+    async def _invalidate_session(self, session: str) -> None:
         try:
             log.info("sessions: invalidating %s, which was not renewed in time", session)
             _SESSIONS_EXPIRED.labels().add()
@@ -275,7 +277,7 @@ class LeaderDuties:
     async def write(self, command: Command) -> ApplyReply:
         """Write without forwarding: the decision is void once the leader changes. Raises NodeError, RaftError."""
         request = ApplyRequest("", msgspec.Raw(to_msgpack(command)), forwarded=True)
-        async with self._room:
+        async with self._proposal_slots:
             return decode(await self._backend.writes.apply_raw(request, PROPOSE_TIMEOUT_S), ApplyReply)
 
     async def _propose(self, command: Command) -> None:

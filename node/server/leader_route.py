@@ -18,8 +18,8 @@ from raftstate.errors import RaftError
 from raftstate.replica.replica import Replica
 
 RETRY_S_MIN, RETRY_S_MAX = 0.01, 0.15
-BUSY_TRIES = 4
-SILENT_S = 3.0
+BUSY_ATTEMPTS_MAX = 4
+DOWN_AFTER_S = 3.0
 """A server that has been unreachable for this long counts as down."""
 NO_QUORUM_WAIT_S = 0.7
 """How long a request waits when too many servers are down to elect a leader."""
@@ -39,10 +39,10 @@ class LeaderRoute:
         replica: Replica,
         peers: PeerConnections,
         *,
-        silent: Callable[[float], Collection[str]] = lambda for_s: (),
+        unreachable: Callable[[float], Collection[str]] = lambda for_s: (),
     ) -> None:
-        """``silent``: returns the other servers that have been unreachable for a number of seconds."""
-        self._replica, self._peers, self._silent = replica, peers, silent
+        """``unreachable``: returns the other servers that have been unreachable for a number of seconds."""
+        self._replica, self._peers, self._unreachable = replica, peers, unreachable
         self._changed = asyncio.Event()
         replica.on_leader(self._on_leader)
 
@@ -62,7 +62,7 @@ class LeaderRoute:
             voters = {member.id for member in self._replica.members() if member.voter}
         except RaftError:
             return ""  # this server is not taking part in Raft
-        down = sorted(voters.intersection(self._silent(SILENT_S)))
+        down = sorted(voters.intersection(self._unreachable(DOWN_AFTER_S)))
         if not voters or len(voters) - len(down) > len(voters) // 2:
             return ""
         return f"{len(down)} of {len(voters)} servers are down: {', '.join(down)}"
@@ -88,17 +88,17 @@ class LeaderRoute:
         outcome_unknown = maybe_sent
         busy = failures = 0
         quorum_check_at = loop.time() + NO_QUORUM_WAIT_S
-        while (left_s := deadline - loop.time()) > 0:
+        while (remaining_s := deadline - loop.time()) > 0:
             self._changed.clear()
             try:
                 if forwarded and not self._replica.is_leader:
                     raise NoLeader(leader=self._replica.leader)
-                return await self._attempt(run_locally, forward, left_s)
+                return await self._attempt(run_locally, forward, remaining_s)
             except (RaftError, NodeError) as error:
                 failure = translate(error) if isinstance(error, RaftError) else error
             if isinstance(failure, Busy):
                 busy += 1
-                if busy >= BUSY_TRIES:
+                if busy >= BUSY_ATTEMPTS_MAX:
                     raise UnknownOutcome() if outcome_unknown else failure
             elif isinstance(failure, (UnknownOutcome, TimedOut, Unreachable)):
                 outcome_unknown = outcome_unknown or write
@@ -114,14 +114,14 @@ class LeaderRoute:
                     UnknownOutcome() if outcome_unknown else NoLeader(f"No cluster leader: {lost}", lost_quorum=True)
                 )
             failures += 1
-            await self._pause(failures, deadline - loop.time())
+            await self._back_off(failures, deadline - loop.time())
         reason = self._replica.waits_for
         raise UnknownOutcome() if outcome_unknown else NoLeader(f"No cluster leader: {reason}" if reason else "")
 
-    async def _attempt(self, run_locally: RunLocally[T], forward: Forward[T], left_s: float) -> T:
+    async def _attempt(self, run_locally: RunLocally[T], forward: Forward[T], remaining_s: float) -> T:
         """Run the request locally or forward it to the leader. Raises NoLeader if nothing was sent."""
         if self._replica.is_leader:
-            return await run_locally(left_s)
+            return await run_locally(remaining_s)
         leader = self._replica.leader
         if leader is None or (address := self.address_of(leader)) is None:
             raise NoLeader(leader=leader)
@@ -129,14 +129,14 @@ class LeaderRoute:
             connection = await self._peers.get(leader, address)
         except Unreachable as error:
             raise NoLeader(str(error), leader=leader) from None
-        return await forward(connection, left_s)
+        return await forward(connection, remaining_s)
 
-    def connection_now(self) -> ClientConnection | None:
+    def current_connection(self) -> ClientConnection | None:
         """Return the open connection to the leader, if the leader is known and is another server."""
         leader = self._replica.leader
         if leader is None or leader == self._replica.id or (address := self.address_of(leader)) is None:
             return None
-        return self._peers.held(leader, address)
+        return self._peers.cached(leader, address)
 
     async def connection(self, timeout_s: float) -> ClientConnection:
         """Return a connection to the leader, which must be another server. Raises NoLeader, Unreachable."""
@@ -149,11 +149,11 @@ class LeaderRoute:
             raise NoLeader("leadership is changing: try again", leader=leader)
         return await self._peers.get(leader, address)
 
-    async def _pause(self, failures: int, left_s: float) -> None:
+    async def _back_off(self, failures: int, remaining_s: float) -> None:
         """Wait for a change of leader, or for a short time."""
         pause_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 6)) * random.uniform(0.5, 1.0)
         try:
-            async with asyncio.timeout(max(0.0, min(pause_s, left_s))):
+            async with asyncio.timeout(max(0.0, min(pause_s, remaining_s))):
                 await self._changed.wait()
         except TimeoutError:
             pass

@@ -17,26 +17,26 @@ from raftstate.model.durations import format_duration
 
 log = logging.getLogger("lictor.ca")
 
-RETRY_S = 2.0
+RETRY_INTERVAL_S = 2.0
 
 
-async def follow_leaf_ttl(authority: MeshCa, ttl_s: float, data_dir: Path) -> None:
+async def apply_leaf_ttl(authority: MeshCa, ttl_s: float, data_dir: Path) -> None:
     """Return once the configured lifetime has been applied."""
-    file, wanted = data_dir / "leaf-ttl", format_duration(ttl_s)
+    file, configured = data_dir / "leaf-ttl", format_duration(ttl_s)
     try:
-        known = await asyncio.to_thread(_read, file)
+        last_applied = await asyncio.to_thread(_read, file)
     except OSError as error:
         log.warning("ca: cannot apply leaf_ttl, because %s cannot be read: %s", file, error.strerror)
         return
-    while known not in ("", wanted):
+    while last_applied not in ("", configured):
         try:
             await authority.set_leaf_ttl(ttl_s)
             break
         except (NodeError, RaftError) as error:
             log.info("ca: cannot change leaf_ttl yet: %s", error)
-            await asyncio.sleep(RETRY_S)
-    if known != wanted:
-        await asyncio.to_thread(file.write_text, wanted)
+            await asyncio.sleep(RETRY_INTERVAL_S)
+    if last_applied != configured:
+        await asyncio.to_thread(file.write_text, configured)
 
 
 def _read(file: Path) -> str:

@@ -12,15 +12,15 @@ from collections.abc import Iterable
 ALIVE_OUTPUT = "Agent alive and reachable"
 DEAD_OUTPUT = "Agent not live or unreachable"
 
-BEATS_PER_S = 1000.0
+HEARTBEATS_PER_S = 1000.0
 """Heartbeats per second that one server handles; with more agents, each sends them less often."""
-BEATS_IN_TTL = 2.5
+HEARTBEATS_PER_TTL = 2.5
 """The minimum number of heartbeats per TTL, so that one can be lost."""
 
 
-def beat_every_s(agents: int, servers: int, ttl_s: float) -> float:
+def heartbeat_interval_s(agents: int, servers: int, ttl_s: float) -> float:
     """Return an agent's heartbeat interval in seconds, given the number of agents and servers."""
-    return min(agents / max(1, servers) / BEATS_PER_S, ttl_s / BEATS_IN_TTL)
+    return min(agents / max(1, servers) / HEARTBEATS_PER_S, ttl_s / HEARTBEATS_PER_TTL)
 
 
 GRACE_S_MAX = 60.0
@@ -37,14 +37,14 @@ class GracePeriod:
         self._ttl_s = ttl_s
         self._since = self._until = float("-inf")
 
-    def note(self, now: float) -> None:
-        """Record that a server is overloaded; the agents that it rejected may take a while to reconnect."""
+    def record_overload(self, now: float) -> None:
+        """Record that a server is overloaded; the agents that it rejected may need time to reconnect."""
         if now >= self._until + GRACE_S_MAX:
             self._since = now
         if now - self._since <= GRACE_S_MAX:
             self._until = now + self._ttl_s
 
-    def holds(self, now: float) -> bool:
+    def is_active(self, now: float) -> bool:
         """Whether an agent that missed its deadline gets an extension."""
         return now < self._until
 
@@ -64,7 +64,7 @@ class Deadlines:
     def __contains__(self, name: str) -> bool:
         return name in self._due
 
-    def beat(self, name: str, now: float, ttl_s: float | None = None) -> None:
+    def renew(self, name: str, now: float, ttl_s: float | None = None) -> None:
         """Record a heartbeat: the deadline is `ttl_s` (or this object's) from now."""
         due = now + (self._ttl_s if ttl_s is None else ttl_s)
         self._due[name] = due
@@ -73,31 +73,31 @@ class Deadlines:
             self._heap = [(due, name) for name, due in self._due.items()]
             heapq.heapify(self._heap)
 
-    def begin(self, names: Iterable[str], now: float) -> None:
+    def reset(self, names: Iterable[str], now: float) -> None:
         """Give each of these names a full deadline, and drop all others. Called on becoming leader."""
         self._due.clear()
         self._heap.clear()
         for name in names:
-            self.beat(name, now)
+            self.renew(name, now)
 
-    def keep_only(self, names: set[str], now: float) -> None:
+    def sync(self, names: set[str], now: float) -> None:
         """Sync with the catalog: drop names that are gone, and give new ones a full deadline."""
-        for name in [known for known in self._due if known not in names]:
+        for name in [tracked for tracked in self._due if tracked not in names]:
             del self._due[name]
         for name in names:
             if name not in self._due:
-                self.beat(name, now)
+                self.renew(name, now)
 
-    def forget(self, name: str) -> None:
+    def remove(self, name: str) -> None:
         """Stop tracking a name."""
         self._due.pop(name, None)
 
     def expired(self, now: float) -> list[str]:
         """Return the names whose deadline has passed, each once; a later heartbeat resumes tracking."""
-        gone = []
+        expired = []
         while self._heap and self._heap[0][0] <= now:
             due, name = heapq.heappop(self._heap)
             if self._due.get(name) == due:
                 del self._due[name]
-                gone.append(name)
-        return gone
+                expired.append(name)
+        return expired

@@ -37,7 +37,7 @@ from raftstate.state import commands as c
 
 log = logging.getLogger("lictor.acl")
 
-STATE_S = 600.0
+STATE_TTL_S = 600.0
 """How long the user has to log in at the provider."""
 META_PAIRS_MAX = 64
 _STATE = "oidc-state"
@@ -65,7 +65,7 @@ class Logins:
     async def check(self, command: c.UpsertAuthMethod | c.UpsertBindingRule) -> None:
         """Raise BadRequest for a method or rule that cannot work. This fetches the provider's keys."""
         if isinstance(command, c.UpsertBindingRule):
-            check_rule(command.rule, await self._method(command.rule.auth_method, http_status=400))
+            check_rule(command.rule, await self._get_method(command.rule.auth_method, http_status=400))
             return
         method = command.method
         existing = await self._backend.query("acl.auth_method", {"name": method.name})
@@ -83,21 +83,21 @@ class Logins:
     async def login(self, request: Login) -> NewToken:
         """Exchange another system's token for an ACL token. Raises Refused (403)."""
         _check_meta(request.meta)
-        method = await self._method(request.method)
+        method = await self._get_method(request.method)
         if method.type == OIDC:
             raise Refused(
                 f"auth method {method.name} is of type {OIDC}: log in with a browser, using POST "
                 "/v1/acl/oidc/auth-url"
             )
         claims = await self._provider(method).claims(request.bearer_token)
-        return await self._token(method, claims, "token created via login", request.meta)
+        return await self._create_token(method, claims, "token created via login", request.meta)
 
     async def url(self, request: LoginUrl) -> str:
         """Return the provider's URL for a browser login."""
         _check_meta(request.meta)
-        method = await self._method(request.method)
+        method = await self._get_method(request.method)
         nonce, verifier = token_urlsafe(24), token_urlsafe(48)
-        until = time.time() + STATE_S
+        until = time.time() + STATE_TTL_S
         state = _State(
             method.name, request.redirect_uri, nonce, verifier, request.client_nonce, until, dict(request.meta)
         )
@@ -107,7 +107,7 @@ class Logins:
 
     async def callback(self, request: LoginCallback) -> NewToken:
         """Finish a browser login. Raises Refused (403)."""
-        state = self._decrypted(request.state)
+        state = self._decrypt_state(request.state)
         if state is None or state.until < time.time() or state.method != request.method:
             raise Refused(
                 "Provider login failed: Expired or missing OAuth state: start the login again", http_status=403
@@ -116,13 +116,13 @@ class Logins:
             raise Refused(
                 "Provider login failed: ClientNonce does not match the one that started this login", http_status=403
             )
-        method = await self._method(request.method)
+        method = await self._get_method(request.method)
         name = method_name(method.name)
         secret = self._secrets.open({name: method.sealed_secret}).get(name, "")
         claims = await self._provider(method).claims_for(
             request.code, state.redirect_uri, state.nonce, state.verifier, secret
         )
-        return await self._token(method, claims, "token created via OIDC login", state.meta)
+        return await self._create_token(method, claims, "token created via OIDC login", state.meta)
 
     async def logout(self, request: Logout) -> bool:
         """Delete the caller's own token, if it comes from a login. Raises Refused (403)."""
@@ -138,7 +138,7 @@ class Logins:
 
     # -- helpers ---------------------------------------------------------------------------------------------------
 
-    async def _method(self, name: str, http_status: int = 403) -> AuthMethod:
+    async def _get_method(self, name: str, http_status: int = 403) -> AuthMethod:
         found = await self._backend.query("acl.auth_method", {"name": name})
         if found.raw is None:
             raise Refused(f"{NOT_FOUND}: auth method {name[:80]!r} not found", http_status=http_status)
@@ -150,18 +150,18 @@ class Logins:
             existing = self._providers[method.name] = Provider(method)
         return existing
 
-    def _decrypted(self, state: str) -> _State | None:
+    def _decrypt_state(self, state: str) -> _State | None:
         try:
             data = base64.urlsafe_b64decode(state + "=" * (-len(state) % 4))
-            return msgspec.json.decode(self._secrets.opened(_STATE, data), type=_State)
+            return msgspec.json.decode(self._secrets.decrypt(_STATE, data), type=_State)
         except (binascii.Error, ValueError, msgspec.MsgspecError):
             return None
 
-    async def _token(
+    async def _create_token(
         self, method: AuthMethod, claims: dict[str, Any], description: str, meta: Mapping[str, str]
     ) -> NewToken:
-        bound = await self._bindings(method, claims)
-        if not bound:
+        bindings = await self._bindings(method, claims)
+        if not bindings:
             log.info("acl: rejected a login with auth method %s: no binding rule matches", method.name)
             raise Refused("Permission denied: no binding rule of the auth method matches", http_status=403)
         accessor_id, secret = str(uuid.uuid4()), str(uuid.uuid4())
@@ -174,14 +174,14 @@ class Logins:
             hash_secret(secret),
             expiration_time=expires,
             description=f"{description}: {json.dumps(dict(meta), sort_keys=True)}" if meta else description,
-            policies=tuple(bound.policies),
-            roles=tuple(bound.roles),
-            service_identities=tuple(bound.service_identities),
-            node_identities=tuple(bound.node_identities),
+            policies=tuple(bindings.policies),
+            roles=tuple(bindings.roles),
+            service_identities=tuple(bindings.service_identities),
+            node_identities=tuple(bindings.node_identities),
             local=method.token_locality != GLOBAL,
             sealed_secret=self._secrets.seal(accessor_id, secret),
             auth_method=method.name,
-            templated_policies=tuple(bound.templated_policies),
+            templated_policies=tuple(bindings.templated_policies),
         )
         (await self._backend.apply(c.UpsertToken(row, cas_index=0))).unwrap()
         return {"accessor_id": accessor_id, "secret": secret}

@@ -15,7 +15,7 @@ import msgspec
 
 from node.mesh.reports import TrialReply, TrialRequest, read
 
-WAIT_S = 10.0
+PROBE_TIMEOUT_S = 10.0
 """How long to wait for an agent; its probes time out sooner."""
 IN_FLIGHT_MAX = 100
 
@@ -25,42 +25,42 @@ class Probes:
 
     def __init__(self, notify: Callable[[str], None]) -> None:
         self._notify = notify
-        self._due: dict[str, list[TrialRequest]] = {}
+        self._pending: dict[str, list[TrialRequest]] = {}
         """By node."""
-        self._asked: dict[str, asyncio.Future[TrialReply]] = {}
+        self._in_flight: dict[str, asyncio.Future[TrialReply]] = {}
 
-    def wanted(self, node: str) -> tuple[TrialRequest, ...]:
+    def pop_pending(self, node: str) -> tuple[TrialRequest, ...]:
         """Return and clear an agent's pending probes."""
-        return tuple(self._due.pop(node, ()))
+        return tuple(self._pending.pop(node, ()))
 
-    def due(self, node: str) -> bool:
+    def has_pending(self, node: str) -> bool:
         """Whether an agent has a probe pending."""
-        return node in self._due
+        return node in self._pending
 
     async def run(self, request: TrialRequest) -> TrialReply:
         """Run a probe on one of this server's agents. The reply is empty if the agent does not respond in time, or if
         too many probes are in flight."""
-        if len(self._asked) >= IN_FLIGHT_MAX:
+        if len(self._in_flight) >= IN_FLIGHT_MAX:
             return TrialReply()
         request = msgspec.structs.replace(request, id=uuid.uuid4().hex)
         response: asyncio.Future[TrialReply] = asyncio.get_running_loop().create_future()
-        self._asked[request.id] = response
-        self._due.setdefault(request.node, []).append(request)
+        self._in_flight[request.id] = response
+        self._pending.setdefault(request.node, []).append(request)
         self._notify(request.node)
         try:
-            async with asyncio.timeout(WAIT_S):
+            async with asyncio.timeout(PROBE_TIMEOUT_S):
                 return await response
         except TimeoutError:
             return TrialReply()
         finally:
-            del self._asked[request.id]
-            left = [item for item in self._due.pop(request.node, ()) if item is not request]
-            if left:
-                self._due[request.node] = left
+            del self._in_flight[request.id]
+            remaining = [item for item in self._pending.pop(request.node, ()) if item is not request]
+            if remaining:
+                self._pending[request.node] = remaining
 
-    async def take(self, params: dict[str, Any]) -> None:
+    async def record_result(self, params: dict[str, Any]) -> None:
         """Record an agent's probe result."""
         reply = read(params.get("reply"), TrialReply)
-        response = self._asked.get(reply.id)
+        response = self._in_flight.get(reply.id)
         if response is not None and not response.done():
             response.set_result(reply)

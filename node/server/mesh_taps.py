@@ -31,46 +31,46 @@ class _ActiveTap:
 
 
 class Taps:
-    """The taps of one server. ``changed`` is called when one begins or ends."""
+    """The taps of one server. ``on_change`` is called when one begins or ends."""
 
-    def __init__(self, changed: Callable[[], None]) -> None:
-        self._changed = changed
-        self._open_taps: dict[str, _ActiveTap] = {}
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        self._on_change = on_change
+        self._taps: dict[str, _ActiveTap] = {}
 
-    def wanted(self) -> tuple[Tap, ...]:
+    def active(self) -> tuple[Tap, ...]:
         """Return all taps."""
-        return tuple(stored.tap for stored in self._open_taps.values())
+        return tuple(active.tap for active in self._taps.values())
 
-    def take(self, calls: Sequence[TappedCall]) -> None:
+    def record(self, calls: Sequence[TappedCall]) -> None:
         """Buffer calls for the taps that requested them."""
-        for stored in self._open_taps.values():
+        for active in self._taps.values():
             for call in calls:
-                if matches(stored.tap, call):
-                    stored.calls.append(call)
-                    stored.last += 1
+                if matches(active.tap, call):
+                    active.calls.append(call)
+                    active.last += 1
 
     def read(self, tap: Tap, after: int) -> tuple[tuple[TappedCall, ...], int]:
         """Return the calls after a sequence number, and the last number. Starts or renews the tap. Raises Busy."""
-        existing = self._open_taps.get(tap.id)
-        expiry = asyncio.get_running_loop().call_later(TAP_TTL_S, self._end, tap.id)
+        existing = self._taps.get(tap.id)
+        expiry = asyncio.get_running_loop().call_later(TAP_TTL_S, self._expire, tap.id)
         if existing is None:
-            if len(self._open_taps) >= TAPS_MAX:
+            if len(self._taps) >= TAPS_MAX:
                 expiry.cancel()
                 raise Busy(f"{TAPS_MAX} taps are already active: stop one of them")
-            self._open_taps[tap.id] = _ActiveTap(tap, expiry)
-            self._changed()
+            self._taps[tap.id] = _ActiveTap(tap, expiry)
+            self._on_change()
             return (), 0
         existing.expiry.cancel()
         existing.expiry = expiry
-        fresh = min(existing.last - after, len(existing.calls)) if after <= existing.last else len(existing.calls)
-        return tuple(existing.calls)[len(existing.calls) - fresh :], existing.last
+        unread = min(existing.last - after, len(existing.calls)) if after <= existing.last else len(existing.calls)
+        return tuple(existing.calls)[len(existing.calls) - unread :], existing.last
 
-    def _end(self, id: str) -> None:
-        del self._open_taps[id]
-        self._changed()
+    def _expire(self, id: str) -> None:
+        del self._taps[id]
+        self._on_change()
 
     def close(self) -> None:
         """End all taps."""
-        for stored in self._open_taps.values():
-            stored.expiry.cancel()
-        self._open_taps.clear()
+        for active in self._taps.values():
+            active.expiry.cancel()
+        self._taps.clear()

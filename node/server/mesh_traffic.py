@@ -31,7 +31,7 @@ from node.mesh.reports import (
     read_report,
 )
 from node.protocol import OperatorRequest, encode
-from node.server.mesh_probes import WAIT_S, Probes
+from node.server.mesh_probes import PROBE_TIMEOUT_S, Probes
 from node.server.mesh_taps import Taps
 from node.tasks import Tasks
 from raftstate.model.traffic import TappedCall
@@ -39,19 +39,19 @@ from raftstate.model.wire import to_msgpack
 
 log = logging.getLogger("lictor.server")
 
-LOOKED_AT_S, UNSEEN_S = 2.0, 15.0
+WATCHED_INTERVAL_S, IDLE_INTERVAL_S = 2.0, 15.0
 """An agent's report interval while a client is watching, and otherwise."""
 AGENTS_PER_S = 500
 """The total rate of reports; with more agents, each reports less often."""
 WATCHER_TTL_S = 15.0
 """How long a client counts as watching after its last request."""
-SILENT_S = 3 * UNSEEN_S
+STALE_AFTER_S = 3 * IDLE_INTERVAL_S
 """An agent that has not reported for this long counts as silent, and its sidecars are no longer shown."""
-KEEP_S = 24 * 3600.0
+RETENTION_S = 24 * 3600.0
 """How long the service pairs of a departed agent are remembered."""
 AGENTS_MAX = 20_000
 PEER_TIMEOUT_S = 2.0
-FRESH_S = 0.8
+CACHE_TTL_S = 0.8
 """How long a collected result is reused for all clients."""
 COLLECT_TIME_SHARE = 0.05
 """The fraction of its time that a server may spend collecting; a large mesh is collected less often."""
@@ -81,15 +81,15 @@ class MeshTraffic:
     def __init__(
         self,
         node: str,
-        ask: Callable[[str, str, bytes, float], Awaitable[bytes]],
+        call_server: Callable[[str, str, bytes, float], Awaitable[bytes]],
         servers: Callable[[], Iterable[tuple[str, str]]],
         agents: Callable[[], Iterable[str]],
     ) -> None:
-        """``ask`` runs a verb on another server, given its name, its address, the request and a timeout.
+        """``call_server`` runs a verb on another server, given its name, its address, the request and a timeout.
 
         ``servers``: names and addresses of the other servers; ``agents``: the nodes that run an agent.
         """
-        self._node, self._ask_server, self._servers, self._agents = node, ask, servers, agents
+        self._node, self._call_server, self._servers, self._agents = node, call_server, servers, agents
         self._reports: dict[str, _LastReport] = {}
         self._watched_until = 0.0
         self._waiting: dict[str, asyncio.Event] = {}
@@ -100,7 +100,7 @@ class MeshTraffic:
         self._gathered: dict[str, Any] = {}
         self._latest: tuple[list[tuple[str, AgentTraffic]], set[str]] = [], set()
         """The reports that ``_gathered`` was built from, and the silent nodes."""
-        self._fresh_until = 0.0
+        self._cached_until = 0.0
         self._tasks = Tasks("mesh traffic")
 
     async def close(self) -> None:
@@ -116,20 +116,20 @@ class MeshTraffic:
         self._reports[node] = _LastReport(self._now(), read_report(params.get("report")))
         changed = self._waiting[node] = asyncio.Event()
         try:
-            if not self.probes.due(node):
-                async with asyncio.timeout(self._every_s()):
+            if not self.probes.has_pending(node):
+                async with asyncio.timeout(self._report_interval_s()):
                     await changed.wait()
         except TimeoutError:
             pass
         finally:
             if self._waiting.get(node) is changed:
                 del self._waiting[node]
-        return Wanted(self._every_s(), self.taps.wanted(), self.probes.wanted(node))
+        return Wanted(self._report_interval_s(), self.taps.active(), self.probes.pop_pending(node))
 
-    def _every_s(self) -> float:
+    def _report_interval_s(self) -> float:
         if self._now() >= self._watched_until:
-            return UNSEEN_S
-        return max(LOOKED_AT_S, len(self._reports) / AGENTS_PER_S)
+            return IDLE_INTERVAL_S
+        return max(WATCHED_INTERVAL_S, len(self._reports) / AGENTS_PER_S)
 
     def _release_all(self) -> None:
         """Release all held responses."""
@@ -148,21 +148,21 @@ class MeshTraffic:
         if first_watcher:
             self._release_all()
         if params.get("own") is True:
-            return self._own()
-        if self._now() < self._fresh_until:
+            return self._local_rows()
+        if self._now() < self._cached_until:
             return self._gathered
         if self._gathering is None or self._gathering.done():
             self._gathering = self._tasks.spawn(self._gather())
         return await asyncio.shield(self._gathering)
 
-    async def seen(self, params: dict[str, Any]) -> dict[str, Any]:
+    async def observed_calls(self, params: dict[str, Any]) -> dict[str, Any]:
         """Return all calls that the agents remember."""
         await self.traffic({})
         return seen_of(*self._latest)
 
-    def _own(self) -> list[_Row]:
+    def _local_rows(self) -> list[_Row]:
         now = self._now()
-        for node in [node for node, stored in self._reports.items() if stored.at < now - KEEP_S]:
+        for node in [node for node, stored in self._reports.items() if stored.at < now - RETENTION_S]:
             del self._reports[node]
         return [_Row(node, now - stored.at, stored.report) for node, stored in self._reports.items()]
 
@@ -171,23 +171,25 @@ class MeshTraffic:
             self._query_server(*server, TRAFFIC, {"own": True}, list[_Row]) for server in self._other_servers()
         ]
         found = await asyncio.gather(*requests)
-        began = self._now()
+        started_at = self._now()
         latest: dict[str, _Row] = {}
-        for row in (*self._own(), *(row for rows in found for row in rows or ())):
+        for row in self._local_rows() + [row for rows in found for row in rows or ()]:
             # An agent that moved to another server leaves its last report here.
             if row.node not in latest or row.age_s < latest[row.node].age_s:
                 latest[row.node] = row
-        recent = {node for node, row in latest.items() if row.age_s < SILENT_S}
-        reports = [(node, row.report if node in recent else _past(row.report)) for node, row in latest.items()]
+        recent = {node for node, row in latest.items() if row.age_s < STALE_AFTER_S}
+        reports = [
+            (node, row.report if node in recent else _without_live_data(row.report)) for node, row in latest.items()
+        ]
         self._latest = reports, set(self._agents()) - recent
         self._gathered = traffic_of(*self._latest)
         now = self._now()
-        self._fresh_until = now + max(FRESH_S, (now - began) / COLLECT_TIME_SHARE)
+        self._cached_until = now + max(CACHE_TTL_S, (now - started_at) / COLLECT_TIME_SHARE)
         return self._gathered
 
-    async def calls(self, params: dict[str, Any]) -> None:
+    async def record_calls(self, params: dict[str, Any]) -> None:
         """Record tapped calls from an agent."""
-        self.taps.take(read(params.get("calls"), tuple[TappedCall, ...]))
+        self.taps.record(read(params.get("calls"), tuple[TappedCall, ...]))
 
     async def tap(self, params: dict[str, Any]) -> TapReply:
         """Return the calls that a tap matches, from the agents of all servers."""
@@ -212,20 +214,20 @@ class MeshTraffic:
         request = read(params.get("request"), TrialRequest)
         existing = self._reports.get(request.node)
         requests: list[asyncio.Task[TrialReply | None]] = []
-        if existing is not None and self._now() - existing.at < SILENT_S:
+        if existing is not None and self._now() - existing.at < STALE_AFTER_S:
             requests.append(self._tasks.spawn(self.probes.run(request)))
         if not request.own:
             # An agent that has moved to another server is remembered here for a while.
             body = to_msgpack(msgspec.structs.replace(request, own=True))
             requests += [
                 self._tasks.spawn(
-                    self._query_server(*server, TRY, {"request": body}, TrialReply, WAIT_S + PEER_TIMEOUT_S)
+                    self._query_server(*server, TRY, {"request": body}, TrialReply, PROBE_TIMEOUT_S + PEER_TIMEOUT_S)
                 )
                 for server in self._other_servers()
             ]
         try:
-            for answered in asyncio.as_completed(requests):
-                if (reply := await answered) is not None and reply.tried:
+            for completed in asyncio.as_completed(requests):
+                if (reply := await completed) is not None and reply.tried:
                     return reply
             return TrialReply()
         finally:
@@ -247,7 +249,7 @@ class MeshTraffic:
         """Return another server's response, or None if it is unreachable; its agents then move to other servers."""
         try:
             body = encode(OperatorRequest(verb, params, forwarded=True))
-            return msgspec.msgpack.decode(await self._ask_server(node, address, body, wait_s), type=kind)
+            return msgspec.msgpack.decode(await self._call_server(node, address, body, wait_s), type=kind)
         except (NodeError, msgspec.MsgspecError) as error:
             log.debug("server: %s did not respond to %s: %s", node, verb, error)
             return None
@@ -257,7 +259,7 @@ class MeshTraffic:
         return asyncio.get_running_loop().time()
 
 
-def _past(report: AgentTraffic) -> AgentTraffic:
+def _without_live_data(report: AgentTraffic) -> AgentTraffic:
     """Return what is kept from a silent agent's report: the service pairs that it saw."""
     pairs = (
         msgspec.structs.replace(

@@ -1,4 +1,4 @@
-"""Node roster: the nodes that the leader monitors, read from the catalog no more often than needed."""
+"""The nodes that the leader monitors, read from the catalog no more often than needed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ PAUSE_FACTOR, PAUSE_S_MAX = 200, 1.0
 """The pause between reads, as a multiple of the last read's duration: at most half a percent of a core."""
 
 
-class Roster:
+class MonitoredNodes:
     """The nodes monitored by heartbeats, grouped by check status.
 
     Reading thousands of nodes takes milliseconds, so while the catalog keeps changing, slower reads are done less
@@ -19,26 +19,30 @@ class Roster:
     """
 
     def __init__(self) -> None:
-        self.living: set[str] = set()
+        self.alive: set[str] = set()
         self.critical: set[str] = set()
-        self._read: tuple[Store, int, int] | None = None
+        self._catalog_version: tuple[Store, int, int] | None = None
         self._next_read_at = 0.0
 
-    def forget(self) -> None:
+    def invalidate(self) -> None:
         """Force the next `refresh` to read the catalog."""
-        self._read, self._next_read_at = None, 0.0
+        self._catalog_version, self._next_read_at = None, 0.0
 
     def refresh(self, store: Store, now: float) -> bool:
         """Read the catalog if it has changed and the last read is old enough; return whether it was read."""
-        read = (store, store.changed_at(("nodes",)), store.changed_at(("checks",)))
-        if now < self._next_read_at or (self._read is not None and self._read[0] is store and self._read == read):
+        catalog_version = (store, store.changed_at(("nodes",)), store.changed_at(("checks",)))
+        if now < self._next_read_at or (
+            self._catalog_version is not None
+            and self._catalog_version[0] is store
+            and self._catalog_version == catalog_version
+        ):
             return False
-        began = time.perf_counter()
-        self._read = read
+        started_at = time.perf_counter()
+        self._catalog_version = catalog_version
         checks = store.checks.rows
-        self.living, self.critical = set(), set()
+        self.alive, self.critical = set(), set()
         for node in store.nodes.rows:
             if (check := checks.get((node, SERF_HEALTH))) is not None:
-                (self.critical if check.status == CRITICAL else self.living).add(node)
-        self._next_read_at = now + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.perf_counter() - began))
+                (self.critical if check.status == CRITICAL else self.alive).add(node)
+        self._next_read_at = now + min(PAUSE_S_MAX, PAUSE_FACTOR * (time.perf_counter() - started_at))
         return True

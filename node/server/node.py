@@ -24,10 +24,10 @@ from node.mesh.reports import CALLS, REPORT, SEEN, TAP, TRAFFIC, TRIED, TRY
 from node.protocol import CERTIFICATE, OPERATOR, CertificateReply, Heartbeat
 from node.rpc.listener import Joining, Listener
 from node.server.acl_writes import AclWrites
-from node.server.agent_reports import REPORT_EVERY_S, AgentReports
+from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.backend import ServerBackend
 from node.server.batch_writes import BatchWrites
-from node.server.bootstrap import AskBootstrapStatus
+from node.server.bootstrap import GetBootstrapStatus
 from node.server.external_checks import ExternalChecks
 from node.server.feature_level import FeatureLevel
 from node.server.forced_recovery import read_recovery
@@ -37,20 +37,20 @@ from node.server.key_repair import KeyRepair
 from node.server.known_nodes import KnownNodes
 from node.server.leader_duties import LeaderDuties
 from node.server.leader_route import LeaderRoute
-from node.server.leaf_ttl import follow_leaf_ttl
+from node.server.leaf_ttl import apply_leaf_ttl
 from node.server.limit_shares import SharedLimits
 from node.server.logins import Logins
 from node.server.mesh_traffic import MeshTraffic
 from node.server.node_certificates import NodeCertificates
 from node.server.operator_verbs import OperatorVerbs
 from node.server.peers import PeerConnections
-from node.server.raft_names import own_id, stored_members, with_raft_ids
+from node.server.raft_names import local_raft_id, stored_members, with_raft_ids
 from node.server.rejoin import RejoinMarker
 from node.server.rpc_methods import ServerRpc
 from node.server.startup import RaftStartup
 from node.server.token_requirement import TokenRequirement
 from node.server.token_secrets import TokenSecrets
-from node.server.upkeep import give_cluster_id, keep_address_current
+from node.server.upkeep import assign_cluster_id, keep_address_current
 from node.simulated_partitions import FaultFilter
 from node.tasks import Tasks
 from node.tls.contexts import (
@@ -100,8 +100,8 @@ from raftstate.transport.peers import TlsPeerTransport
 
 log = logging.getLogger("lictor.server")
 
-WARM_EVERY_S = 1.0
-COLLECT_EVERY_S = 1800.0
+PRECONNECT_INTERVAL_S = 1.0
+GC_INTERVAL_S = 1800.0
 QUIET_TTLS = 3
 """After this many `node_ttl` periods without a heartbeat from an older agent, none is assumed to remain."""
 
@@ -145,7 +145,7 @@ class ServerNode:
         snapshots = SnapshotStore(disk, str(directory / "snapshots"))
         recovery = await asyncio.to_thread(read_recovery, disk, directory)
         members = await asyncio.to_thread(stored_members, journal, snapshots)
-        id = await asyncio.to_thread(own_id, node, members)
+        id = await asyncio.to_thread(local_raft_id, node, members)
         cluster = with_raft_ids(config, node, id, members)
         self._member = member = cluster.node(id)
         servers = {server.name: server.rpc_endpoint for server in cluster.servers() if server.name != id}
@@ -159,7 +159,7 @@ class ServerNode:
         )
         self.nodes = KnownNodes(self.replica, config.liveness)
         startup = RaftStartup(cluster, member, self.replica, self.peers, marker=rejoin, on_failure=self._on_failure)
-        route = LeaderRoute(self.replica, self.peers, silent=self.transport.silent)
+        route = LeaderRoute(self.replica, self.peers, unreachable=self.transport.silent)
         self.backend = ServerBackend(self.replica, route, node=node.name)
         self.backend.authority = authority = self._make_ca(cluster_key)
         self.backend.verbs = verbs = OperatorVerbs(
@@ -171,8 +171,8 @@ class ServerNode:
             autopilot=self.nodes.autopilot_settings,
             names=self.nodes.server_names,
         )
-        verbs.add(AskBootstrapStatus, startup.answer)
-        self.level = self._make_level(verbs)
+        verbs.add(GetBootstrapStatus, startup.bootstrap_status)
+        self.level = self._make_feature_level(verbs)
         self.mesh = self._make_mesh(verbs)
         secrets = TokenSecrets(cluster_key)
         access = self._make_access(verbs, secrets)
@@ -188,14 +188,14 @@ class ServerNode:
             config.liveness,
             first_token=initial_management_token(config, secrets.seal),
         )
-        orders = self._make_orders(secrets, keys)
+        orders = self._make_acme_orders(secrets, keys)
         verbs.add(RenewAcmeCertificate, orders.renew, on_leader=True)
         self.certificates = self._make_certificates(cluster_key, verbs)
         self.renewal = CertificateRenewal(
             files, id, self._renew, self._use_renewed_certificate, spread_s=config.liveness.node_ttl_s
         )
         self.reports = AgentReports(
-            QUIET_TTLS * max(config.liveness.node_ttl_s, REPORT_EVERY_S), self.certificates.trust
+            QUIET_TTLS * max(config.liveness.node_ttl_s, REPORT_INTERVAL_S), self.certificates.trust
         )
         self.rpc = ServerRpc(self.backend, verbs, self.duties, self.reports, access)
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
@@ -204,7 +204,7 @@ class ServerNode:
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
         self.listener = self._make_listener()
-        self.rpc.crowded = lambda: self.listener.crowded
+        self.rpc.is_overloaded = lambda: self.listener.crowded
         try:
             await self.listener.start(node.bind_address, node.rpc_port)
         except OSError:
@@ -214,19 +214,19 @@ class ServerNode:
         # Until its log has the membership, a joining server accepts the servers in the cluster file.
         self.transport.set_peers(servers)
         await self.transport.start()
-        await startup.begin(marker, journal, snapshots)
+        await startup.start(marker, journal, snapshots)
         self.rpc.start()
         self.duties.start()
         for work in (
-            self._own_heartbeat(await asyncio.to_thread(node_id, node.data_dir)),
+            self._send_own_heartbeats(await asyncio.to_thread(node_id, node.data_dir)),
             self._keep_peers_connected(),
-            self._collect(),
-            follow_leaf_ttl(authority, config.leaf_ttl_s, node.data_dir),
-            self._follow_changes(),
+            self._collect_garbage(),
+            apply_leaf_ttl(authority, config.leaf_ttl_s, node.data_dir),
+            self._track_rollouts(),
             self.renewal.run(),
             startup.complete(),
             keep_address_current(member, self.replica, verbs),
-            give_cluster_id(self.replica, self.peers),
+            assign_cluster_id(self.replica, self.peers),
             self.level.keep_current(self.transport.drop_refused),
             orders.run(),
             KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run(self._has_caught_up),
@@ -235,7 +235,7 @@ class ServerNode:
         self._running = True
         log.info("server: %s is listening for its peers at %s", node.name, node.rpc_endpoint)
 
-    # -- parts -----------------------------------------------------------------------------------------------------
+    # -- components------------------------------------------------------------------------------------------------
 
     def _make_transport(self, cluster: ClusterConfig) -> TlsPeerTransport:
         config, member = self.config, self._member
@@ -247,7 +247,7 @@ class ServerNode:
             on_read=self._delivered,
             on_connected=self._peer_lost,  # messages sent before the link was up are lost too
             on_disconnected=self._peer_lost,
-            refuses=lambda peer, protocol: self.level.refusal(peer, negotiated_level(protocol)),
+            refuses=lambda peer, protocol: self.level.rejection_reason(peer, negotiated_level(protocol)),
             fault_filter=self.faults.blocks if config.fault_injection else None,
             configured={server.name: server.rpc_endpoint for server in cluster.servers()},
         )
@@ -294,11 +294,11 @@ class ServerNode:
         status = self.replica.status()
         return status.applied_index >= status.commit_index
 
-    def _make_level(self, verbs: OperatorVerbs) -> FeatureLevel:
+    def _make_feature_level(self, verbs: OperatorVerbs) -> FeatureLevel:
         level = verbs.level = self.backend.writes.level = FeatureLevel(
             self.replica, self.peers, self.backend.apply, self.backend.operator
         )
-        verbs.add(AskLevel, level.known)
+        verbs.add(AskLevel, level.supported_level)
         verbs.add(ReachLevel, level.reach, on_leader=True)
         return level
 
@@ -306,19 +306,19 @@ class ServerNode:
         mesh = MeshTraffic(self.node.name, self._run_on_server, self.nodes.other_servers, self.nodes.agents)
         verbs.add_raw(REPORT, mesh.report)
         verbs.add_raw(TRAFFIC, mesh.traffic)
-        verbs.add_raw(SEEN, mesh.seen)
-        verbs.add_raw(CALLS, mesh.calls)
+        verbs.add_raw(SEEN, mesh.observed_calls)
+        verbs.add_raw(CALLS, mesh.record_calls)
         verbs.add_raw(TAP, mesh.tap)
         verbs.add_raw(TRY, mesh.probe)
-        verbs.add_raw(TRIED, mesh.probes.take)
+        verbs.add_raw(TRIED, mesh.probes.record_result)
         return mesh
 
     def _make_external(self, verbs: OperatorVerbs) -> ExternalChecks:
         external = ExternalChecks(lambda: self.nodes.store, self.backend.apply)
         verbs.add(AskAssignedChecks, external.assigned)
-        verbs.add(TellResult, external.result)
+        verbs.add(TellResult, external.record_result)
         verbs.add(RemoveInstance, external.remove)
-        verbs.add(ListExternal, external.listed)
+        verbs.add(ListExternal, external.list_nodes)
         return external
 
     def _make_access(self, verbs: OperatorVerbs, secrets: TokenSecrets) -> RpcAuthorizer | None:
@@ -337,9 +337,9 @@ class ServerNode:
         verbs.add(LoginUrl, logins.url)
         verbs.add(LoginCallback, logins.callback)
         self.tokens_required = TokenRequirement(lambda: self.nodes.store, apply)
-        return RpcAuthorizer(tokens, self._query_locally, tokens_required=self.tokens_required.holds)
+        return RpcAuthorizer(tokens, self._query_locally, tokens_required=self.tokens_required.is_required)
 
-    def _make_orders(self, secrets: TokenSecrets, keys: GatewayKeys) -> CertificateOrders:
+    def _make_acme_orders(self, secrets: TokenSecrets, keys: GatewayKeys) -> CertificateOrders:
         return CertificateOrders(
             lambda: self.nodes.store,
             lambda: self.duties.leading,
@@ -373,10 +373,10 @@ class ServerNode:
             accept_raft=self._accept_raft,
             blocked=self.faults.blocks,
             cluster_id=lambda: self.replica.cluster_id,
-            joining=self._joining(),
+            joining=self._join_endpoint(),
         )
 
-    # -- end -------------------------------------------------------------------------------------------------------
+    # -- shutdown --------------------------------------------------------------------------------------------------
 
     async def hand_over(self, timeout_s: float) -> None:
         """Transfer leadership to another server if this one is the leader. Requests are still served."""
@@ -419,7 +419,7 @@ class ServerNode:
         return peer.node if peer.role == SERVER else None
 
     def _accept_raft(self, peer: Peer, protocol: str) -> Receiver:
-        if reason := self.level.refusal(peer.node, negotiated_level(protocol)):
+        if reason := self.level.rejection_reason(peer.node, negotiated_level(protocol)):
             raise OlderRelease(reason)
         return self.transport.incoming(peer.node, protocol)
 
@@ -441,28 +441,28 @@ class ServerNode:
         """Use the renewed certificate for new connections."""
         name = self._member.name
         self.transport.context = client_context(self._files, name, *RAFT_PROTOCOLS)
-        self.peers.use(client_context(self._files, name, ALPN_RPC))
+        self.peers.set_context(client_context(self._files, name, ALPN_RPC))
         self._use_cluster_id(self.replica.cluster_id)
         self.listener.context = server_context(self._files, name)
-        self.listener.joining = self._joining()
+        self.listener.joining = self._join_endpoint()
         self.certificates.save_key()
 
-    def _joining(self) -> Joining:
+    def _join_endpoint(self) -> Joining:
         certificate = read_certificates(self._files.cert(self._member.name))[0]
         self.certificates.certificate_hash = hashlib.sha256(certificate).digest()
         return Joining(joining_context(self._files, self._member.name), self.certificates.joining)
 
-    async def _follow_changes(self) -> None:
+    async def _track_rollouts(self) -> None:
         """Report the progress of cluster-wide changes; on the leader, complete those that all nodes have applied."""
         reports = self.reports
         while True:
-            await asyncio.sleep(REPORT_EVERY_S)
+            await asyncio.sleep(REPORT_INTERVAL_S)
             try:
                 await self.certificates.share_key()
                 self.renewal.announce(self.certificates.trust())
                 if self.duties.leading:
                     servers = [member.id for member in self.replica.members()]
-                    await self.certificates.proceed(reports.without_trust, servers, self._now())
+                    await self.certificates.advance_rotation(reports.without_trust, servers, self._now())
                     if self.tokens_required is not None:
                         await self.tokens_required.update(reports.without_tokens, servers, self._now())
             except (NodeError, RaftError, OSError) as error:
@@ -482,25 +482,25 @@ class ServerNode:
     async def _keep_peers_connected(self) -> None:
         """Keep a connection to each server, so that requests need no handshake after a change of leader."""
         while True:
-            await self.peers.warm(self.nodes.other_servers())
-            await asyncio.sleep(WARM_EVERY_S * random.uniform(0.8, 1.2))
+            await self.peers.preconnect(self.nodes.other_servers())
+            await asyncio.sleep(PRECONNECT_INTERVAL_S * random.uniform(0.8, 1.2))
 
     async def _query_locally(self, query: str, params: dict[str, Any]) -> Any:
         """Read this server's state, as builtins, without waiting."""
         found = self.backend.reads.ask(query, params)
         return msgspec.to_builtins(found.value, builtin_types=(bytes,))
 
-    async def _collect(self) -> None:
+    async def _collect_garbage(self) -> None:
         """Run an occasional full garbage collection. It takes 0.5 s with a large state, so the leader skips it."""
         while True:
-            await asyncio.sleep(COLLECT_EVERY_S * random.uniform(0.8, 1.2))
+            await asyncio.sleep(GC_INTERVAL_S * random.uniform(0.8, 1.2))
             if not self.replica.is_leader:
                 gc.collect()
 
-    async def _own_heartbeat(self, own_id: str) -> None:
+    async def _send_own_heartbeats(self, own_id: str) -> None:
         while True:
             # Until the catalog has this node's new name, keep it alive under the old one.
-            self.rpc.beat(self.nodes.store.nodes.name_by_id.get(own_id, self.node.name), own_id)
-            self.reports.note(self.node.name, Heartbeat(trust=self.renewal.version))
+            self.rpc.record_heartbeat(self.nodes.store.nodes.name_by_id.get(own_id, self.node.name), own_id)
+            self.reports.record_heartbeat(self.node.name, Heartbeat(trust=self.renewal.version))
             self.on_assigned_checks(self.external.version(self.node.name))
             await asyncio.sleep(self.config.liveness.heartbeat_s * random.uniform(0.8, 1.2))

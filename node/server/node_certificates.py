@@ -66,7 +66,7 @@ class NodeCertificates:
         """The methods for hosts without a certificate."""
         self.joining.add("join.hello", self.hello)
         self.joining.add("join", self.join)
-        self._behind: list[str] = []
+        self._lagging: list[str] = []
         """On the leader: the nodes that a rotation waits for."""
         self.certificate_hash = b""
         """SHA-256 of the certificate that this server presents to joining hosts."""
@@ -156,8 +156,8 @@ class NodeCertificates:
             raise Refused(NO_KEY, http_status=409)
         expires_at = int(time.time() + ttl_s)
         token = make_token(self._cluster_key, role, expires_at).text()
-        moment = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).isoformat().replace("+00:00", "Z")
-        return {"Token": token, "Role": role, "ExpirationTime": moment}
+        timestamp = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).isoformat().replace("+00:00", "Z")
+        return {"Token": token, "Role": role, "ExpirationTime": timestamp}
 
     async def hello(self, call: Call) -> bytes:
         """Prove to a joining host that this server knows its token."""
@@ -212,7 +212,7 @@ class NodeCertificates:
         until = self._old_trusted_until(ca)
         return {
             "Step": ("trust" if ca.next_key else "retire") if ca.rotating else "",
-            "WaitsFor": self._behind if ca.rotating else [],
+            "WaitsFor": self._lagging if ca.rotating else [],
             "OldTrustedUntil": until.isoformat(timespec="seconds") if until is not None else "",
         }
 
@@ -220,21 +220,21 @@ class NodeCertificates:
         """Return the deadline for nodes that are down to come back with a certificate from the old CA."""
         if not ca.rotating or ca.next_key:
             return None
-        keep = datetime.timedelta(seconds=self._config.liveness.deregister_after_s)
-        return datetime.datetime.fromisoformat(ca.signs_since) + keep
+        retention = datetime.timedelta(seconds=self._config.liveness.deregister_after_s)
+        return datetime.datetime.fromisoformat(ca.signs_since) + retention
 
-    async def proceed(self, behind: LaggingNodes, servers: Collection[str], now: float) -> None:
+    async def advance_rotation(self, lagging: LaggingNodes, servers: Collection[str], now: float) -> None:
         """Advance the rotation once every live node has completed the current step. Runs on the leader."""
         ca = self.ca()
         if ca is None or not ca.rotating or self._row is None:
             return
-        self._behind = behind.names(now)
-        if not behind.no_lagging_nodes(servers, now):
+        self._lagging = lagging.names(now)
+        if not lagging.no_lagging_nodes(servers, now):
             return
-        moment, until = utc_now(), self._old_trusted_until(ca)
-        if until is not None and moment < until:
+        timestamp, until = utc_now(), self._old_trusted_until(ca)
+        if until is not None and timestamp < until:
             return
-        if await self._write(ca.proceed(moment), self._row):
+        if await self._write(ca.proceed(timestamp), self._row):
             log.warning(
                 "node CA: %s",
                 "the new CA now signs certificates" if ca.next_key else "the old CA is no longer trusted",

@@ -1,4 +1,4 @@
-"""The verbs that a server implements, and which of them run on the leader. `node.verbs` documents them."""
+"""The operator RPCs (*verbs*) that a server implements, and which of them run on the leader. See `node.verbs`."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 OPERATOR_TIMEOUT_S = 30.0
 ADD_TIMEOUT_S = 60.0
 SNAPSHOT_TIMEOUT_S = 600.0
-READING = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb})
+READ_ONLY_VERBS = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb})
 """The leader's read-only verbs."""
 _COUNTED_TABLES = ("nodes", "services", "checks", "intentions", "kv", "sessions", "config_entries", "tokens")
 
-Run = Callable[[dict[str, Any]], Awaitable[Any]]
+Handler = Callable[[dict[str, Any]], Awaitable[Any]]
 """Runs a verb, given its parameters by name."""
 
 
@@ -60,8 +60,8 @@ class OperatorVerbs:
         self._health, self._autopilot, self._names = health, autopilot, names
         self.level: FeatureLevel | None = None
         """The cluster's feature level."""
-        self._leaders: dict[str, Run] = {}
-        self._own: dict[str, Run] = {}
+        self._leader_verbs: dict[str, Handler] = {}
+        self._local_verbs: dict[str, Handler] = {}
         self.add(v.AskConfiguration, self._configuration, on_leader=True)
         self.add(v.AddPeer, self._add_peer, on_leader=True)
         self.add(v.RemovePeer, self._remove_peer, on_leader=True)
@@ -81,42 +81,42 @@ class OperatorVerbs:
         """Add a verb that runs on any server, or with ``on_leader`` only on the leader."""
         self.add_raw(kind.verb, lambda params: run(v.decode_verb(kind, params)), on_leader=on_leader)
 
-    def add_raw(self, name: str, run: Run, *, on_leader: bool = False) -> None:
+    def add_raw(self, name: str, run: Handler, *, on_leader: bool = False) -> None:
         """Add a verb that decodes its own parameters."""
-        (self._leaders if on_leader else self._own)[name] = run
+        (self._leader_verbs if on_leader else self._local_verbs)[name] = run
 
     async def run(self, request: OperatorRequest) -> bytes:
         """Run a verb; return its value as MessagePack. Raises BadRequest for an unknown one."""
-        if (own := self._own.get(request.verb)) is not None:
+        if (local := self._local_verbs.get(request.verb)) is not None:
             try:
-                return to_msgpack(await own(request.params))
+                return to_msgpack(await local(request.params))
             except RaftError as error:
                 raise translate(error) from None
-        verb = self._leaders.get(request.verb)
+        verb = self._leader_verbs.get(request.verb)
         if verb is None:
-            known = ", ".join(sorted((*self._own, *self._leaders)))
+            known = ", ".join(sorted((*self._local_verbs, *self._leader_verbs)))
             raise BadRequest(f"unknown operator verb {request.verb!r}; known: {known}")
 
         params = dict(request.params)
         if request.verb == v.RotateRoot.verb:
             params.setdefault("request_id", uuid.uuid4().hex)
 
-        async def run_locally(left_s: float) -> bytes:
+        async def run_locally(remaining_s: float) -> bytes:
             return to_msgpack(await verb(params))
 
-        async def to_leader(leader: ClientConnection, left_s: float) -> bytes:
+        async def forward_to_leader(leader: ClientConnection, remaining_s: float) -> bytes:
             forward = encode(msgspec.structs.replace(request, params=params, forwarded=True))
             try:
-                return await leader.call(protocol.OPERATOR, forward, left_s)
+                return await leader.call(protocol.OPERATOR, forward, remaining_s)
             except (Unreachable, TimedOut, UnknownOutcome):
                 params.setdefault("asked", leader.peer.node)
                 raise
 
         return await self._route.run(
             run_locally,
-            to_leader,
+            forward_to_leader,
             timeout_s=ADD_TIMEOUT_S if request.verb == v.AddPeer.verb else OPERATOR_TIMEOUT_S,
-            write=request.verb not in READING,
+            write=request.verb not in READ_ONLY_VERBS,
             forwarded=request.forwarded,
         )
 
@@ -127,62 +127,62 @@ class OperatorVerbs:
 
     # -- leader verbs ----------------------------------------------------------------------------------------------
 
-    async def _configuration(self, asked: v.AskConfiguration) -> v.RaftConfiguration:
-        await self._replica.reads.barrier("consistent" if asked.consistent else "default")
+    async def _configuration(self, request: v.AskConfiguration) -> v.RaftConfiguration:
+        await self._replica.reads.barrier("consistent" if request.consistent else "default")
         members = ((member.id, member.address, member.voter) for member in self._replica.members())
         servers = raft_servers(members, self._replica.leader, self._names())
         return {"Servers": servers, "Index": self._replica.status().commit_index}
 
-    async def _add_peer(self, asked: v.AddPeer) -> None:
+    async def _add_peer(self, request: v.AddPeer) -> None:
         if self.level is not None:
-            await self.level.admit(asked.id, asked.address)
-        await self._replica.membership.add(asked.id, asked.address, ADD_TIMEOUT_S)
+            await self.level.admit(request.id, request.address)
+        await self._replica.membership.add(request.id, request.address, ADD_TIMEOUT_S)
 
-    async def _remove_peer(self, asked: v.RemovePeer) -> None:
-        if not asked.id and not asked.address:
-            raise BadRequest(f"{asked.verb} needs id or address")
+    async def _remove_peer(self, request: v.RemovePeer) -> None:
+        if not request.id and not request.address:
+            raise BadRequest(f"{request.verb} needs id or address")
         members = self._replica.members()
-        if asked.id:
-            found = [member for member in members if member.id == self._id_of(asked.id)]
+        if request.id:
+            found = [member for member in members if member.id == self._id_of(request.id)]
         else:
-            found = [member for member in members if member.address == asked.address]
-        if not found and asked.asked:
+            found = [member for member in members if member.address == request.address]
+        if not found and request.asked:
             return  # an earlier attempt, whose response was lost, already removed it
         if not found:
             known = ", ".join(f"{member.id} ({member.address})" for member in members)
             raise Refused(f"no such server in the raft configuration, which has {known}", http_status=404)
         await self._replica.membership.remove(found[0].id)
 
-    async def _leave(self, asked: v.Leave) -> None:
+    async def _leave(self, request: v.Leave) -> None:
         """Return only once a quorum confirms that this server's removal is committed."""
         await self._replica.reads.barrier("consistent")
-        await self._replica.membership.remove(asked.id)
+        await self._replica.membership.remove(request.id)
 
-    async def _transfer_leader(self, asked: v.TransferLeader) -> None:
-        to = self._id_of(asked.id) if asked.id else None
+    async def _transfer_leader(self, request: v.TransferLeader) -> None:
+        target = self._id_of(request.id) if request.id else None
         known = [member.id for member in self._replica.members() if member.voter]
-        if to is not None and to not in known:
-            raise Refused(f"{to!r} is not a voter; the voters are: {', '.join(known)}", http_status=400)
+        if target is not None and target not in known:
+            raise Refused(f"{target!r} is not a voter; the voters are: {', '.join(known)}", http_status=400)
         # The connection to the old leader closes when it steps down, so an attempt whose response was lost may have
         # succeeded. Repeating it on the new leader would move leadership back.
-        moved = to is None and asked.asked not in ("", self._replica.id)
-        if not moved and to != self._replica.leader:
-            await self._replica.membership.transfer_leadership(to)
+        moved = target is None and request.asked not in ("", self._replica.id)
+        if not moved and target != self._replica.leader:
+            await self._replica.membership.transfer_leadership(target)
 
-    async def _autopilot_health(self, asked: v.AskHealth) -> v.AutopilotHealth:
+    async def _autopilot_health(self, request: v.AskHealth) -> v.AutopilotHealth:
         await self._replica.reads.barrier("default")
         return self._health()
 
-    async def _autopilot_settings(self, asked: v.AskSettings) -> v.AutopilotSettings:
+    async def _autopilot_settings(self, request: v.AskSettings) -> v.AutopilotSettings:
         await self._replica.reads.barrier("default")
         return self._autopilot()
 
-    async def _rotate_root(self, asked: v.RotateRoot) -> Any:
-        return await self._authority.rotate(request_id=asked.request_id)
+    async def _rotate_root(self, request: v.RotateRoot) -> Any:
+        return await self._authority.rotate(request_id=request.request_id)
 
     # -- local verbs -----------------------------------------------------------------------------------------------
 
-    async def _raft_status(self, asked: v.AskStatus) -> v.RaftStatus:
+    async def _raft_status(self, request: v.AskStatus) -> v.RaftStatus:
         replica, names = self._replica, self._names()
         if replica.started:
             status = replica.status()
@@ -214,23 +214,23 @@ class OperatorVerbs:
             ],
         }
 
-    async def _leader_address(self, asked: v.LeaderAddress) -> str:
+    async def _leader_address(self, request: v.LeaderAddress) -> str:
         leader = self._replica.leader
         return (self._route.address_of(leader) or "") if leader is not None else ""
 
-    async def _peer_addresses(self, asked: v.PeerAddresses) -> list[str]:
+    async def _peer_addresses(self, request: v.PeerAddresses) -> list[str]:
         return [member.address for member in self._replica.members() if member.voter]
 
-    async def _block(self, asked: v.Block) -> v.Blocked:
-        return {"Blocked": self._faults.block(list(map(self._id_of, asked.peers)), one_way=asked.one_way)}
+    async def _block(self, request: v.Block) -> v.Blocked:
+        return {"Blocked": self._faults.block(list(map(self._id_of, request.peers)), one_way=request.one_way)}
 
-    async def _state_rows(self, asked: v.AskRows) -> dict[str, int]:
+    async def _state_rows(self, request: v.AskRows) -> dict[str, int]:
         """Return the row counts of the state's larger tables."""
         machine = self._replica.machine
         assert isinstance(machine, StateMachine)
         return {table: len(getattr(machine.store, table).rows) for table in _COUNTED_TABLES}
 
-    async def _servers(self, asked: v.AskServers) -> v.KnownServers:
+    async def _servers(self, request: v.AskServers) -> v.KnownServers:
         names = self._names()
         return {
             "Servers": [
@@ -247,27 +247,27 @@ class OperatorVerbs:
         if self._replica.is_leader:
             try:
                 await self._replica.reads.barrier("consistent")
-                async for piece in self._replica.save_snapshot():
-                    yield piece
+                async for chunk in self._replica.save_snapshot():
+                    yield chunk
             except RaftError as error:
                 raise translate(error) from error
             return
         connection = await self._leader_connection(forwarded)
-        async for piece in connection.stream(protocol.SNAPSHOT_SAVE, encode(True)):
-            yield piece
+        async for chunk in connection.stream(protocol.SNAPSHOT_SAVE, encode(True)):
+            yield chunk
 
-    async def snapshot_restore(self, pieces: AsyncIterator[bytes], *, forwarded: bool, foreign: bool = False) -> None:
+    async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, forwarded: bool, foreign: bool = False) -> None:
         """Send a snapshot to the leader, which replaces the cluster's state with it.
 
         Raises Refused if the snapshot is from another cluster and ``foreign`` is not set, if its CA key cannot be
         used here, or if one of this cluster's servers is too old for its contents.
         """
         if self._replica.is_leader:
-            behind = await self.level.ready() if self.level is not None else []
+            outdated = await self.level.prepare_restore() if self.level is not None else []
 
             def admit(restorer: Restorer) -> None:
                 if self.level is not None:
-                    self.level.admit_backup(restorer.store, behind)
+                    self.level.admit_backup(restorer.store, outdated)
                 if not foreign:
                     self._reject_foreign_snapshot(restorer.store)
                 try:
@@ -280,13 +280,13 @@ class OperatorVerbs:
                     ) from error
 
             try:
-                await self._replica.restore_snapshot(pieces, admit=admit)
+                await self._replica.restore_snapshot(chunks, admit=admit)
             except RaftError as error:
                 raise translate(error) from error
             return
         connection = await self._leader_connection(forwarded)
         await connection.upload(
-            protocol.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign)), pieces, SNAPSHOT_TIMEOUT_S
+            protocol.SNAPSHOT_RESTORE, encode(RestoreRequest(foreign)), chunks, SNAPSHOT_TIMEOUT_S
         )
 
     def _reject_foreign_snapshot(self, store: Store) -> None:

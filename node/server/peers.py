@@ -28,7 +28,7 @@ class PeerConnections:
     ) -> None:
         """``by_address``: accept any server at the requested address, because it may have been renamed."""
         self._cluster_id = ""
-        self.use(context)
+        self.set_context(context)
         self._datacenter, self._blocked = datacenter, blocked
         self._by_address = by_address
         self._configured = configured or {}
@@ -37,7 +37,7 @@ class PeerConnections:
         self._dialling: dict[tuple[str, str], asyncio.Task[ClientConnection]] = {}
         self._closed = False
 
-    def use(self, context: ssl.SSLContext) -> None:
+    def set_context(self, context: ssl.SSLContext) -> None:
         """Use this TLS context for new connections."""
         self._context = context
         self.set_cluster_id(self._cluster_id)
@@ -49,7 +49,7 @@ class PeerConnections:
 
     async def get(self, node: str, address: str) -> ClientConnection:
         """Return the connection to `node` at ``host:port``. Raises Unreachable."""
-        existing = self.held(node, address)
+        existing = self.cached(node, address)
         if existing is not None:
             return existing
         if self._closed:
@@ -59,11 +59,11 @@ class PeerConnections:
         if task is None:
             task = asyncio.get_running_loop().create_task(self._dial(node, address))
             self._dialling[key] = task
-            task.add_done_callback(lambda done: self._dialled(key, done))
+            task.add_done_callback(lambda done: self._on_dial_done(key, done))
         # Shielded: one caller's deadline must not fail the others that wait for the same connection.
         return await asyncio.shield(task)
 
-    def held(self, node: str, address: str) -> ClientConnection | None:
+    def cached(self, node: str, address: str) -> ClientConnection | None:
         """Return the connection to `node` at ``host:port`` if there is one."""
         existing = self._open.get(node)
         return existing[1] if existing is not None and existing[0] == address and not existing[1].closed else None
@@ -92,12 +92,12 @@ class PeerConnections:
             blocked=self._blocked,
         )
 
-    def _dialled(self, key: tuple[str, str], task: asyncio.Task[ClientConnection]) -> None:
+    def _on_dial_done(self, key: tuple[str, str], task: asyncio.Task[ClientConnection]) -> None:
         self._dialling.pop(key, None)
         if not task.cancelled():
             task.exception()  # marks the exception as retrieved, since nobody may be waiting
 
-    async def warm(self, servers: Iterable[tuple[str, str]]) -> None:
+    async def preconnect(self, servers: Iterable[tuple[str, str]]) -> None:
         """Connect to each of these (node, address) pairs, skipping those that are unreachable."""
         await asyncio.gather(*(self.get(node, address) for node, address in servers), return_exceptions=True)
 

@@ -28,26 +28,26 @@ def stored_members(journal: Journal, snapshots: SnapshotStore) -> tuple[Member, 
     return base_of(newest).members.all if newest is not None else ()
 
 
-def own_id(node: NodeConfig, members: Iterable[Member]) -> str:
+def local_raft_id(node: NodeConfig, members: Iterable[Member]) -> str:
     """Return this server's Raft ID, and save it in its data directory. Raises OSError."""
     found = certified_name(node.data_dir)
     if not found:
         ids = {member.id: member.address for member in members}
-        here = [id for id, address in ids.items() if address == node.rpc_endpoint]
-        found = here[0] if node.name not in ids and len(here) == 1 else node.name
+        at_this_address = [id for id, address in ids.items() if address == node.rpc_endpoint]
+        found = at_this_address[0] if node.name not in ids and len(at_this_address) == 1 else node.name
         keep_certified_name(node.data_dir, found)
     return found
 
 
-def with_raft_ids(config: ClusterConfig, node: NodeConfig, own: str, members: Iterable[Member]) -> ClusterConfig:
-    """Return the configuration with its servers named by Raft ID. ``own``: the ID of `node`."""
+def with_raft_ids(config: ClusterConfig, node: NodeConfig, local_id: str, members: Iterable[Member]) -> ClusterConfig:
+    """Return the configuration with its servers named by Raft ID. ``local_id``: the ID of `node`."""
     ids = {member.id: member.address for member in members}
-    at = {address: id for id, address in ids.items()}
+    id_by_address = {address: id for id, address in ids.items()}
 
     def id_of(server: NodeConfig) -> str:
         if server.name == node.name:
-            return own
-        return server.name if server.name in ids else at.get(server.rpc_endpoint, server.name)
+            return local_id
+        return server.name if server.name in ids else id_by_address.get(server.rpc_endpoint, server.name)
 
     servers = {id_of(server): msgspec.structs.replace(server, name=id_of(server)) for server in config.servers()}
     return msgspec.structs.replace(config, nodes=servers)

@@ -17,7 +17,7 @@ from node.state_ownership import certified_name, open_data_dir
 from node.tls.contexts import ALPN_RPC, TlsFiles, client_context
 from raftstate.storage.disk import RealDisk
 
-_BACKUP = (
+_RESTORE_ADVICE = (
     "restore a backup instead: empty all servers' data directories, start them, and run `lictor snapshot restore "
     "FILE`"
 )
@@ -33,7 +33,7 @@ def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
     data_dir = open_data_dir(config, node)
     try:
         member = msgspec.structs.replace(node, name=certified_name(node.data_dir) or node.name)
-        asyncio.run(_require_quorum_without(config, member, own=node.name))
+        asyncio.run(_require_quorum_without(config, member, configured_name=node.name))
         return RejoinMarker(RealDisk(), node.data_dir).begin()
     except OSError as error:
         raise NodeError(f"{node.data_dir} cannot be changed: {error}; free or replace the disk first") from error
@@ -41,15 +41,17 @@ def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
         data_dir.close()
 
 
-async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, own: str) -> None:
+async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, configured_name: str) -> None:
     """Check that the other servers have a leader and a quorum without this one; otherwise its data may still be
     needed.
 
-    ``node`` has the server's Raft ID as its name; ``own`` is its name in the cluster file.
+    ``node`` has the server's Raft ID as its name; ``configured_name`` is its name in the cluster file.
     """
-    others = [server for server in config.servers() if server.name != own]
+    others = [server for server in config.servers() if server.name != configured_name]
     if not others:
-        raise Refused(f"{node.name} is the cluster's only server, so no other server has the state: {_BACKUP}")
+        raise Refused(
+            f"{node.name} is the cluster's only server, so no other server has the state: {_RESTORE_ADVICE}"
+        )
     context = client_context(TlsFiles(config.tls_dir), node.name, ALPN_RPC)
     peers = PeerConnections(context, config.datacenter, by_address=True)
     try:
@@ -62,7 +64,7 @@ async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, ow
     voters = [member["ID"] for member in members if member["Voter"] and member["ID"] != node.name]
     if not members:
         hint = (
-            f" A cluster of two has no quorum without {node.name}: if its data is beyond repair, {_BACKUP}."
+            f" A cluster of two has no quorum without {node.name}: if its data is beyond repair, {_RESTORE_ADVICE}."
             if len(others) == 1
             else ""
         )
@@ -74,5 +76,5 @@ async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, ow
     if len(voters) < 2 and any(member["ID"] == node.name for member in members):
         raise Refused(
             f"{node.name} can be removed and rejoin only if at least two other servers are voters; other voters: "
-            f"{', '.join(voters) or 'none'}. Nothing was changed: {_BACKUP}"
+            f"{', '.join(voters) or 'none'}. Nothing was changed: {_RESTORE_ADVICE}"
         )

@@ -31,9 +31,9 @@ class MarkerDamaged(NodeError):
 
     code = "rejoin-marker"
 
-    def __init__(self, path: str, why: str) -> None:
+    def __init__(self, path: str, reason: str) -> None:
         super().__init__(
-            f"{path} is damaged ({why}); this server cannot start, because it may have lost its record of votes: "
+            f"{path} is damaged ({reason}); this server cannot start, because it may have lost its record of votes: "
             "run `lictor operator raft recover` for it again"
         )
 
@@ -102,7 +102,7 @@ class RejoinMarker:
         self.write(marker)
         return marker
 
-    def left(self) -> None:
+    def mark_removed(self) -> None:
         """Record that this server's removal is committed, so Raft may start."""
         marker = self.read()
         self.write(Marker(JOIN, marker.aside if marker else ""))

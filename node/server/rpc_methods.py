@@ -36,10 +36,10 @@ from node.protocol import (
     encode,
 )
 from node.rpc.server import Call, Feed, Methods, Reply
-from node.server.agent_reports import AgentReports, heartbeat_of
+from node.server.agent_reports import AgentReports, parse_heartbeat
 from node.server.backend import ServerBackend
 from node.server.leader_duties import LeaderDuties
-from node.server.liveness import beat_every_s
+from node.server.liveness import heartbeat_interval_s
 from node.server.operator_verbs import OperatorVerbs
 from node.tasks import Tasks
 from node.tls.clock import HostClock
@@ -47,9 +47,9 @@ from node.verbs import Block, MakeJoinToken, OpenKeys, ShareLimits
 from raftstate.errors import RaftError
 from raftstate.state.envelope import any_command
 
-BATCH_S = 0.1
+BATCH_INTERVAL_S = 0.1
 """How long heartbeats are batched before they are forwarded to the leader."""
-REPLY_S = 0.02
+REPLY_CACHE_TTL_S = 0.02
 """How long one encoded heartbeat response is reused; there may be thousands of heartbeats per second."""
 T = TypeVar("T")
 _commands = msgspec.msgpack.Decoder(any_command())
@@ -74,11 +74,11 @@ class ServerRpc:
             reports,
             access,
         )
-        self._beats: set[str] = set()
-        self._has_beats = asyncio.Event()
+        self._pending_heartbeats: set[str] = set()
+        self._has_heartbeats = asyncio.Event()
         self._reply, self._packed_reply, self._reply_until = HeartbeatReply(False, 2**31 - 1, ()), b"", 0.0
         self.clock = HostClock()
-        self.crowded: Callable[[], bool] = lambda: False
+        self.is_overloaded: Callable[[], bool] = lambda: False
         """Whether more agents are connecting than this server can handle."""
         self.external: Callable[[str], str] = lambda node: ""
         """Returns the version of the external node checks assigned to an agent; see `ExternalChecks`."""
@@ -94,7 +94,7 @@ class ServerRpc:
             self.methods.add(name, unary)
         self.methods.add_immediate(protocol.HEARTBEAT, self.heartbeat)
         self.methods.add_immediate(protocol.HEARTBEATS, self.heartbeats)
-        self.methods.add_immediate(protocol.SERVER_OVERLOADED, self.note_overloaded_server)
+        self.methods.add_immediate(protocol.SERVER_OVERLOADED, self.server_overloaded)
         self.methods.add_immediate(protocol.AGENTS, self.agents_report)
         self.methods.add_direct(protocol.APPLY, self.apply_directly)
         self.methods.add_stream(protocol.SUBSCRIBE, self.subscribe)
@@ -126,7 +126,7 @@ class ServerRpc:
         if (access := self._access_of(call)) is not None:
             if not access.knows(request.token):
                 return False
-            _run_to_end(access.write(call.peer.node, request.token, _command(request.command)))
+            _run_synchronously(access.write(call.peer.node, request.token, _command(request.command)))
         return self._backend.writes.submit_raw(request, call.left_s(), reply.send)
 
     async def query(self, call: Call) -> bytes:
@@ -150,7 +150,7 @@ class ServerRpc:
         )
         if access is not None and request.min_index > 0:  # the token may have lost permissions during the wait
             await access.read(call.peer.node, request.token, request.name, request.params)
-        return self._backend.reply_of(result)
+        return self._backend.encode_reply(result)
 
     async def _query_filtered(self, access: RpcAuthorizer, node: str, request: QueryRequest, mode: ReadMode) -> bytes:
         """Run a query, and remove the rows that its token may not read."""
@@ -163,7 +163,7 @@ class ServerRpc:
         if readable is not None:
             rows = readable(result.raw)
             result = replace(result, raw=rows, filtered=len(rows) < len(result.raw or ()), _builtins=msgspec.UNSET)
-        return self._backend.reply_of(result)
+        return self._backend.encode_reply(result)
 
     def _access_of(self, call: Call) -> RpcAuthorizer | None:
         """Return the authorizer for a call; None if ACLs are off, or if a server has already checked it."""
@@ -232,8 +232,8 @@ class ServerRpc:
         """Stream a snapshot."""
         if (access := self._access_of(call)) is not None:
             await access.snapshot(call.peer.node, _body(call, SaveRequest).token)
-        async for piece in self._verbs.snapshot_save(forwarded=call.peer.role == SERVER):
-            yield piece
+        async for chunk in self._verbs.snapshot_save(forwarded=call.peer.role == SERVER):
+            yield chunk
 
     async def snapshot_restore(self, call: Call) -> bytes:
         """Restore an uploaded snapshot."""
@@ -248,23 +248,23 @@ class ServerRpc:
 
     def heartbeat(self, call: Call) -> bytes:
         """Record an agent's heartbeat; respond with the server list and this server's contact with the leader."""
-        heartbeat = heartbeat_of(call.body)
-        self.beat(call.peer.node, heartbeat.node_id)
-        self._reports.note(call.peer.node, heartbeat)
+        heartbeat = parse_heartbeat(call.body)
+        self.record_heartbeat(call.peer.node, heartbeat.node_id)
+        self._reports.record_heartbeat(call.peer.node, heartbeat)
         now = asyncio.get_running_loop().time()
         if now >= self._reply_until:
-            self._reply_until = now + REPLY_S
+            self._reply_until = now + REPLY_CACHE_TTL_S
             if not self._backend.replica.started:
                 return encode(HeartbeatReply(False, 2**31 - 1, ()))
             status = self._backend.replica.status()
             servers = tuple((member.id, member.address) for member in status.members)
             nodes = len(self._backend.replica.machine.store.nodes.rows)
-            every_s = beat_every_s(nodes, len(servers), self._duties.node_ttl_s)
+            interval_s = heartbeat_interval_s(nodes, len(servers), self._duties.node_ttl_s)
             self._reply = HeartbeatReply(
                 status.leader is not None,
                 status.last_contact_ms,
                 servers,
-                every_s,
+                interval_s,
                 status.cluster_id,
                 time.time(),
                 self._reports.trust(),
@@ -278,24 +278,24 @@ class ServerRpc:
         """Record heartbeats forwarded by another server."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may forward heartbeats")
-        self._duties.beats(decode(call.body, list[str]))
+        self._duties.record_heartbeats(decode(call.body, list[str]))
         return encode(time.time())
 
-    def note_overloaded_server(self, call: Call) -> bytes:
+    def server_overloaded(self, call: Call) -> bytes:
         """Record that another server is overloaded."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may report that it is overloaded")
-        self._duties.note_overload()
+        self._duties.record_overload()
         return encode(True)
 
     def agents_report(self, call: Call) -> bytes:
         """Record another server's report on its nodes."""
         if call.peer.role != SERVER:
             raise BadRequest("only a server may report on nodes")
-        self._reports.take(call.peer.node, decode(call.body, AgentsReport), asyncio.get_running_loop().time())
+        self._reports.merge(call.peer.node, decode(call.body, AgentsReport), asyncio.get_running_loop().time())
         return encode(True)
 
-    def beat(self, node: str, node_id: str) -> None:
+    def record_heartbeat(self, node: str, node_id: str) -> None:
         """Record the heartbeat of one node.
 
         If the catalog has another host's node ID under this name, only that host's heartbeats count. Once that host
@@ -304,31 +304,31 @@ class ServerRpc:
         row = self._backend.replica.machine.store.nodes.rows.get(node)
         if row is not None and row.id and node_id and row.id != node_id:
             return
-        self._beats.add(node)
-        self._has_beats.set()
+        self._pending_heartbeats.add(node)
+        self._has_heartbeats.set()
 
     async def _forward_heartbeats(self) -> None:
         while True:
-            await self._has_beats.wait()
-            await asyncio.sleep(BATCH_S)
-            self._has_beats.clear()
-            beats, self._beats = sorted(self._beats), set()
-            crowded = self.crowded()
-            report = self._reports.due(asyncio.get_running_loop().time())
+            await self._has_heartbeats.wait()
+            await asyncio.sleep(BATCH_INTERVAL_S)
+            self._has_heartbeats.clear()
+            nodes, self._pending_heartbeats = sorted(self._pending_heartbeats), set()
+            overloaded = self.is_overloaded()
+            report = self._reports.next_report(asyncio.get_running_loop().time())
             if self._backend.replica.is_leader:
-                self._duties.beats(beats)
-                if crowded:
-                    self._duties.note_overload()
+                self._duties.record_heartbeats(nodes)
+                if overloaded:
+                    self._duties.record_overload()
                 if report is not None:
-                    self._reports.take(self._backend.replica.id, report, asyncio.get_running_loop().time())
+                    self._reports.merge(self._backend.replica.id, report, asyncio.get_running_loop().time())
                 continue
             try:
                 connection = await self._backend.route.connection(1.0)
                 sent_s = time.time()
-                leader_s = msgspec.msgpack.decode(await connection.call(protocol.HEARTBEATS, encode(beats), 1.0))
+                leader_s = msgspec.msgpack.decode(await connection.call(protocol.HEARTBEATS, encode(nodes), 1.0))
                 if isinstance(leader_s, float):  # a leader of an older release responds with `true`
                     self.clock.compare(leader_s, sent_s, time.time())
-                if crowded:
+                if overloaded:
                     await connection.call(protocol.SERVER_OVERLOADED, encode(True), 1.0)
                 if report is not None:
                     await connection.call(protocol.AGENTS, encode(report), 1.0)
@@ -348,7 +348,7 @@ def _body(call: Call, kind: type[T]) -> T:
     return kind() if call.body == encode(True) else decode(call.body, kind)
 
 
-def _run_to_end(check: Coroutine[Any, Any, None]) -> None:
+def _run_synchronously(check: Coroutine[Any, Any, None]) -> None:
     """Run an ACL check that never awaits, without a task. Its exceptions propagate."""
     try:
         check.send(None)
@@ -358,9 +358,9 @@ def _run_to_end(check: Coroutine[Any, Any, None]) -> None:
     raise RuntimeError("the ACL check unexpectedly awaited")
 
 
-def _check_servers_only(call: Call, asked: str, servers_only: frozenset[str]) -> None:
+def _check_servers_only(call: Call, name: str, servers_only: frozenset[str]) -> None:
     """Raise Refused if a client agent makes a server-only request."""
-    if call.peer.role != SERVER and asked in servers_only:
+    if call.peer.role != SERVER and name in servers_only:
         raise Refused(
-            f"{asked} is for servers only: {call.peer.node} has a {call.peer.role} certificate", http_status=403
+            f"{name} is for servers only: {call.peer.node} has a {call.peer.role} certificate", http_status=403
         )

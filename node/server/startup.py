@@ -12,8 +12,17 @@ import msgspec
 from node.config import ClusterConfig, NodeConfig
 from node.errors import BadRequest, NodeError
 from node.protocol import OPERATOR, OperatorRequest, decode, encode
-from node.server.bootstrap import EMPTY, FOUNDED, JOINING, MEMBER, AskBootstrapStatus, BootstrapStatus, Step, decide
-from node.server.joining import join_if_unknown, leave_first, wait_vote
+from node.server.bootstrap import (
+    BOOTSTRAPPED,
+    EMPTY,
+    JOINING,
+    MEMBER,
+    BootstrapStatus,
+    GetBootstrapStatus,
+    Step,
+    decide,
+)
+from node.server.joining import join_if_unknown, leave_before_rejoin, wait_until_voter
 from node.server.peers import PeerConnections
 from node.server.rejoin import JOIN, LEAVE, Marker, RejoinMarker
 from node.verbs import AskStatus
@@ -27,17 +36,17 @@ from raftstate.storage.snapshots import SnapshotStore
 log = logging.getLogger("lictor.server")
 
 QUERY_TIMEOUT_S = 2.0
-POLL_S, POLL_SLOWLY_S = 0.05, 0.5
+FAST_POLL_INTERVAL_S, SLOW_POLL_INTERVAL_S = 0.05, 0.5
 """The status polling interval during the first seconds, and afterwards."""
-QUICK_FOR_S = 5.0
-LOG_AFTER_S, LOG_EVERY_S = 2.0, 30.0
+FAST_POLL_PERIOD_S = 5.0
+LOG_AFTER_S, LOG_INTERVAL_S = 2.0, 30.0
 """When a waiting server first logs the reason, and how often it repeats it."""
 OTHERS_WAIT_S = 3.0
 """Servers with ``join = true`` may have cluster state too; the initial servers wait this long for them."""
 
 
 class RaftStartup:
-    """Starts one server's replica. `begin` starts it if the disk has cluster state; `complete` does the rest in the
+    """Starts one server's replica. `start` starts it if the disk has cluster state; `complete` does the rest in the
     background."""
 
     def __init__(
@@ -53,22 +62,22 @@ class RaftStartup:
         self._node, self._replica, self._peers, self._marker = node, replica, peers, marker
         self._on_failure = on_failure
         self._others = [server for server in config.servers() if server.name != node.name]
-        self._founders = [server for server in config.servers() if not server.join]
+        self._initial_servers = [server for server in config.servers() if not server.join]
         self._status = BootstrapStatus(JOINING)
 
-    async def begin(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
+    async def start(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
         """Start raft if the disk has cluster state, or if this is the only server. Raises RaftError."""
         if marker is not None and marker.stage == LEAVE:
             self._replica.waits_for = "it has lost its raft data and is waiting to rejoin"
             return
         initial_entries = bootstrap_entries(journal)
         if initial_entries is not None:
-            self._set_status(FOUNDED, *initial_entries)
+            self._set_status(BOOTSTRAPPED, *initial_entries)
         elif predates_elections(journal) and await asyncio.to_thread(snapshots.latest) is None:
             journal.clear()
             self._set_status(EMPTY)
             if not self._others:
-                await self._found()
+                await self._bootstrap()
         else:
             await self._replica.start()
             return
@@ -79,34 +88,36 @@ class RaftStartup:
         """Return once this server takes part in raft and has heard from a leader."""
         try:
             if not self._replica.started:
-                await self._settle()
+                await self._bootstrap_or_join()
         except (OSError, RaftError) as error:
             self._on_failure(error)
             return
         await join_if_unknown(self._node, self._others, self._replica, self._peers)
 
-    async def answer(self, _: AskBootstrapStatus) -> BootstrapStatus:
+    async def bootstrap_status(self, _: GetBootstrapStatus) -> BootstrapStatus:
         """Return this server's bootstrap status."""
         if not self._replica.started:
             return self._status
         status = self._replica.status()
         stage = MEMBER if status.members else JOINING
-        return BootstrapStatus(stage, status.cluster_id, status.members, self._status.founders)
+        return BootstrapStatus(stage, status.cluster_id, status.members, self._status.initial_servers)
 
     # -- a disk without cluster state ------------------------------------------------------------------------------
 
-    async def _settle(self) -> None:
+    async def _bootstrap_or_join(self) -> None:
         loop = asyncio.get_running_loop()
-        began, logged_at, logged = loop.time(), 0.0, ""
-        while self._status.stage in (EMPTY, FOUNDED):
-            step = await self._next_step(loop.time() - began)
-            self._replica.waits_for = step.why
+        started_at, logged_at, logged = loop.time(), 0.0, ""
+        while self._status.stage in (EMPTY, BOOTSTRAPPED):
+            step = await self._next_step(loop.time() - started_at)
+            self._replica.waits_for = step.reason
             if step.action == "wait":
                 now = loop.time()
-                if now - began > LOG_AFTER_S and (step.why != logged or now - logged_at > LOG_EVERY_S):
-                    log.warning("server: %s is waiting: %s", self._node.name, step.why)
-                    logged, logged_at = step.why, now
-                await asyncio.sleep(POLL_S if now - began < QUICK_FOR_S else POLL_SLOWLY_S)
+                if now - started_at > LOG_AFTER_S and (step.reason != logged or now - logged_at > LOG_INTERVAL_S):
+                    log.warning("server: %s is waiting: %s", self._node.name, step.reason)
+                    logged, logged_at = step.reason, now
+                await asyncio.sleep(
+                    FAST_POLL_INTERVAL_S if now - started_at < FAST_POLL_PERIOD_S else SLOW_POLL_INTERVAL_S
+                )
             elif step.action == "start":
                 await self._replica.start()
                 return
@@ -114,7 +125,7 @@ class RaftStartup:
                 log.warning(
                     "server: the disk of %s has no raft data, and %s: joining as a non-voter until it has caught up",
                     self._node.name,
-                    step.why,
+                    step.reason,
                 )
                 await asyncio.to_thread(self._marker.write, Marker(LEAVE if step.action == "rejoin" else JOIN))
                 self._status = BootstrapStatus(JOINING)
@@ -122,15 +133,15 @@ class RaftStartup:
 
     async def _next_step(self, waited_s: float) -> Step:
         responses, failures = await self._query_statuses()
-        initial_servers = frozenset(server.name for server in self._founders)
+        initial_servers = frozenset(server.name for server in self._initial_servers)
         step = decide(self._node.name, self._status, responses, failures, initial_servers)
-        if step.action == "found":
-            silent = sorted(failures.keys() - initial_servers)
-            if silent and waited_s < OTHERS_WAIT_S:
-                return Step("wait", f"{', '.join(silent)} may have cluster state and does not respond")
-            await self._found()
+        if step.action == "bootstrap":
+            unreachable = sorted(failures.keys() - initial_servers)
+            if unreachable and waited_s < OTHERS_WAIT_S:
+                return Step("wait", f"{', '.join(unreachable)} may have cluster state and does not respond")
+            await self._bootstrap()
         elif step.action == "adopt":
-            await self._adopt(responses[step.by])
+            await self._adopt(responses[step.source])
         return step
 
     async def _query_statuses(self) -> tuple[dict[str, BootstrapStatus], dict[str, str]]:
@@ -151,7 +162,7 @@ class RaftStartup:
         connection = await self._peers.get(server.name, server.rpc_endpoint)
         try:
             return decode(
-                await connection.call(OPERATOR, encode(OperatorRequest(AskBootstrapStatus.verb)), QUERY_TIMEOUT_S),
+                await connection.call(OPERATOR, encode(OperatorRequest(GetBootstrapStatus.verb)), QUERY_TIMEOUT_S),
                 BootstrapStatus,
             )
         except BadRequest:
@@ -162,32 +173,32 @@ class RaftStartup:
                 MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows)
             )
 
-    async def _found(self) -> None:
-        members = Members.of(Member(server.name, server.rpc_endpoint) for server in self._founders)
+    async def _bootstrap(self) -> None:
+        members = Members.of(Member(server.name, server.rpc_endpoint) for server in self._initial_servers)
         cluster_id = str(uuid.uuid4())
         await self._replica.bootstrap(members, cluster_id)
-        self._set_status(FOUNDED, members, cluster_id)
+        self._set_status(BOOTSTRAPPED, members, cluster_id)
         log.info("server: bootstrapped the cluster %s with %s", cluster_id, ", ".join(members.voters))
 
-    async def _adopt(self, founder: BootstrapStatus) -> None:
-        members = Members.of(founder.members)
-        await self._replica.bootstrap(members, founder.cluster_id)
-        self._set_status(FOUNDED, members, founder.cluster_id)
+    async def _adopt(self, source: BootstrapStatus) -> None:
+        members = Members.of(source.members)
+        await self._replica.bootstrap(members, source.cluster_id)
+        self._set_status(BOOTSTRAPPED, members, source.cluster_id)
 
     async def _join_cluster(self) -> None:
         """Join the cluster. If this server may have voted there, ask to be removed first."""
         marker = await asyncio.to_thread(self._marker.read)
         if marker is not None and marker.stage == LEAVE:
-            await leave_first(self._node, self._others, self._peers)
-            await asyncio.to_thread(self._marker.left)
+            await leave_before_rejoin(self._node, self._others, self._peers)
+            await asyncio.to_thread(self._marker.mark_removed)
         await self._replica.start()
         # The leader does not contact a server that is not a member.
         await join_if_unknown(self._node, self._others, self._replica, self._peers, leader_wait_s=0.0)
-        await wait_vote(self._node, self._others, self._replica, self._peers)
+        await wait_until_voter(self._node, self._others, self._replica, self._peers)
         log.warning("server: %s has caught up with the cluster and is now a voter", self._node.name)
 
     def _set_status(self, stage: str, members: Members | None = None, cluster_id: str = "") -> None:
-        initial_servers = tuple(sorted(server.name for server in self._founders))
+        initial_servers = tuple(sorted(server.name for server in self._initial_servers))
         self._status = BootstrapStatus(stage, cluster_id, members.all if members else (), initial_servers)
 
 

@@ -20,7 +20,7 @@ from raftstate.state.store import Store
 log = logging.getLogger("lictor.acl")
 
 KEY = INTERNAL_PREFIX + "tokens-required"
-WARN_EVERY_S = 3600.0
+WARNING_INTERVAL_S = 3600.0
 
 
 class TokenRequirement:
@@ -31,7 +31,7 @@ class TokenRequirement:
         self._latched = False
         self._warned_at = float("-inf")
 
-    def holds(self) -> bool:
+    def is_required(self) -> bool:
         """Whether tokens are required. Once true, it stays true for this process, even if the key is deleted."""
         self._latched = self._latched or KEY in self._store().kv.rows
         return self._latched
@@ -43,6 +43,6 @@ class TokenRequirement:
         if old_agents.no_lagging_nodes(servers, now):
             await self._apply(KVCas(KEY, b"", 0))
             log.info("acl: the servers require tokens from all agents")
-        elif (names := old_agents.names(now)) and now - self._warned_at > WARN_EVERY_S:
+        elif (names := old_agents.names(now)) and now - self._warned_at > WARNING_INTERVAL_S:
             self._warned_at = now
             log.warning("acl: upgrade these agents, which send no tokens to the servers: %s", ", ".join(names[:10]))

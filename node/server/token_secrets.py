@@ -34,15 +34,15 @@ class TokenSecrets:
 
     def open(self, sealed: Mapping[str, bytes]) -> dict[str, str]:
         """Return decrypted secrets by name, omitting those that this cluster key did not encrypt."""
-        opened = {}
+        decrypted = {}
         for name, data in sealed.items():
             try:
-                opened[name] = self.opened(name, data)
+                decrypted[name] = self.decrypt(name, data)
             except ValueError:
                 log.warning("cannot decrypt the secret of %s with this cluster key", name)
-        return opened
+        return decrypted
 
-    def opened(self, name: str, data: bytes) -> str:
+    def decrypt(self, name: str, data: bytes) -> str:
         """Decrypt one secret. Raises ValueError if it was not encrypted with this cluster key under this name."""
         from cryptography.exceptions import InvalidTag
 

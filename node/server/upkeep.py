@@ -10,7 +10,7 @@ import uuid
 from node.config import NodeConfig
 from node.errors import NodeError
 from node.protocol import OPERATOR, OperatorRequest, encode
-from node.server.bootstrap import AskBootstrapStatus
+from node.server.bootstrap import GetBootstrapStatus
 from node.server.operator_verbs import OperatorVerbs
 from node.server.peers import PeerConnections
 from node.server.startup import QUERY_TIMEOUT_S
@@ -19,13 +19,13 @@ from raftstate.replica.replica import Replica
 
 log = logging.getLogger("lictor.server")
 
-CHECK_S = 1.0
+CHECK_INTERVAL_S = 1.0
 
 
 async def keep_address_current(node: NodeConfig, replica: Replica, verbs: OperatorVerbs) -> None:
     """Keep this server's address in the membership current, in case an operator changes it. Runs forever."""
     while True:
-        await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
+        await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
         try:
             member = next((item for item in replica.members() if item.id == node.name), None)
             if replica.leader is None or member is None or member.address == node.rpc_endpoint:
@@ -36,20 +36,20 @@ async def keep_address_current(node: NodeConfig, replica: Replica, verbs: Operat
             log.debug("server: cannot update the address of %s yet: %s", node.name, error)
 
 
-async def give_cluster_id(replica: Replica, peers: PeerConnections) -> None:
+async def assign_cluster_id(replica: Replica, peers: PeerConnections) -> None:
     """Assign an ID to a cluster created by 0.1.0, once all its servers are upgraded. Return when it has one.
 
     An older server would drop the ID's entry when it compacts its log.
     """
     while not replica.cluster_id:
-        await asyncio.sleep(CHECK_S * random.uniform(0.5, 1.5))
+        await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
         if replica.cluster_id or not replica.is_leader:  # the ID from the bootstrap may have arrived meanwhile
             continue
         try:
             for member in replica.members():
                 if member.id != replica.id:
                     connection = await peers.get(member.id, member.address)
-                    await connection.call(OPERATOR, encode(OperatorRequest(AskBootstrapStatus.verb)), QUERY_TIMEOUT_S)
+                    await connection.call(OPERATOR, encode(OperatorRequest(GetBootstrapStatus.verb)), QUERY_TIMEOUT_S)
             cluster_id = str(uuid.uuid4())
             await replica.set_cluster_id(cluster_id)
             log.info("server: assigned the cluster id %s", cluster_id)

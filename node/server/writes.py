@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from raftstate.state.commands import Command
 
 T = TypeVar("T")
-_PLAIN = (bool, int, str, type(None))
-_GRANTING_NOTHING = frozenset((KVSet, CatalogRegister))
+_IMMUTABLE_TYPES = (bool, int, str, type(None))
+_NON_ACL_COMMANDS = frozenset((KVSet, CatalogRegister))
 """Frequent commands that do not change what tokens permit."""
 
 
@@ -49,7 +49,7 @@ class _RawEnvelope(msgspec.Struct, frozen=True, array_like=True):
     command: msgspec.Raw
 
 
-_IN_CONSUL = {
+_CONSUL_METRIC_NAMES = {
     "consul.kvs.apply": ("KVSet", "KVDelete", "KVDeleteTree", "KVCas", "KVLock", "KVUnlock"),
     "consul.txn.apply": ("Txn",),
     "consul.catalog.register": ("CatalogRegister", "RegisterNode", "RegisterService", "RegisterCheck"),
@@ -67,7 +67,7 @@ _WRITES = timing(
     "lictor_write_seconds",
     "Time for the leader to replicate and apply a write, by command.",
     "command",
-    consul={command: name for name, commands in _IN_CONSUL.items() for command in commands},
+    consul={command: name for name, commands in _CONSUL_METRIC_NAMES.items() for command in commands},
 )
 
 
@@ -75,9 +75,9 @@ def _name(command: Command | msgspec.Raw) -> str:
     return protocol.command_name(command) if isinstance(command, msgspec.Raw) else command.tag()
 
 
-def _owned(reply: ApplyReply) -> Applied:
+def _copy_outcome(reply: ApplyReply) -> Applied:
     """Return the outcome with a copy of its value, because the state's own objects must not be modified."""
-    return as_applied(reply if isinstance(reply.value, _PLAIN) else decode(encode(reply), ApplyReply))
+    return as_applied(reply if isinstance(reply.value, _IMMUTABLE_TYPES) else decode(encode(reply), ApplyReply))
 
 
 class ServerWrites:
@@ -97,7 +97,7 @@ class ServerWrites:
         self._loop = asyncio.get_running_loop()
         self._tick = (-1.0, "")
         # Request IDs for this process's own writes. The prefix is unique and cannot be guessed.
-        self._boot, self._count = secrets.token_hex(12), itertools.count()
+        self._id_prefix, self._count = secrets.token_hex(12), itertools.count()
 
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
@@ -115,27 +115,27 @@ class ServerWrites:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
         request = ApplyRequest(request_id, raw)
 
-        async def run_locally(left_s: float) -> Applied:
-            return _owned(await self._apply_locally(request, left_s))
+        async def run_locally(remaining_s: float) -> Applied:
+            return _copy_outcome(await self._apply_locally(request, remaining_s))
 
-        async def forward(leader: ClientConnection, left_s: float) -> Applied:
-            return as_applied(decode(await self._forward(request, leader, left_s), ApplyReply))
+        async def forward(leader: ClientConnection, remaining_s: float) -> Applied:
+            return as_applied(decode(await self._forward(request, leader, remaining_s), ApplyReply))
 
         applied = await self._route.run(run_locally, forward, timeout_s=timeout_s, write=True, maybe_sent=maybe_sent)
-        self._note(command, applied.index)
+        self._record_index(command, applied.index)
         return applied
 
-    def _note(self, command: Command, index: int) -> None:
+    def _record_index(self, command: Command, index: int) -> None:
         if index > self.newest_index:
             self.newest_index = index
-        if type(command) not in _GRANTING_NOTHING:
+        if type(command) not in _NON_ACL_COMMANDS:
             self.newest_grant_index = max(self.newest_grant_index, index)
 
     def _missing_level(self, command: Command | msgspec.Raw) -> Needed | None:
-        return None if self.level is None else self.level.lacking(command)
+        return None if self.level is None else self.level.missing_level(command)
 
     async def _require_level(self, command: Command | msgspec.Raw) -> None:
-        if self.level is not None and (unmet := self.level.lacking(command)) is not None:
+        if self.level is not None and (unmet := self.level.missing_level(command)) is not None:
             await self.level.require(unmet)
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
@@ -147,30 +147,30 @@ class ServerWrites:
         request_id = self._new_request_id()
         deadline = self._loop.time() + APPLY_TIMEOUT_S
 
-        def attempted(applied: Any, error: RaftError | None) -> None:
+        def on_attempt_done(applied: Any, error: RaftError | None) -> None:
             if error is None:
-                outcome = _owned(self._reply(command, applied, deadline - APPLY_TIMEOUT_S))
-                self._note(command, outcome.index)
+                outcome = _copy_outcome(self._reply(command, applied, deadline - APPLY_TIMEOUT_S))
+                self._record_index(command, outcome.index)
                 on_applied(outcome)
             else:
                 self._finish_in_background(command, request_id, deadline, on_applied)
 
         try:
             self._replica.submit(
-                encode_envelope(Envelope(request_id, self._now(), command)), attempted, APPLY_TIMEOUT_S
+                encode_envelope(Envelope(request_id, self._now(), command)), on_attempt_done, APPLY_TIMEOUT_S
             )
         except (TypeError, OverflowError, RaftError):
             return False  # nothing was proposed: `apply` waits and retries, or reports the error
         return True
 
     def _submit_to_leader(self, command: Command, on_applied: OnApplied) -> bool:
-        leader = self._route.connection_now()
+        leader = self._route.current_connection()
         if leader is None:
             return False
         request_id = self._new_request_id()
         deadline = self._loop.time() + APPLY_TIMEOUT_S
 
-        def answered(response: bytes | NodeError) -> None:
+        def on_response(response: bytes | NodeError) -> None:
             try:
                 if isinstance(response, NodeError):
                     raise response
@@ -178,12 +178,12 @@ class ServerWrites:
             except NodeError:
                 self._finish_in_background(command, request_id, deadline, on_applied)
             else:
-                self._note(command, outcome.index)
+                self._record_index(command, outcome.index)
                 on_applied(outcome)
 
         try:
             body = encode(ApplyRequest(request_id, msgspec.Raw(to_msgpack(command)), True))
-            leader.begin(protocol.APPLY, body, APPLY_TIMEOUT_S, answered)
+            leader.begin(protocol.APPLY, body, APPLY_TIMEOUT_S, on_response)
         except (TypeError, OverflowError, NodeError):
             return False  # nothing was sent
         return True
@@ -213,7 +213,7 @@ class ServerWrites:
             return False
         deadline = self._loop.time() + timeout_s
 
-        def attempted(applied: Any, error: RaftError | None) -> None:
+        def on_attempt_done(applied: Any, error: RaftError | None) -> None:
             if error is None:
                 on_applied(encode(self._reply(request.command, applied, deadline - timeout_s)))
             elif request.forwarded:
@@ -225,7 +225,7 @@ class ServerWrites:
 
         try:
             self._replica.submit(
-                encode(_RawEnvelope(request.request_id, self._now(), request.command)), attempted, timeout_s
+                encode(_RawEnvelope(request.request_id, self._now(), request.command)), on_attempt_done, timeout_s
             )
         except RaftError:
             return False
@@ -238,21 +238,21 @@ class ServerWrites:
         """
         await self._require_level(request.command)
 
-        async def run_locally(left_s: float) -> bytes:
-            return encode(await self._apply_locally(request, left_s))
+        async def run_locally(remaining_s: float) -> bytes:
+            return encode(await self._apply_locally(request, remaining_s))
 
-        async def forward(leader: ClientConnection, left_s: float) -> bytes:
-            return await self._forward(request, leader, left_s)
+        async def forward(leader: ClientConnection, remaining_s: float) -> bytes:
+            return await self._forward(request, leader, remaining_s)
 
         return await self._route.run(
             run_locally, forward, timeout_s=timeout_s, write=True, forwarded=request.forwarded, maybe_sent=maybe_sent
         )
 
-    async def _apply_locally(self, request: ApplyRequest, left_s: float) -> ApplyReply:
+    async def _apply_locally(self, request: ApplyRequest, remaining_s: float) -> ApplyReply:
         if not needs_admission(_name(request.command)):
-            return await self._replicate(request, left_s)
-        deadline = self._loop.time() + left_s
-        async with self.admission.turn(request.command):
+            return await self._replicate(request, remaining_s)
+        deadline = self._loop.time() + remaining_s
+        async with self.admission.lock_for(request.command):
             try:
                 admitted = await self.admission.admit(request.command)
             except Refused as error:
@@ -261,13 +261,16 @@ class ServerWrites:
             request = msgspec.structs.replace(request, command=admitted)
             return await self._replicate(request, deadline - self._loop.time())
 
-    async def _replicate(self, request: ApplyRequest, left_s: float) -> ApplyReply:
-        envelope, began_s = encode(_RawEnvelope(request.request_id, self._now(), request.command)), self._loop.time()
-        return self._reply(request.command, await self._replica.apply(envelope, left_s), began_s)
+    async def _replicate(self, request: ApplyRequest, remaining_s: float) -> ApplyReply:
+        envelope, started_at = (
+            encode(_RawEnvelope(request.request_id, self._now(), request.command)),
+            self._loop.time(),
+        )
+        return self._reply(request.command, await self._replica.apply(envelope, remaining_s), started_at)
 
-    def _reply(self, command: Command | msgspec.Raw, applied: Any, began_s: float) -> ApplyReply:
+    def _reply(self, command: Command | msgspec.Raw, applied: Any, started_at: float) -> ApplyReply:
         name = _name(command)
-        _WRITES.labels(name).observe(self._loop.time() - began_s)
+        _WRITES.labels(name).observe(self._loop.time() - started_at)
         refusal = applied.refusal
         if refusal is not None:
             return ApplyReply(applied.index, applied.value, (refusal.code, refusal.message, refusal.http_status))
@@ -276,9 +279,9 @@ class ServerWrites:
         return ApplyReply(applied.index, applied.value)
 
     @staticmethod
-    async def _forward(request: ApplyRequest, leader: ClientConnection, left_s: float) -> bytes:
+    async def _forward(request: ApplyRequest, leader: ClientConnection, remaining_s: float) -> bytes:
         body = encode(ApplyRequest(request.request_id, request.command, True))
-        return await leader.call(protocol.APPLY, body, left_s)
+        return await leader.call(protocol.APPLY, body, remaining_s)
 
     def _now(self) -> str:
         """Return the time in RFC 3339 format, cached for each tick of the loop's clock (1 ms with uvloop)."""
@@ -288,4 +291,4 @@ class ServerWrites:
         return self._tick[1]
 
     def _new_request_id(self) -> str:
-        return f"{self._boot}-{next(self._count):x}"
+        return f"{self._id_prefix}-{next(self._count):x}"

@@ -9,28 +9,37 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from raftstate.acl.rules import BY_OPERATOR, DENY, INTENTION, NAMED, READ, SINGLETON_RESOURCES, WRITE, Rule
+from raftstate.acl.rules import (
+    DENY,
+    INTENTION,
+    NAMED_RESOURCES,
+    OPERATOR_FALLBACK,
+    READ,
+    SINGLETON_RESOURCES,
+    WRITE,
+    Rule,
+)
 
-RESOURCES = (*SINGLETON_RESOURCES, *NAMED, INTENTION)
+RESOURCES = (*SINGLETON_RESOURCES, *NAMED_RESOURCES, INTENTION)
 
 
-class _Names:
+class _ResourceRules:
     """The merged rules of one resource."""
 
-    __slots__ = ("default", "exact", "least", "lengths", "most", "prefixes")
+    __slots__ = ("default", "exact", "lengths", "max_access", "min_access", "prefixes")
 
     def __init__(self, default: int) -> None:
         self.default = default
         self.exact: dict[str, int] = {}
         self.prefixes: dict[str, int] = {}
         self.lengths: tuple[int, ...] = ()
-        self.least = self.most = default
+        self.min_access = self.max_access = default
 
-    def seal(self) -> None:
+    def finalize(self) -> None:
         """Precompute the lookups, once all rules have been added."""
         self.lengths = tuple(sorted({len(prefix) for prefix in self.prefixes}, reverse=True))
-        self.least = self.least_below("")
-        self.most = max(self.inherited(""), *self.prefixes.values(), *self.exact.values(), DENY)
+        self.min_access = self.min_access_below("")
+        self.max_access = max(self.inherited(""), *self.prefixes.values(), *self.exact.values(), DENY)
 
     def access(self, name: str) -> int:
         found = self.exact.get(name)
@@ -46,42 +55,42 @@ class _Names:
                     return found
         return self.default
 
-    def least_below(self, prefix: str) -> int:
+    def min_access_below(self, prefix: str) -> int:
         """Return the lowest access level of any name that begins with ``prefix``."""
-        least = self.inherited(prefix)
+        lowest = self.inherited(prefix)
         for rules in (self.prefixes, self.exact):
             for name, access in rules.items():
-                if access < least and name.startswith(prefix):
-                    least = access
-        return least
+                if access < lowest and name.startswith(prefix):
+                    lowest = access
+        return lowest
 
 
 class Authorizer:
     """The permissions of one token. Immutable."""
 
-    __slots__ = ("_names", "everything")
+    __slots__ = ("_names", "allows_everything")
 
-    def __init__(self, names: dict[str, _Names]) -> None:
+    def __init__(self, names: dict[str, _ResourceRules]) -> None:
         self._names = names
-        self.everything = all(names[resource].least == WRITE for resource in RESOURCES)
+        self.allows_everything = all(names[resource].min_access == WRITE for resource in RESOURCES)
         """Whether everything is allowed, so that responses need no filtering."""
 
     def allows(self, resource: str, name: str, access: int) -> bool:
         """Whether ``access`` to the named resource is granted. ``name`` is "" for a singleton resource."""
         names = self._names[resource]
-        return names.least >= access or names.access(name) >= access
+        return names.min_access >= access or names.access(name) >= access
 
     def allows_below(self, resource: str, prefix: str, access: int) -> bool:
         """Whether it is granted for every possible name that begins with ``prefix``."""
-        return self._names[resource].least_below(prefix) >= access
+        return self._names[resource].min_access_below(prefix) >= access
 
     def allows_all(self, resource: str, access: int) -> bool:
         """Whether it is granted for every name."""
-        return self._names[resource].least >= access
+        return self._names[resource].min_access >= access
 
     def allows_any(self, resource: str, access: int) -> bool:
         """Whether it is granted for at least one name."""
-        return self._names[resource].most >= access
+        return self._names[resource].max_access >= access
 
 
 def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
@@ -89,7 +98,7 @@ def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
 
     As in Consul, the ``acl`` resource is never granted by default.
     """
-    names = {resource: _Names(DENY if resource == "acl" else default) for resource in RESOURCES}
+    names = {resource: _ResourceRules(DENY if resource == "acl" else default) for resource in RESOURCES}
     intentions: dict[tuple[bool, str], int | None] = {}
     for rule in rules:
         # A singleton resource has no names, so its rule covers everything.
@@ -107,11 +116,11 @@ def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
         # Without an explicit `intentions`, they are readable if the service is, and never writable.
         access = min(services.get(name, DENY), READ) if explicit is None else explicit
         (names[INTENTION].prefixes if prefix else names[INTENTION].exact)[name] = access
-    for resource in BY_OPERATOR:
+    for resource in OPERATOR_FALLBACK:
         if not names[resource].prefixes:
             names[resource].prefixes = names["operator"].prefixes
     for item in names.values():
-        item.seal()
+        item.finalize()
     return Authorizer(names)
 
 

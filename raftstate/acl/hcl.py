@@ -48,9 +48,9 @@ class BadSyntax(ValueError):
 def _parser() -> lark.Lark:
     import lark  # about 3 MiB with the grammar's tables, and most nodes never see a policy
 
-    def unquoted(token: Any) -> str:
+    def unquote(token: Any) -> str:
         try:
-            return _unquoted(str(token)[1:-1])
+            return _unescape(str(token)[1:-1])
         except (ValueError, OverflowError):
             raise BadSyntax(
                 f'line {token.line}: {str(token)[:60]} has an invalid escape: use \\n, \\", \\\\, \\x41, \\101, '
@@ -70,13 +70,13 @@ def _parser() -> lark.Lark:
             return name, (), value
 
         def block(self, name: str, *rest: Any) -> Entry:
-            return name, tuple(unquoted(label) for label in rest[:-1]), rest[-1]
+            return name, tuple(unquote(label) for label in rest[:-1]), rest[-1]
 
         def name(self, word: Any) -> str:
             return str(word)
 
         def quoted(self, text: Any) -> str:
-            return unquoted(text)
+            return unquote(text)
 
         text = quoted
 
@@ -99,7 +99,7 @@ _ESCAPE = re.compile(r"\\(?:x([0-9A-Fa-f]{2})|([0-3][0-7]{2})|u([0-9A-Fa-f]{4})|
 _ESCAPED = dict(zip('abfnrtv\\"/', '\a\b\f\n\r\t\v\\"/', strict=True))
 
 
-def _unquoted(text: str) -> str:
+def _unescape(text: str) -> str:
     """Decode the escapes of HCL 1 and JSON. ``\\x`` and octal escapes are UTF-8 bytes.
 
     Raises ValueError, OverflowError.
@@ -107,7 +107,7 @@ def _unquoted(text: str) -> str:
     if "\\" not in text:
         return text
 
-    def replaced(found: re.Match[str]) -> bytes:
+    def decode_escape(found: re.Match[str]) -> bytes:
         byte, octal, short, long, letter = found.groups()
         if byte or octal:
             return bytes([int(byte, 16) if byte else int(octal, 8)])
@@ -119,10 +119,10 @@ def _unquoted(text: str) -> str:
 
     data, end = bytearray(), 0
     for found in _ESCAPE.finditer(text):
-        data += text[end : found.start()].encode() + replaced(found)
+        data += text[end : found.start()].encode() + decode_escape(found)
         end = found.end()
-    whole = (bytes(data) + text[end:].encode()).decode("utf-8", "surrogatepass")
-    return whole.encode("utf-16", "surrogatepass").decode("utf-16")  # join JSON's surrogate pairs
+    decoded = (bytes(data) + text[end:].encode()).decode("utf-8", "surrogatepass")
+    return decoded.encode("utf-16", "surrogatepass").decode("utf-16")  # join JSON's surrogate pairs
 
 
 def _heredoc(token: str) -> str:

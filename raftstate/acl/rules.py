@@ -21,13 +21,13 @@ NAME_CHARS_MAX = 2048
 DENY, READ, LIST, WRITE = 0, 1, 2, 3
 """Access levels. Each includes the ones before it, except DENY."""
 _LEVELS = {"deny": DENY, "read": READ, "list": LIST, "write": WRITE}
-_WORDS = {level: word for word, level in _LEVELS.items()}
+_KEYWORDS = {level: access_keyword for access_keyword, level in _LEVELS.items()}
 
 SINGLETON_RESOURCES = ("acl", "keyring", "mesh", "operator", "peering")
 """Singleton resources: ``operator = "read"``."""
-BY_OPERATOR = ("mesh", "peering")
+OPERATOR_FALLBACK = ("mesh", "peering")
 """Resources that fall back to the ``operator`` rule if they have none."""
-NAMED = ("agent", "event", "key", "node", "query", "service", "session")
+NAMED_RESOURCES = ("agent", "event", "key", "node", "query", "service", "session")
 """Resources with names: ``node "web-1" {…}``, and ``node_prefix "web-" {…}``."""
 INTENTION = "intention"
 """Has no block of its own, and is set in a service rule: ``service "web" { intentions = "read" }``."""
@@ -64,41 +64,41 @@ def parse_rules(text: str, *, new: bool = False) -> tuple[Rule, ...]:
     return rules
 
 
-def word(access: int) -> str:
+def access_keyword(access: int) -> str:
     """Return the policy language's keyword for an access level."""
-    return _WORDS[access]
+    return _KEYWORDS[access]
 
 
 def _rules(text: str, *, new: bool) -> Iterator[Rule]:
-    for provided, labels, value in _entries(text):
-        resource = provided.lower()  # names in HCL 1 are case-insensitive
+    for raw_name, labels, value in _entries(text):
+        resource = raw_name.lower()  # names in HCL 1 are case-insensitive
         prefix = resource.endswith("_prefix")
         kind = resource.removesuffix("_prefix")
         if resource in SINGLETON_RESOURCES:
             if labels or not isinstance(value, str):
                 raise BadRules(f'{resource}: write {resource} = "read", "write" or "deny"')
             yield Rule(resource, "", False, _access(resource, "", value))
-        elif kind in NAMED:
+        elif kind in NAMED_RESOURCES:
             if len(labels) != 1 or not isinstance(value, list):
                 raise BadRules(f'{resource}: write {resource} "NAME" {{ policy = "read" }}')
             if len(labels[0]) > NAME_CHARS_MAX:
                 raise BadRules(f"{resource}: a name is longer than {NAME_CHARS_MAX} characters")
-            yield _named(resource, kind, labels[0], prefix, value, new=new)
+            yield _named_rule(resource, kind, labels[0], prefix, value, new=new)
         else:
-            known = ", ".join((*SINGLETON_RESOURCES, *(f"{name}, {name}_prefix" for name in NAMED)))
-            raise BadRules(f"{provided[:60]!r} is not a resource type; known: {known}")
+            known = ", ".join((*SINGLETON_RESOURCES, *(f"{name}, {name}_prefix" for name in NAMED_RESOURCES)))
+            raise BadRules(f"{raw_name[:60]!r} is not a resource type; known: {known}")
 
 
-def _named(resource: str, kind: str, name: str, prefix: bool, body: list[Any], *, new: bool) -> Rule:
+def _named_rule(resource: str, kind: str, name: str, prefix: bool, body: list[Any], *, new: bool) -> Rule:
     where = f'{resource} "{name[:80]}"'
     access = intentions = None
     last = {field.lower(): value for field, _, value in body}
     if new and any(last[field.lower()] != value for field, _, value in body):
         raise BadRules(f"{where}: a field is given twice, with different values")
-    for provided, labels, value in body:
-        field = provided.lower()
+    for raw_name, labels, value in body:
+        field = raw_name.lower()
         if field not in ("policy", "intentions") or (field == "intentions" and kind != "service"):
-            raise BadRules(f"{where}: unknown field {provided[:60]!r}")
+            raise BadRules(f"{where}: unknown field {raw_name[:60]!r}")
         if labels or not isinstance(value, str):
             raise BadRules(f'{where}: {field} must be a string such as "read"')
         if field == "policy":

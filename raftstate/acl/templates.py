@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from raftstate.acl.rules import NAMED, SINGLETON_RESOURCES
+from raftstate.acl.rules import NAMED_RESOURCES, SINGLETON_RESOURCES
 
 NAME = "{{.Name}}"
 """The placeholder for the variable ``name`` when a template is displayed."""
@@ -22,16 +22,16 @@ NAME_SCHEMA = (
 _READ_CATALOG = 'node_prefix "" { policy = "read" }\nservice_prefix "" { policy = "read" }\n'
 
 
-def _all(access: str, singletons: Iterable[str]) -> str:
+def _grant_all(access: str, singletons: Iterable[str]) -> str:
     lines = [f'{name} = "{access}"' for name in singletons]
-    for name in NAMED:
+    for name in NAMED_RESOURCES:
         intentions = f' intentions = "{access}"' if name == "service" else ""
         lines.append(f'{name}_prefix "" {{ policy = "{access}"{intentions} }}')
     return "\n".join(lines) + "\n"
 
 
-MANAGEMENT_RULES = _all("write", SINGLETON_RESOURCES)
-READ_ONLY_RULES = _all("read", [name for name in SINGLETON_RESOURCES if name != "acl"])
+MANAGEMENT_RULES = _grant_all("write", SINGLETON_RESOURCES)
+READ_ONLY_RULES = _grant_all("read", [name for name in SINGLETON_RESOURCES if name != "acl"])
 
 
 def service_rules(service: str) -> str:
@@ -68,7 +68,7 @@ def _api_gateway(name: str) -> str:
     return f'mesh = "read"\n{_READ_CATALOG}service {json.dumps(name)} {{ policy = "write" }}\n'
 
 
-def _same(rules: str) -> Callable[[str], str]:
+def _constant(rules: str) -> Callable[[str], str]:
     return lambda name: rules
 
 
@@ -82,12 +82,12 @@ TEMPLATES = {
     ),
     "builtin/node": PolicyTemplate(_id(4), "Register a node, and discover services", node_rules, named=True),
     "builtin/dns": PolicyTemplate(
-        _id(5), "Serve DNS queries", _same(_READ_CATALOG + 'query_prefix "" { policy = "read" }\n')
+        _id(5), "Serve DNS queries", _constant(_READ_CATALOG + 'query_prefix "" { policy = "read" }\n')
     ),
     "builtin/nomad-server": PolicyTemplate(
         _id(6),
         "The permissions of a Nomad server",
-        _same(
+        _constant(
             'acl = "write"\nagent_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n'
             'service_prefix "" { policy = "write" }\n'
         ),
@@ -98,7 +98,7 @@ TEMPLATES = {
     "builtin/nomad-client": PolicyTemplate(
         _id(9),
         "The permissions of a Nomad client",
-        _same(
+        _constant(
             'agent_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\n'
             'service_prefix "" { policy = "write" }\nkey_prefix "" { policy = "read" }\n'
         ),

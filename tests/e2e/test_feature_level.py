@@ -29,18 +29,18 @@ class Older:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, *names: str) -> None:
         self.names = set(names)
-        known = FeatureLevel.known
+        known = FeatureLevel.supported_level
 
         async def answer(level: FeatureLevel, params: dict[str, Any]) -> int:
             if level._replica.id in self.names:
                 raise BadRequest("unknown operator verb 'level.known'")
             return await known(level, params)
 
-        monkeypatch.setattr(FeatureLevel, "known", answer)
+        monkeypatch.setattr(FeatureLevel, "supported_level", answer)
 
 
 async def raised(running: Cluster) -> None:
-    await eventually(lambda: all(server.level.reached == LEVEL for server in running.servers.values()))
+    await eventually(lambda: all(server.level.current == LEVEL for server in running.servers.values()))
 
 
 async def test_a_new_cluster_takes_new_writes_from_its_first_moment(tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ async def test_new_writes_wait_for_the_last_server_and_name_it(
             ):
                 await backend.apply(new)
             (await backend.apply(c.KVSet("old", b"1"))).unwrap()
-        assert {server.level.reached for server in running.servers.values()} == {0}
+        assert {server.level.current for server in running.servers.values()} == {0}
         older.names.clear()
         (await nodes[-1].backend.apply(new)).unwrap()
         await raised(running)

@@ -141,7 +141,7 @@ async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplo
     await eventually(lambda: f"{name} runs an older release of Lictor" in again.log.read_text())
     await asyncio.to_thread(old.pop(name).end)
     server = await running.start_server(name)
-    await eventually(lambda: server.level.reached == LEVEL)
+    await eventually(lambda: server.level.current == LEVEL)
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
@@ -184,11 +184,11 @@ async def test_an_upgrade_server_by_server_under_writes(
             state = await state_of_all(list(running.servers.values()), last.index)
             await asyncio.to_thread(old.pop(NAMES[-1]).end, signal.SIGKILL)
             assert await asyncio.to_thread(stored_digest, tree, config.node(NAMES[-1]).data_dir) == state
-            assert {server.level.reached for server in running.servers.values()} == {release.level}
+            assert {server.level.current for server in running.servers.values()} == {release.level}
 
             await running.start_server(NAMES[-1])
             (await client.apply(NEW, timeout_s=PATIENCE_S)).unwrap()
-            await eventually(lambda: all(server.level.reached == LEVEL for server in running.servers.values()))
+            await eventually(lambda: all(server.level.current == LEVEL for server in running.servers.values()))
             assert set(acknowledged) <= set((await client.query("kv.keys", {"prefix": ""}, mode="consistent")).value)
 
             await no_way_back(running, tree, old, caplog)

@@ -158,7 +158,7 @@ async def test_a_session_that_is_not_renewed_ends_and_frees_its_lock(tmp_path: P
         (await client.apply(SessionCreate(session))).unwrap()
         assert (await client.apply(KVLock("lock", b"", session.id))).unwrap() is True
         await eventually(lambda: session.id in leader.duties.session_deadlines)
-        leader.duties.session_deadlines.beat(session.id, 0.0, 0.001)
+        leader.duties.session_deadlines.renew(session.id, 0.0, 0.001)
         async with asyncio.timeout(PATIENCE_S):
             held = await client.query("kv.get", {"key": "lock"})
             while "Session" in held.value:

@@ -47,7 +47,7 @@ async def test_the_leader_begins_a_write_and_tells_its_outcome(tmp_path: Path) -
 async def test_a_follower_that_is_linked_to_the_leader_begins_a_write_there(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
         follower = await running.follower()
-        await eventually(lambda: follower.backend.route.connection_now() is not None)
+        await eventually(lambda: follower.backend.route.current_connection() is not None)
         caller = Caller()
         assert follower.backend.submit(KVSet("k", b"v"), caller)
         assert not caller.told, "a later turn of the loop tells it"
@@ -69,7 +69,7 @@ async def test_a_follower_that_is_linked_to_the_leader_begins_a_write_there(tmp_
 async def test_a_write_that_was_on_its_way_to_a_leader_that_is_gone_is_done_by_the_next(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
         leader, follower = await running.leader(), await running.follower()
-        await eventually(lambda: follower.backend.route.connection_now() is not None)
+        await eventually(lambda: follower.backend.route.current_connection() is not None)
         others = [name for name in running.servers if name != leader.node.name]
         leader.faults.block(others)
         for name in others:

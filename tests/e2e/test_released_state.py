@@ -38,14 +38,14 @@ async def test_state_of_version_0_1_0_opens_whole_and_the_cluster_gets_an_id(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running, facts = unpack(tmp_path)
-    answer, upgraded = RaftStartup.answer, False
+    answer, upgraded = RaftStartup.bootstrap_status, False
 
     async def answer_by_version(startup: RaftStartup, params: dict[str, Any]) -> Any:
         if not upgraded:
             raise BadRequest("unknown operator verb 'raft.standing'")
         return await answer(startup, params)
 
-    monkeypatch.setattr(RaftStartup, "answer", answer_by_version)
+    monkeypatch.setattr(RaftStartup, "bootstrap_status", answer_by_version)
     try:
         await asyncio.gather(*(running.start_server(f"server-{number}") for number in (1, 2, 3)))
         leader = await running.leader()

@@ -33,6 +33,6 @@ def test_lists_of_names_refer_to_tags_that_exist() -> None:
     """A stale name in one of these lists would silently lift a restriction, or drop a metric."""
     tags = {command.tag() for command in families.handlers()}
     assert tags >= protocol.SERVERS_ONLY
-    assert tags >= {tag for listed in writes._IN_CONSUL.values() for tag in listed}
+    assert tags >= {tag for listed in writes._CONSUL_METRIC_NAMES.values() for tag in listed}
     assert families.queries().keys() >= protocol.QUERIES_SERVERS_ONLY
     assert formats().keys() >= {f"verb {name}" for name in protocol.VERBS_SERVERS_ONLY}

@@ -11,17 +11,17 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from raftstate.acl import DENY, READ, WRITE, BadRules, Rule, compile_rules, parse_rules
-from raftstate.acl.rules import INTENTION, LIST, NAMED, SINGLETON_RESOURCES, word
+from raftstate.acl.rules import INTENTION, LIST, NAMED_RESOURCES, SINGLETON_RESOURCES, access_keyword
 
 names = st.text(alphabet="ab/", max_size=4)
-accesses = {name: (DENY, READ, LIST, WRITE) if name == "key" else (DENY, READ, WRITE) for name in NAMED}
+accesses = {name: (DENY, READ, LIST, WRITE) if name == "key" else (DENY, READ, WRITE) for name in NAMED_RESOURCES}
 
 
 @st.composite
 def rule(draw: st.DrawFn) -> Rule:
     if draw(st.integers(0, 5)) == 0:
         return Rule(draw(st.sampled_from(SINGLETON_RESOURCES)), "", False, draw(st.sampled_from((DENY, READ, WRITE))))
-    resource = draw(st.sampled_from(NAMED))
+    resource = draw(st.sampled_from(NAMED_RESOURCES))
     said = draw(st.sampled_from((None, DENY, READ, WRITE))) if resource == "service" else None
     access = draw(st.sampled_from(accesses[resource]))
     return Rule(resource, draw(names), draw(st.booleans()), access, said)
@@ -63,7 +63,7 @@ def merged(rules: list[Rule], resource: str) -> int:
 @example([Rule("operator", "", False, DENY)], WRITE, "")
 def test_a_decision_is_that_of_the_most_specific_rule(rules: list[Rule], default: int, name: str) -> None:
     authorizer = compile_rules(rules, default)
-    for resource in (*SINGLETON_RESOURCES, *NAMED, INTENTION):
+    for resource in (*SINGLETON_RESOURCES, *NAMED_RESOURCES, INTENTION):
         asked = "" if resource in SINGLETON_RESOURCES else name
         granted = naive(rules, default, resource, asked)
         for access in (READ, LIST, WRITE):
@@ -77,7 +77,7 @@ def test_a_decision_is_that_of_the_most_specific_rule(rules: list[Rule], default
 def test_what_is_said_of_all_names_holds_for_each(rules: list[Rule], default: int, prefix: str) -> None:
     authorizer = compile_rules(rules, default)
     tails = ["", "a", "b", "/", "ab", "/a", "zz", *(one.name for one in rules)]
-    for resource in (*NAMED, INTENTION):
+    for resource in (*NAMED_RESOURCES, INTENTION):
         tried = {prefix + tail for tail in tails} | {one.name for one in rules if one.name.startswith(prefix)}
         granted = [naive(rules, default, resource, name) for name in tried | {prefix + "\x7f"}]
         told = {one.name for one in rules} | {""}
@@ -93,11 +93,13 @@ def as_hcl(rules: list[Rule]) -> str:
     lines = []
     for one in rules:
         if one.resource in SINGLETON_RESOURCES:
-            lines.append(f'{one.resource} = "{word(one.access or DENY)}"')
+            lines.append(f'{one.resource} = "{access_keyword(one.access or DENY)}"')
             continue
-        said = f' intentions = "{word(one.intentions)}"' if one.intentions is not None else ""
+        said = f' intentions = "{access_keyword(one.intentions)}"' if one.intentions is not None else ""
         kind = one.resource + ("_prefix" if one.prefix else "")
-        lines.append(f'{kind} {json.dumps(one.name)} {{\n  policy = "{word(one.access or DENY)}"{said}\n}}  # why')
+        lines.append(
+            f'{kind} {json.dumps(one.name)} {{\n  policy = "{access_keyword(one.access or DENY)}"{said}\n}}  # why'
+        )
     return "\n".join(lines)
 
 
@@ -105,11 +107,11 @@ def as_json(rules: list[Rule]) -> str:
     document: dict[str, object] = {}
     for one in rules:
         if one.resource in SINGLETON_RESOURCES:
-            document[one.resource] = word(one.access or DENY)
+            document[one.resource] = access_keyword(one.access or DENY)
             continue
-        body = {"policy": word(one.access or DENY)}
+        body = {"policy": access_keyword(one.access or DENY)}
         if one.intentions is not None:
-            body["intentions"] = word(one.intentions)
+            body["intentions"] = access_keyword(one.intentions)
         groups = document.setdefault(one.resource + ("_prefix" if one.prefix else ""), [])
         assert isinstance(groups, list)
         groups.append({one.name: body})

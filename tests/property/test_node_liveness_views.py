@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from node.backend import ViewEvent
 from node.reads.views import ROW_KEYS, as_delta, canonical, difference, merge, rows_of
 from node.rpc.mass_disconnects import ConnectionLosses
-from node.server.liveness import GRACE_S_MAX, Deadlines, GracePeriod, beat_every_s
+from node.server.liveness import GRACE_S_MAX, Deadlines, GracePeriod, heartbeat_interval_s
 from raftstate.model.catalog import Check, InstanceHealth, Node, ServiceInstance
 from raftstate.model.certificates import Revocation
 from raftstate.model.intention import Intention
@@ -32,13 +32,13 @@ def test_deadlines_expire_once_and_only_when_due(script: list[tuple[str, str, fl
     deadlines, naive, now = Deadlines(5.0), dict[str, float](), 100.0
     for what, name, amount in script:
         if what == "beat":
-            deadlines.beat(name, now, amount)
+            deadlines.renew(name, now, amount)
             naive[name] = now + amount
         elif what == "forget":
-            deadlines.forget(name)
+            deadlines.remove(name)
             naive.pop(name, None)
         elif what == "keep":
-            deadlines.keep_only({name}, now)
+            deadlines.sync({name}, now)
             naive = {name: naive.get(name, now + 5.0)}
         else:
             now += amount
@@ -50,35 +50,37 @@ def test_deadlines_expire_once_and_only_when_due(script: list[tuple[str, str, fl
 
 def test_a_new_leader_gives_everyone_a_full_deadline() -> None:
     deadlines = Deadlines(5.0)
-    deadlines.beat("a", 0.0)
-    deadlines.begin(["a", "b"], 4.0)
+    deadlines.renew("a", 0.0)
+    deadlines.reset(["a", "b"], 4.0)
     assert deadlines.expired(8.9) == []
     assert sorted(deadlines.expired(9.0)) == ["a", "b"]
 
 
 def test_agents_beat_seldomer_the_more_there_are_but_never_too_seldom() -> None:
-    assert beat_every_s(300, 3, 5.0) == 0.1, "less than their own interval, which counts then"
-    assert beat_every_s(5000, 3, 5.0) == pytest.approx(1.667, abs=0.001)
-    assert beat_every_s(20_000, 3, 5.0) == beat_every_s(10**6, 1, 5.0) == 2.0, "two in a deadline, whatever comes"
-    assert beat_every_s(5, 0, 5.0) > 0.0
+    assert heartbeat_interval_s(300, 3, 5.0) == 0.1, "less than their own interval, which counts then"
+    assert heartbeat_interval_s(5000, 3, 5.0) == pytest.approx(1.667, abs=0.001)
+    assert heartbeat_interval_s(20_000, 3, 5.0) == heartbeat_interval_s(10**6, 1, 5.0) == 2.0, (
+        "two in a deadline, whatever comes"
+    )
+    assert heartbeat_interval_s(5, 0, 5.0) > 0.0
 
 
 def test_silence_is_excused_while_servers_are_crowded_but_not_for_ever() -> None:
     grace = GracePeriod(5.0)
-    assert not grace.holds(0.0)
-    grace.note(100.0)
-    assert grace.holds(104.9)
-    assert not grace.holds(105.0)
+    assert not grace.is_active(0.0)
+    grace.record_overload(100.0)
+    assert grace.is_active(104.9)
+    assert not grace.is_active(105.0)
     held = []
     for now in range(101, 240):  # crowded by strangers, all the time
-        grace.note(float(now))
-        if grace.holds(float(now)):
+        grace.record_overload(float(now))
+        if grace.is_active(float(now)):
             held.append(now)
     assert held == [*range(101, 165), *range(225, 240)]
     grace = GracePeriod(5.0)
-    grace.note(100.0)
-    grace.note(105.0 + GRACE_S_MAX)
-    assert grace.holds(109.0 + GRACE_S_MAX), "it had been quiet"
+    grace.record_overload(100.0)
+    grace.record_overload(105.0 + GRACE_S_MAX)
+    assert grace.is_active(109.0 + GRACE_S_MAX), "it had been quiet"
 
 
 def test_many_connections_that_break_together_are_told_from_a_few_and_from_the_slow_coming_and_going() -> None:
@@ -99,7 +101,7 @@ def test_many_connections_that_break_together_are_told_from_a_few_and_from_the_s
 def test_many_beats_take_bounded_room() -> None:
     deadlines = Deadlines(5.0)
     for number in range(10_000):
-        deadlines.beat("a", float(number))
+        deadlines.renew("a", float(number))
     assert len(deadlines._heap) < 200
 
 

@@ -112,7 +112,7 @@ async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_pa
         await eventually(lambda: leader.replica.machine.store.acl_bootstrap.rows)  # type: ignore[attr-defined]
         agent = made.clients["client-1"].backend
         tokens = TokenResolver(agent)
-        assert (await tokens.resolve(SECRET)).authorizer.everything, "the file's token is there from the start"
+        assert (await tokens.resolve(SECRET)).authorizer.allows_everything, "the file's token is there from the start"
         follower = await made.follower()
         for number, backend in enumerate((agent, follower.backend, leader.backend)):
             mine = str(uuid.uuid4())
@@ -121,7 +121,7 @@ async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_pa
             assert (told["value"], told["refusal"]) == (True, None)
             again = await ask(backend, encode_write(SECRET, c.UpsertToken(row), f"request-{number}"))
             assert again["index"] == told["index"], "a write that is sent again happens once"
-            assert (await tokens.resolve(mine)).authorizer.everything
+            assert (await tokens.resolve(mine)).authorizer.allows_everything
             with pytest.raises(Refused, match=r"acl:write|ACL not found"):
                 await ask(backend, encode_write("wrong", c.DeleteToken(row.accessor_id), ""))
             await ask(backend, encode_write(mine, c.DeleteToken(row.accessor_id), ""))

@@ -196,7 +196,7 @@ async def test_agents_of_older_releases_work_until_the_last_was_upgraded(tmp_pat
             await asyncio.sleep(0.2)
         leader = await made.leader()
         assert KEY not in leader.replica.machine.store.kv.rows, "an agent of an older release is there"  # type: ignore[attr-defined]
-        await eventually(lambda: all(server.tokens_required.holds() for server in made.servers.values()))
+        await eventually(lambda: all(server.tokens_required.is_required() for server in made.servers.values()))
         for method, body in ((APPLY, old_write), (QUERY, old_read)):
             with pytest.raises(Refused, match="Permission denied"):
                 await connection.call(method, body, 5)

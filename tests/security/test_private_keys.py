@@ -97,7 +97,7 @@ class Upgraded:
     async def certificate(self, name: str, pair: Pair, certificate: str = "") -> None:
         entry = {
             "Certificate": certificate or pair.certificate,
-            "PrivateKey": self.keys.sealed(INLINE, name, pair.key),
+            "PrivateKey": self.keys.encrypt(INLINE, name, pair.key),
         }
         await self.write(c.SetConfigEntry(INLINE, name, entry))
 

@@ -17,7 +17,7 @@ from node.external.verbs import AskAssignedChecks, ListExternal, RemoveInstance,
 from node.mesh.reports import CALLS, REPORT, SEEN, TAP, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
 from node.server.acl_writes import decode_write
-from node.server.acl_writes import outcome as acl_outcome
+from node.server.acl_writes import to_outcome as acl_outcome
 from node.server.batch_writes import decode_batch
 from node.server.external_checks import ExternalChecks
 from node.server.gateway_keys import GatewayKeys
@@ -59,9 +59,9 @@ class LocalBackend:
         self.external = ExternalChecks(lambda: self.machine.store, self.apply)
         self._external: dict[str, tuple[type[v.Verb[Any]], Any]] = {
             AskAssignedChecks.verb: (AskAssignedChecks, self.external.assigned),
-            TellResult.verb: (TellResult, self.external.result),
+            TellResult.verb: (TellResult, self.external.record_result),
             RemoveInstance.verb: (RemoveInstance, self.external.remove),
-            ListExternal.verb: (ListExternal, self.external.listed),
+            ListExternal.verb: (ListExternal, self.external.list_nodes),
         }
         self._index = 1  # as raft's own first entry: an empty query's index is 1, and a first command must exceed it
 
@@ -159,9 +159,9 @@ class LocalBackend:
         if verb == REPORT:
             return to_builtins(await self.mesh.report(dict(params or {})))
         if verb in (TRAFFIC, SEEN):
-            return await (self.mesh.traffic if verb == TRAFFIC else self.mesh.seen)({})
+            return await (self.mesh.traffic if verb == TRAFFIC else self.mesh.observed_calls)({})
         if verb in (CALLS, TAP):
-            return to_builtins(await (self.mesh.calls if verb == CALLS else self.mesh.tap)(dict(params or {})))
+            return to_builtins(await (self.mesh.record_calls if verb == CALLS else self.mesh.tap)(dict(params or {})))
         if (external := self._external.get(verb)) is not None:
             kind_of_ask, run = external
             return from_msgpack(to_msgpack(await run(v.decode_verb(kind_of_ask, params or {}))), object)

@@ -68,7 +68,7 @@ def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Rou
             permit(request, *access.needs(ctx, request))
             request[COVERED] = access.kind == "path"
         is_blocking = any(name in request.query for name in _BLOCKING)
-        if not access.unfiltered and (is_blocking or not bearer.authorizer.everything):
+        if not access.unfiltered and (is_blocking or not bearer.authorizer.allows_everything):
             request[REQUEST_CONTEXT] = filtered_context(ctx, Reader(bearer, partial(control.bearer, secret)))
         if route.streams and request.method != "PUT":  # a restore may replace its own token
             return await _run_while_authorized(control, secret, request, handler)

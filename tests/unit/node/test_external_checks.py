@@ -69,7 +69,7 @@ class Server(LocalBackend):
 
     async def checks(self) -> dict[str, ExternalCheck]:
         """Return the checks of the external nodes by id."""
-        return {one.check_id: one for node in await self.external.listed(ListExternal()) for one in node.checks}
+        return {one.check_id: one for node in await self.external.list_nodes(ListExternal()) for one in node.checks}
 
     async def until(self, node: str, check_id: str, status: str) -> Check:
         await eventually(lambda: self.beat() and self.check(node, check_id).status == status)
@@ -137,7 +137,7 @@ async def test_an_agent_writes_nothing_but_results_of_its_own_checks(server: Ser
     (stranger,) = {"one", "two"} - {checks["tcp"].checked_by}
     for check_id, by in (("tcp", stranger), ("tcp", ""), ("by-hand", "one"), ("by-hand", ""), (SERF_HEALTH, "one")):
         with pytest.raises(Refused, match="is not assigned to"):
-            await server.external.result(TellResult("db", check_id, PASSING, by=by))
+            await server.external.record_result(TellResult("db", check_id, PASSING, by=by))
         with pytest.raises(Refused, match="is not assigned to"):
             await server.external.remove(RemoveInstance("db", check_id, by=by))
 

@@ -110,7 +110,9 @@ def test_a_server_that_does_not_answer_the_leader_is_not_well() -> None:
     well = {"s2": 0, "s3": 0}
 
     def seen(**raft: Any) -> dict[str, Any]:
-        return health(replace(status(*THREE, lag=well), **raft), lambda name: True, {}, version=str, silent_s_max=5)
+        return health(
+            replace(status(*THREE, lag=well), **raft), lambda name: True, {}, version=str, last_contact_max_s=5
+        )
 
     for dead in (
         seen(silent_s={"s2": 0.05, "s3": 5.1}),

@@ -117,7 +117,7 @@ async def test_a_certificate_is_ordered_kept_and_replaced(leader: Leader) -> Non
         first = leader.row
         assert not first.problem
         assert not first.challenges
-        assert key_problem(first.certificate, SECRETS.opened(issued_name("shop"), first.sealed_key)) == ""
+        assert key_problem(first.certificate, SECRETS.decrypt(issued_name("shop"), first.sealed_key)) == ""
         assert parse_timestamp(first.renew_at) < parse_timestamp(first.expires_at)
         leader.want("shop.example", "www.shop.example")
         await eventually(lambda: leader.row.certificate != first.certificate)

@@ -1,32 +1,32 @@
-"""A cluster is founded once, by all founders with empty disks; every other combination of disks keeps its state."""
+"""A cluster is bootstrapped once, and only if all initial servers have empty disks; otherwise its state is kept."""
 
 from __future__ import annotations
 
 import pytest
 
-from node.server.bootstrap import EMPTY, FOUNDED, JOINING, MEMBER, BootstrapStatus, Step, decide
+from node.server.bootstrap import BOOTSTRAPPED, EMPTY, JOINING, MEMBER, BootstrapStatus, Step, decide
 from raftstate.raft.membership import Member
 
 NAMES = ("a", "b", "c")
-FOUNDERS = frozenset(NAMES)
+INITIAL = frozenset(NAMES)
 MEMBERS = tuple(Member(name, f"{name}:8300") for name in NAMES)
-BLANK = BootstrapStatus(EMPTY, founders=NAMES)
-NEW = BootstrapStatus(FOUNDED, "x", MEMBERS, NAMES)
+BLANK = BootstrapStatus(EMPTY, initial_servers=NAMES)
+NEW = BootstrapStatus(BOOTSTRAPPED, "x", MEMBERS, NAMES)
 STATE = BootstrapStatus(MEMBER, "x", MEMBERS, NAMES)
 
 
-def step_of(name: str, disks: dict[str, BootstrapStatus | None], founders: frozenset[str] = FOUNDERS) -> Step:
+def step_of(name: str, disks: dict[str, BootstrapStatus | None], initial_servers: frozenset[str] = INITIAL) -> Step:
     """The next step of one server; None stands for a server that does not run."""
     own = disks[name]
     assert own is not None
     others = {server: standing for server, standing in disks.items() if server != name}
     answers = {server: standing for server, standing in others.items() if standing is not None}
-    return decide(name, own, answers, dict.fromkeys(others.keys() - answers.keys(), "no route"), founders)
+    return decide(name, own, answers, dict.fromkeys(others.keys() - answers.keys(), "no route"), initial_servers)
 
 
 def test_the_first_founder_by_name_founds_when_all_are_empty() -> None:
     disks: dict[str, BootstrapStatus | None] = dict.fromkeys(NAMES, BLANK)
-    assert [step_of(name, disks).action for name in NAMES] == ["found", "wait", "wait"]
+    assert [step_of(name, disks).action for name in NAMES] == ["bootstrap", "wait", "wait"]
 
 
 def test_the_others_copy_its_entries_and_all_start_once_everyone_has_them() -> None:
@@ -45,7 +45,7 @@ def test_nobody_founds_while_a_founder_is_missing(missing: str) -> None:
     for name in set(NAMES) - {missing}:
         step = step_of(name, disks)
         assert step.action == "wait"
-        assert missing in step.why
+        assert missing in step.reason
 
 
 @pytest.mark.parametrize("empty", ["a", "b", "c", "ab", "ac", "bc"])
@@ -53,7 +53,7 @@ def test_an_empty_disk_rejoins_whoever_has_the_state(empty: str) -> None:
     disks: dict[str, BootstrapStatus | None] = {name: BLANK if name in empty else STATE for name in NAMES}
     for name in empty:
         step = step_of(name, disks)
-        assert (step.action, step.by in empty) == ("rejoin", False)
+        assert (step.action, step.source in empty) == ("rejoin", False)
         # Also while the other empty ones do not run, and once another one is on its way back.
         for other in set(empty) - {name}:
             assert step_of(name, disks | {other: None}).action == "rejoin"
@@ -63,7 +63,7 @@ def test_an_empty_disk_rejoins_whoever_has_the_state(empty: str) -> None:
 def test_empty_disks_wait_while_the_one_with_the_state_is_down() -> None:
     disks: dict[str, BootstrapStatus | None] = {"a": BLANK, "b": BLANK, "c": None}
     assert step_of("a", disks).action == "wait"
-    assert "may hold existing state" in step_of("a", disks).why
+    assert "may hold existing state" in step_of("a", disks).reason
 
 
 def test_a_server_that_the_cluster_does_not_know_joins_it() -> None:
@@ -79,16 +79,16 @@ def test_servers_of_two_clusters_are_named() -> None:
     other = BootstrapStatus(MEMBER, "y", MEMBERS, NAMES)
     step = step_of("a", {"a": BLANK, "b": STATE, "c": other})
     assert step.action == "wait"
-    assert "b to x" in step.why
-    assert "c to y" in step.why
+    assert "b to x" in step.reason
+    assert "c to y" in step.reason
     assert step_of("a", {"a": NEW, "b": other, "c": NEW}).action == "wait"
 
 
-def test_founders_must_agree_on_who_they_are() -> None:
-    two = BootstrapStatus(EMPTY, founders=("a", "b"))
+def test_initial_servers_must_agree_on_who_they_are() -> None:
+    two = BootstrapStatus(EMPTY, initial_servers=("a", "b"))
     step = step_of("a", {"a": BLANK, "b": BLANK, "c": two})
     assert step.action == "wait"
-    assert "different initial servers (a, b)" in step.why
+    assert "different initial servers (a, b)" in step.reason
 
 
 def test_a_cluster_of_the_released_version_has_no_id_and_is_rejoined_all_the_same() -> None:

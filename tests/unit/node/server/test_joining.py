@@ -32,8 +32,8 @@ async def test_a_vote_in_an_old_membership_does_not_count(monkeypatch: pytest.Mo
         return answers.pop(0), []
 
     monkeypatch.setattr(joining, "query_members", query_members)
-    monkeypatch.setattr(joining, "PAUSE_S", 0.0)
+    monkeypatch.setattr(joining, "RETRY_INTERVAL_S", 0.0)
     replica: Any = SimpleNamespace(membership=Filling())
     connections: Any = None
-    await joining.wait_vote(node, (), replica, connections)
+    await joining.wait_until_voter(node, (), replica, connections)
     assert not answers

@@ -195,7 +195,7 @@ async def test_servers_that_are_down_are_named_soon(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(leader_route, "NO_QUORUM_WAIT_S", 0.05)
     down: set[str] = {"s3"}
     route = Route(None, b"")
-    route.route = LeaderRoute(cast(Any, route.replica), cast(Any, route.peers), silent=lambda for_s: down)
+    route.route = LeaderRoute(cast(Any, route.replica), cast(Any, route.peers), unreachable=lambda for_s: down)
     assert route.route.lost_quorum() == ""
 
     def not_started() -> tuple[Member, ...]:

@@ -42,11 +42,11 @@ async def test_calls_of_all_servers_are_read_once_and_the_agents_learn_at_once()
     assert reply == TapReply((), {"s1": 0, "s2": 0})
     async with asyncio.timeout(PATIENCE_S):
         assert (await waiting).taps == (API,)
-    await other.calls({"calls": to_msgpack((call("/2"), call("/x", "db")))})
-    await asked.calls({"calls": to_msgpack((call("/1"),))})
+    await other.record_calls({"calls": to_msgpack((call("/2"), call("/x", "db")))})
+    await asked.record_calls({"calls": to_msgpack((call("/1"),))})
     reply = await asked.tap(params(TapRequest(API, reply.after)))
     assert [each.path for each in reply.calls] == ["/1", "/2"]
-    await other.calls({"calls": to_msgpack((call("/3"),))})
+    await other.record_calls({"calls": to_msgpack((call("/3"),))})
     reply = await asked.tap(params(TapRequest(API, reply.after)))
     assert [each.path for each in reply.calls] == ["/3"]
     await other.close()
@@ -57,12 +57,12 @@ async def test_a_tap_ends_when_nobody_asks_and_there_are_not_too_many(monkeypatc
     monkeypatch.setattr(mesh_taps, "TAP_TTL_S", 0.01)
     monkeypatch.setattr(mesh_taps, "TAPS_MAX", 1)
     changes: list[int] = []
-    taps = mesh_taps.Taps(lambda: changes.append(len(taps.wanted())))
+    taps = mesh_taps.Taps(lambda: changes.append(len(taps.active())))
     taps.read(API, 0)
     with pytest.raises(Busy):
         taps.read(Tap("2", "api"), 0)
     async with asyncio.timeout(PATIENCE_S):
-        while taps.wanted():  # noqa: ASYNC110 - the timer under test
+        while taps.active():  # noqa: ASYNC110 - the timer under test
             await asyncio.sleep(0.005)
     assert changes == [1, 0]
     taps.close()
@@ -71,7 +71,7 @@ async def test_a_tap_ends_when_nobody_asks_and_there_are_not_too_many(monkeypatc
 async def test_only_the_last_calls_are_kept_for_a_slow_reader(monkeypatch: pytest.MonkeyPatch) -> None:
     taps = mesh_taps.Taps(lambda: None)
     taps.read(API, 0)
-    taps.take([call(f"/{number}") for number in range(mesh_taps.CALLS_MAX + 10)])
+    taps.record([call(f"/{number}") for number in range(mesh_taps.CALLS_MAX + 10)])
     calls, last = taps.read(API, 0)
     assert (len(calls), calls[-1].path) == (mesh_taps.CALLS_MAX, f"/{mesh_taps.CALLS_MAX + 9}")
     assert taps.read(API, last) == ((), last)

@@ -32,7 +32,7 @@ async def test_a_waiting_report_is_answered_as_soon_as_somebody_looks() -> None:
     assert found["Silent"] == ["b"]
     async with asyncio.timeout(PATIENCE_S):
         wanted = await waiting
-    assert wanted.every_s == mesh_traffic.LOOKED_AT_S
+    assert wanted.every_s == mesh_traffic.WATCHED_INTERVAL_S
     await mesh.close()
 
 
@@ -57,8 +57,8 @@ async def test_the_newest_report_of_an_agent_counts_wherever_it_is(monkeypatch: 
     assert found["Pairs"][0]["Calls"] == 14
     assert [each["Node"] for each in found["Sidecars"]] == ["moved", "stays"]
     assert found["Silent"] == []
-    monkeypatch.setattr(mesh_traffic, "SILENT_S", 0.0)
-    monkeypatch.setattr(mesh_traffic, "FRESH_S", 0.0)
+    monkeypatch.setattr(mesh_traffic, "STALE_AFTER_S", 0.0)
+    monkeypatch.setattr(mesh_traffic, "CACHE_TTL_S", 0.0)
     later = MeshTraffic("s1", ask, lambda: (("s2", "y"),), lambda: ("moved", "stays"))
     found = await later.traffic({})
     assert (found["Sidecars"], found["Silent"]) == ([], ["moved", "stays"])

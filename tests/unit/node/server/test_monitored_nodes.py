@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from node.server import monitored_nodes as module
-from node.server.monitored_nodes import Roster
+from node.server.monitored_nodes import MonitoredNodes
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node
 from raftstate.state import commands as c
 from tests.support.state_log import Log
@@ -17,10 +17,10 @@ def alive(node: str, status: str = PASSING) -> c.RegisterCheck:
 
 def test_it_follows_the_catalog_and_rests_while_that_rests(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAUSE_FACTOR", 0)
-    log, roster, now = Log(), Roster(), 0.0
+    log, roster, now = Log(), MonitoredNodes(), 0.0
 
     def look() -> tuple[bool, set[str], set[str]]:
-        return roster.refresh(log.machine.store, now), roster.living, roster.critical
+        return roster.refresh(log.machine.store, now), roster.alive, roster.critical
 
     assert look() == (True, set(), set())
     for name in ("n1", "n2", "external"):
@@ -35,27 +35,27 @@ def test_it_follows_the_catalog_and_rests_while_that_rests(monkeypatch: pytest.M
     assert look() == (True, {"n2"}, {"n1"})
     log.do(c.DeregisterNode("n1"))
     assert look() == (True, {"n2"}, set())
-    roster.forget()
+    roster.invalidate()
     assert look() == (True, {"n2"}, set())
 
 
 def test_while_all_changes_all_the_time_it_reads_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAUSE_FACTOR", 1e9)
-    log, roster = Log(), Roster()
+    log, roster = Log(), MonitoredNodes()
     log.do(c.RegisterNode(Node("n1", "10.0.0.1")))
     assert roster.refresh(log.machine.store, 0.0)
     log.do(alive("n1"))
     assert not roster.refresh(log.machine.store, 0.5)
     assert roster.refresh(log.machine.store, module.PAUSE_S_MAX)
-    assert roster.living == {"n1"}
+    assert roster.alive == {"n1"}
 
 
 def test_a_state_that_was_replaced_is_read_anew(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAUSE_FACTOR", 0)
-    one, other, roster = Log(), Log(), Roster()
+    one, other, roster = Log(), Log(), MonitoredNodes()
     for log, name in ((one, "a"), (other, "b")):
         log.do(c.RegisterNode(Node(name, "10.0.0.1")))
         log.do(alive(name))
     assert roster.refresh(one.machine.store, 0.0)
     assert roster.refresh(other.machine.store, 0.0)
-    assert roster.living == {"b"}
+    assert roster.alive == {"b"}

@@ -81,10 +81,10 @@ async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_pa
     servers.ca()
     behind = LaggingNodes(quiet_s=5.0)
     behind.report("s", ["web"], now=100.0)
-    await servers.proceed(behind, ["s"], now=101.0)
+    await servers.advance_rotation(behind, ["s"], now=101.0)
     assert await servers.status(AskNodeCa()) == {"Step": "trust", "WaitsFor": ["web"], "OldTrustedUntil": ""}
     behind.report("s", [], now=102.0)
-    await servers.proceed(behind, ["s"], now=108.0)
+    await servers.advance_rotation(behind, ["s"], now=108.0)
     status = await servers.status(AskNodeCa())
     assert (status["Step"], status["WaitsFor"]) == ("retire", [])
     kept = datetime.datetime.fromisoformat(status["OldTrustedUntil"]) - datetime.datetime.now(datetime.UTC)

@@ -74,13 +74,13 @@ def test_the_last_step_is_durable_and_stays() -> None:
         assert marker.begin() == DATA / "raft.damaged-1"
         disk.crash_after(steps)
         try:
-            marker.left()
+            marker.mark_removed()
         except SimCrash:
             disk.crash()
             found = marker.resume()
             assert found is not None
             assert found.stage in (LEAVE, JOIN)
-            marker.left()
+            marker.mark_removed()
         disk.crash()
         assert marker.resume() == Marker(JOIN, "raft.damaged-1")
         # Damaged once more, later: what was kept the first time is not overwritten.
