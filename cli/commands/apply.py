@@ -10,9 +10,10 @@ from cli.client import API_FLAGS, QUERY_FLAGS, Api
 from cli.commands.apply_entry_jwt import plan_with_entry_jwts
 from cli.commands.apply_formats import SUFFIXES, EmptyFile, read_documents, write_document
 from cli.commands.apply_plan import Change, body, joined, lines_of, parts_of, summary
-from cli.commands.apply_rows import DesiredState, IsStored, Row, document_of, rows_of
+from cli.commands.apply_rows import KEY, POLICY, ROLE, DesiredState, IsStored, Row, document_of, rows_of
 from cli.commands.apply_secrets import changed_secrets
 from cli.commands.apply_state import EXPORTED, StoredRows, current_rows, export_rows
+from cli.commands.entry_warnings import print_warnings
 from cli.commands.files import HCL, files_of, named
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
@@ -50,6 +51,7 @@ def apply(args: Args) -> int:
     _reject_conflicts(changes, existing)
     if not args.on("json"):
         show(changes)
+    _warn(api, wanted, changes)
     if changes and args.on("dry-run"):
         _check(api, changes)
     elif changes:
@@ -118,6 +120,16 @@ def _check(api: Api, changes: list[Change]) -> None:
         else:
             raise _with_hint(error) from None
         note(f"Warning: the agent did not validate the changes, because {reason}. Applying them may still fail")
+
+
+def _warn(api: Api, wanted: DesiredState, changes: list[Change]) -> None:
+    """Print the warnings about the files. If the agent cannot check all of their rows, it checks the changed ones."""
+    changed = {(change.row.kind, change.row.name) for change in changes}
+    unchanged = [Change(row, row) for row in wanted.rows if (row.kind, row.name) not in changed]
+    for candidates in ([*changes, *unchanged], changes if unchanged else []):
+        checked = [change for change in candidates if change.row.kind not in (KEY, POLICY, ROLE)]
+        if not checked or print_warnings(api, body(checked)):
+            return
 
 
 def show(changes: list[Change]) -> None:

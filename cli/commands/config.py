@@ -8,6 +8,7 @@ from typing import Any
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.check_and_set import cas_flags, cas_params, require_done
 from cli.commands.config_chain import lines_of
+from cli.commands.entry_warnings import print_warnings
 from cli.commands.files import read_object
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
@@ -44,9 +45,11 @@ def write(args: Args) -> None:
     """Write the entry in FILE (HCL or JSON; - for stdin). An entry that conflicts with another is rejected."""
     entry = read_object(args.words[0], "one entry: an object with Kind and Name")
     kind, name = _field(entry, "kind"), _field(entry, "name")
-    done = Api.of(args).put("/v1/config", json.dumps(entry).encode(), cas_params(args)).json()
+    api = Api.of(args)
+    done = api.put("/v1/config", json.dumps(entry).encode(), cas_params(args)).json()
     require_done(args, done, f"{kind}/{name}", "written")
     say(f"Config entry written: {kind}/{name}")
+    print_warnings(api, [{"ConfigEntry": entry}])
 
 
 @commands.add("config read", _KIND, _NAME, *READ_FLAGS, example="-kind service-router -name web")

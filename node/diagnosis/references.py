@@ -8,10 +8,7 @@ from typing import Any
 from node.diagnosis.objects import SERVICE, object_id
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.references import references_of_entry
-from raftstate.model.similar import most_similar
-
-CANDIDATES_MAX = 2000
-"""The maximum number of names to compare with a misspelled one."""
+from raftstate.model.similar import nearest
 
 
 def services_of(kind: str, entry: Mapping[str, Any]) -> list[str]:
@@ -39,8 +36,7 @@ def _without_unweighted(value: Any) -> Any:
 
 def suggestion(name: str, known: Iterable[str]) -> str:
     """Return the start of a remedy that suggests the nearest known name; empty if none is near."""
-    others = sorted(item for item in known if item != name and abs(len(item) - len(name)) <= 3)
-    near = most_similar(name, others[:CANDIDATES_MAX])
+    near = nearest(name, known)
     return f"did you mean {near}? Otherwise, " if near else ""
 
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.kinds.http_route import ANY_PATH, HttpRouteEntry, RouteMatch
+from raftstate.chain.kinds.http_route import ANY_PATH, HttpRouteEntry, RouteMatch, regex_over_longer_prefix
 
 DIFFERENCES_MAX = 20
 Routes = dict[str, HttpRouteEntry]
@@ -56,17 +56,14 @@ def _fallthroughs(routes: Routes) -> Iterator[str]:
 
 
 def _precedence(routes: Routes) -> Iterator[str]:
-    """Consul prefers the longer of two path matches. Here, a regular expression always wins over a prefix."""
-
-    def values(route: HttpRouteEntry, kind: str) -> list[str]:
-        return [match.paths.value for match in _matches(route) if match.paths.match == kind]
-
+    """Yield the pairs of routes in which a regex wins here, and a longer prefix in Consul."""
     for name, route in routes.items():
-        regex = min(values(route, "regex"), key=len, default="")
-        for other_name, other in routes.items() if regex else ():
-            prefix = max(values(other, "prefix"), key=len, default="")
+        has_regex = any(match.paths.match == "regex" for match in _matches(route))
+        for other_name, other in routes.items() if has_regex else ():
             same_hosts = not (route.hostnames or other.hostnames) or set(route.hostnames) & set(other.hostnames)
-            if other is not route and len(regex) < len(prefix) and same_hosts and _share_a_listener(route, other):
+            competes = other is not route and same_hosts and _share_a_listener(route, other)
+            if competes and (overriding := regex_over_longer_prefix(route, other)):
+                regex, prefix = overriding
                 yield (
                     f"requests that match both the regex {regex[:80]!r} of http-route {name} and the prefix "
                     f"{prefix[:80]!r} of http-route {other_name} take the regex; Consul would choose the longer one"

@@ -27,7 +27,7 @@ _NO_FILTERS = Route(Match(), "")
 def compiled_rule(rule: Rule) -> GatewayRule:
     """Compile a rule for a listener that has no JWT requirement of its own."""
     return GatewayRule(
-        tuple(map(_match, rule.matches)) or _ALL_REQUESTS,
+        tuple(map(compiled_match, rule.matches)) or _ALL_REQUESTS,
         _with_optional_filters(_action(rule), rule),
         _backends(rule),
         filters=_route_filters(rule.filters, rule.response_filters),
@@ -52,7 +52,8 @@ def ingress_route(service: IngressService) -> GatewayRoute:
     return GatewayRoute(hosts, (GatewayRule(_ALL_REQUESTS, _NO_FILTERS, (backend,)),))
 
 
-def _match(match: RouteMatch) -> Match:
+def compiled_match(match: RouteMatch) -> Match:
+    """Compile one of a rule's ``Matches``."""
     path = match.paths
     return Match(
         path_exact=path.value if path.match == "exact" else "",

@@ -4,9 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+CANDIDATES_MAX = 2000
+"""The maximum number of names to compare with a misspelled one."""
+
 
 def most_similar(word: str, known: Iterable[str]) -> str:
     """Return the known name closest to ``word``, or an empty string if none is close."""
     import difflib  # half a megabyte, which most processes never need
 
     return next(iter(difflib.get_close_matches(word, list(known), 1)), "")
+
+
+def nearest(name: str, known: Iterable[str]) -> str:
+    """Like `most_similar`, for large sets: only other names of a similar length are compared."""
+    others = sorted(item for item in known if item != name and abs(len(item) - len(name)) <= 3)
+    return most_similar(name, others[:CANDIDATES_MAX])

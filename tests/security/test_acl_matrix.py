@@ -208,6 +208,7 @@ HELD = {"GET /v1/agent/monitor", "POST /v1/agent/connect/proxy/{id}/stream"}
 ELSEWHERE = {
     "GET /v1/health/ingress/{service}", "PUT /v1/txn", "GET /v1/query/{id}/execute", "GET /v1/mesh/traffic",
     "GET /v1/mesh/status", "PUT /v1/mesh/simulate",
+    "PUT /v1/batch/warnings",  # in test_entry_warnings
 }  # fmt: skip
 """Refused or shown part by part: tried in test_acl_api, test_gateways, test_prepared_queries and test_mesh."""
 

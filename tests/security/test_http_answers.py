@@ -79,6 +79,7 @@ WRITES: list[tuple[str, str, Any]] = [
         {"Check": {"Verb": "get", "Check": {"Node": "ext", "CheckID": "c"}}}]),
     ("PUT", "/v1/batch", [{"KV": {"Key": "b", "Value": "dg=="}}, {"Verb": "delete", "KV": {"Key": "b"}}]),
     ("PUT", "/v1/batch/check", [{"KV": {"Key": "b", "Value": "dg=="}}]),
+    ("PUT", "/v1/batch/warnings", [{"ConfigEntry": {"Kind": "tcp-route", "Name": "db"}}]),
     ("PUT", "/v1/batch/secrets", [{"KV": {"Key": "b", "Value": "dg=="}}]),
     ("PUT", "/v1/mesh/simulate", {"Intentions": [{"SourceName": "a", "DestinationName": "b", "Action": "deny"}]}),
     ("PUT", "/v1/event/fire/deploy?node=.*", b"payload"),

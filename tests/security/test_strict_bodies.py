@@ -169,7 +169,7 @@ BODIES: dict[str, list[Any]] = {
 SAME_TYPES = {
     "POST PUT /v1/agent/connect/authorize", "PUT /v1/acl/policy/{id}", "PUT /v1/acl/role/{id}",
     "PUT /v1/acl/token/{id}", "PUT /v1/acl/token/{id}/clone", "PUT /v1/acl/auth-method/{name}",
-    "PUT /v1/acl/binding-rule/{id}", "PUT /v1/batch/check", "PUT /v1/batch/secrets",
+    "PUT /v1/acl/binding-rule/{id}", "PUT /v1/batch/check", "PUT /v1/batch/secrets", "PUT /v1/batch/warnings",
 }  # fmt: skip
 """Endpoints that read their bodies by the types of others above."""
 ELSEWHERE = {

@@ -12,7 +12,7 @@ from aiohttp import web
 
 from node.acl_tokens import caller_token
 from node.certificate_keys import changed_secrets, with_sealed_keys
-from node.http.context import COMMAND, Context, Routes
+from node.http.context import COMMAND, FILTER, Context, Routes
 from node.http.endpoints.acl.families import DISABLED, policy_names
 from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, policy_from_body, role_from_body
 from node.http.endpoints.config import checked_entry
@@ -22,11 +22,13 @@ from node.http.entry_limits import require_within_limits
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import new_id, uuid_of
 from node.http.protocols import require_http
+from node.http.redaction import without_private_keys
 from node.http.respond import json_response
 from node.http.write_permissions import permit_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
 from raftstate.chain.parts import input_problems_of
+from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
@@ -90,6 +92,20 @@ async def secrets(ctx: Context, request: web.Request) -> web.StreamResponse:
     """For each change of a batch, list the secret fields that differ from the stored ones. Nothing is written."""
     command = await _permitted(ctx, request)
     return json_response([await changed_secrets(ctx.backend, change.command) for change in command.changes])
+
+
+@routes.add("PUT", "/v1/batch/warnings", access=FILTER, body=tuple[ChangeBody, ...], response=list[str])
+async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """List a batch's dangling references and the rules in it that can never match. Nothing is written."""
+    from node.http.entry_warnings import warnings_of  # imported late: most agents never need it
+
+    body = await body_as(ctx, request, tuple[ChangeBody, ...])
+    built = _Changes(ctx, request)
+    of_input: list[str] = []
+    with WarningsTo(of_input.append):
+        changes = [built.change(number, item) for number, item in enumerate(body) if not (item.policy or item.role)]
+    found = await warnings_of(ctx, (change.command for change in changes))
+    return json_response([without_private_keys(text) for text in dict.fromkeys((*of_input, *found))])
 
 
 async def _permitted(ctx: Context, request: web.Request) -> c.Batch:

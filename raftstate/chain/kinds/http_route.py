@@ -309,15 +309,27 @@ class HttpRouteEntry(StatusEntry, frozen=True):
             yield from hostname(name, f"Hostnames[{number}]")
 
     def input_problems(self) -> Problems:
-        paths = [match.paths for rule in self.rules for match in rule.matches]
-        regex = min((path.value for path in paths if path.match == "regex"), key=len, default="")
-        prefix = max((path.value for path in paths if path.match == "prefix"), key=len, default="")
-        if regex and len(regex) < len(prefix):
+        if overriding := regex_over_longer_prefix(self, self):
+            regex, prefix = overriding
             warn(
                 f"requests that match both the regex {regex[:80]!r} and the prefix {prefix[:80]!r} take the regex's "
                 "rule; Consul would choose the longer one"
             )
         return iter(())
+
+
+def regex_over_longer_prefix(first: HttpRouteEntry, second: HttpRouteEntry) -> tuple[str, str] | None:
+    """Return a path regex of ``first`` and a longer path prefix of ``second``, if they have such a pair.
+
+    Consul prefers the longer of two path matches. Here, a regular expression always wins over a prefix.
+    """
+    regex = min(_path_values(first, "regex"), key=len, default="")
+    prefix = max(_path_values(second, "prefix"), key=len, default="")
+    return (regex, prefix) if regex and len(regex) < len(prefix) else None
+
+
+def _path_values(route: HttpRouteEntry, kind: str) -> list[str]:
+    return [match.paths.value for rule in route.rules for match in rule.matches if match.paths.match == kind]
 
 
 HTTP_ROUTE = Kind(

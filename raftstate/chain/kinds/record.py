@@ -44,6 +44,8 @@ class Kind:
     """The paths of the fields that name destination services, such as ``Routes.Destination.Service``; ``*`` matches
     every key.
     """
+    declares_service: bool = False
+    """Whether an entry defines the service that it is named after, so that references to it are not dangling."""
     needs_http: str = ""
     """Why the service with the entry's name must use HTTP; empty if it need not."""
     only_name: str = ""
@@ -59,17 +61,23 @@ class Kind:
 
     def references(self, entry: Entry) -> Iterator[str]:
         """Yield the services that an entry routes to."""
+        return (name for _, name in self.located_references(entry))
+
+    def located_references(self, entry: Entry) -> Iterator[tuple[str, str]]:
+        """Yield the services that an entry routes to, each after the path of its field."""
         for path in self.destination_fields:
-            yield from _named(entry, *path.split("."))
+            yield from _named(entry, "", *path.split("."))
 
 
-def _named(value: Any, *path: str) -> Iterator[str]:
+def _named(value: Any, at: str, *path: str) -> Iterator[tuple[str, str]]:
     """Yield the service names at a path of an entry, which need not be valid. The wildcard ``*`` is skipped."""
     if isinstance(value, list | tuple):
-        for item in value:
-            yield from _named(item, *path)
+        for position, item in enumerate(value):
+            yield from _named(item, f"{at}[{position}]", *path)
+    elif path and path[0] == "*" and isinstance(value, Mapping):
+        for key, item in value.items():
+            yield from _named(item, f"{at}[{key!r}]", *path[1:])
     elif path and isinstance(value, Mapping):
-        for item in value.values() if path[0] == "*" else (value.get(path[0]),):
-            yield from _named(item, *path[1:])
+        yield from _named(value.get(path[0]), f"{at}.{path[0]}" if at else path[0], *path[1:])
     elif not path and isinstance(value, str) and value not in ("", "*"):
-        yield value
+        yield at, value

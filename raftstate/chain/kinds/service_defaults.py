@@ -149,6 +149,7 @@ SERVICE_DEFAULTS = Kind(
     DefaultsEntry,
     read="service",
     write="service",
+    declares_service=True,
     refused_names={"*": "must name one service; for all services, use proxy-defaults 'global'"},
     accepts_mode=True,
     always_shown=("TransparentProxy", "MeshGateway", "Expose"),

@@ -178,6 +178,7 @@ SERVICE_RESOLVER = Kind(
     ResolverEntry,
     read="service",
     write="service",
+    declares_service=True,
     destination_fields=("Redirect.Service", "Failover.*.Service", "Failover.*.Targets.Service"),
     page=Page(
         label="Service resolver",

@@ -78,6 +78,7 @@ SERVICE_ROUTER = Kind(
     RouterEntry,
     read="service",
     write="service",
+    declares_service=True,
     destination_fields=("Routes.Destination.Service",),
     page=Page(
         label="Service router",

@@ -42,6 +42,7 @@ SERVICE_SPLITTER = Kind(
     SplitterEntry,
     read="service",
     write="service",
+    declares_service=True,
     destination_fields=("Splits.Service",),
     needs_http="only HTTP requests can be split",
     page=Page(

@@ -1,0 +1,26 @@
+"""Prints the agent's warnings about written entries and intentions, such as dangling references."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+from cli.client import Api
+from cli.errors import CliError
+from raftstate.model.input_warnings import warn
+
+WAIT_S = 3.0
+
+
+def print_warnings(api: Api, changes: list[dict[str, Any]]) -> bool:
+    """Print the warnings about changes in the format of ``/v1/batch``. Returns whether the agent checked them.
+
+    A failure is not an error: warnings never change a command's outcome, and older agents have none.
+    """
+    try:
+        warnings = replace(api, wait_s=min(api.wait_s, WAIT_S)).put("/v1/batch/warnings", changes).json()
+    except CliError:
+        return False
+    for text in warnings if isinstance(warnings, list) else ():
+        warn(str(text))
+    return True

@@ -1,0 +1,42 @@
+"""Collects the state that `raftstate.chain.lint` needs, limited to what the request's token may read."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from node.access.commands import config_need
+from node.http.context import Context
+from raftstate.acl import READ
+from raftstate.chain import INTENTIONS
+from raftstate.chain.lint import ClusterView, warnings_about
+from raftstate.state import commands as c
+
+
+async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
+    """Return the warnings about commands that may or may not have been applied yet."""
+    entries: dict[tuple[str, str], Any] = {}
+    intentions = []
+    for command in commands:
+        match command:
+            case c.SetConfigEntry():
+                entries[command.kind, command.name] = command.entry
+            case c.DeleteConfigEntry():
+                entries[command.kind, command.name] = None
+            case c.SetEntryJwt() if command.jwt is not None:
+                entries[INTENTIONS, command.service] = {"JWT": msgspec.to_builtins(command.jwt)}
+            case c.UpsertIntention():
+                intentions.append(command.intention)
+    stored = (await ctx.backend.query("config.list", {})).value
+    services = (await ctx.backend.query("catalog.services", {})).value
+    view = ClusterView({(row["Kind"], row["Name"]): row for row in stored}, set(services), partial(_may_read, ctx))
+    return await asyncio.to_thread(warnings_about, view, entries, intentions)
+
+
+def _may_read(ctx: Context, kind: str, name: str) -> bool:
+    need = config_need(kind, name, READ)
+    return need is None or ctx.may_read(need.resource, need.name)

@@ -1,0 +1,189 @@
+"""Gateway routes that get no traffic: their parent or hostname is not served, or another rule takes precedence."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cached_property
+from itertools import chain, islice
+
+from raftstate.chain.form import Problems
+from raftstate.chain.gateway_routes import ROUTES, covers, hosts_of
+from raftstate.chain.gateway_rules import compiled_match
+from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
+from raftstate.chain.kinds.http_route import HTTP_ROUTE, Parent, RouteMatch
+from raftstate.chain.kinds.tcp_route import TCP_ROUTE
+from raftstate.chain.lint.dangling import missing_entry
+from raftstate.chain.lint.matches import contradiction, includes, with_lower_case_headers
+from raftstate.chain.lint.rules import EARLIER_MAX
+from raftstate.chain.lint.view import ClusterView, EntryChanges, did_you_mean
+from raftstate.chain.references import EntryKey
+from raftstate.model.plan import Match, precedence
+
+Scope = frozenset[tuple[str, str, str]]
+"""Where a route is served: (gateway, listener, hostname)."""
+AFFECTED_MAX = 1000
+"""The number of stored routes that are checked again after a write."""
+_ROUTE_KINDS = frozenset(kind.name for kind in ROUTES.values())
+
+
+@dataclass(frozen=True)
+class _RankedMatch:
+    route: str
+    at: str
+    match: Match
+    rank: tuple[int | str, ...]
+    """The gateway uses the match with the lowest rank."""
+
+
+class GatewayRoutes:
+    """Finds the problems of the ``http-route`` and ``tcp-route`` entries in a view."""
+
+    def __init__(self, view: ClusterView) -> None:
+        self._view = view
+        self._scopes: dict[EntryKey, Scope] = {}
+        self._matches: dict[str, list[_RankedMatch]] = {}
+
+    def problems(self, key: EntryKey) -> Problems:
+        """Yield the problems of a route; none for other kinds."""
+        if key[0] not in _ROUTE_KINDS:
+            return
+        parents = self._view.form(key).parents
+        if not parents:
+            yield "Parents", "is empty, so no gateway serves this route"
+        for number, parent in enumerate(parents):
+            yield from self._parent_problems(key[0], parent, f"Parents[{number}]")
+        if key[0] == HTTP_ROUTE.name:
+            yield from self._unserved_hostnames(key)
+            yield from self._unreachable_matches(key)
+        elif earlier := [name for _, name in self._rivals(key) if name < key[1]]:
+            text = f"{TCP_ROUTE.name} {earlier[0]!r} uses the same listener, and the first route by name wins"
+            yield "Parents", f"gets no connections: {text}"
+
+    def affected_by(self, changes: EntryChanges) -> list[EntryKey]:
+        """Return the other routes that share a hostname with a changed route, or whose gateway changes."""
+        gateways = {name for kind, name in changes if kind == API_GATEWAY.name}
+        found = {key for key in self._routes if gateways and any(p.name in gateways for p in self._parents(key))}
+        for place in {place for key in self._routes if key in changes for place in self._scope(key)}:
+            found.update(self._by_place[place])
+        return sorted(found - changes.keys())[:AFFECTED_MAX]
+
+    def _parent_problems(self, kind: str, parent: Parent, at: str) -> Problems:
+        gateway = API_GATEWAY.name, parent.name
+        if gateway not in self._view.entries:
+            yield from missing_entry(self._view, at, gateway)
+            return
+        listeners: tuple[Listener, ...] = self._view.form(gateway).listeners
+        selected = [item for item in listeners if parent.selects(item.name, item.port)]
+        named, names = f"{API_GATEWAY.name} {parent.name!r}", [item.name for item in listeners]
+        if parent.section_name and parent.section_name not in names:
+            known = f"; it has {', '.join(map(repr, names[:8]))}" if names else ""
+            advice = did_you_mean(parent.section_name, names) or known
+            yield f"{at}.SectionName", f"{named} has no listener {parent.section_name!r}{advice}"
+        elif not selected:
+            which = f" {parent.section_name!r}" if parent.section_name else ""
+            yield at, f"{named} has no listener{which}" + (f" on port {parent.port}" if parent.port else "")
+        elif not self._listeners(kind, parent):
+            protocol = selected[0].protocol
+            text = f"listener {selected[0].name!r} of {named} has Protocol {protocol}"
+            yield at, f"{text}, so it accepts only {ROUTES[protocol].name} entries"
+
+    def _unserved_hostnames(self, key: EntryKey) -> Problems:
+        attached = [(parent.name, self._listeners(key[0], parent)) for parent in self._parents(key)]
+        if not attached or not all(listeners for _, listeners in attached):
+            return  # a parent is missing or hidden, and may be the one that serves them
+        pairs = [(gateway, listener) for gateway, listeners in attached for listener in listeners]
+        for number, host in enumerate(self._view.form(key).hostnames):
+            if any(self._hosts_at(gateway, listener, (host,)) for gateway, listener in pairs):
+                continue
+            if any(hosts_of(listener.hostname, (host,)) for _, listener in pairs):
+                text = f"requests for {host!r} go to a listener with a more specific Hostname: attach the route to it"
+            else:
+                served = sorted({listener.hostname for _, listener in pairs})
+                advice = did_you_mean(host, served) or f"; they serve {', '.join(served[:8])}"
+                text = f"none of the route's listeners serves {host!r}{advice}"
+            yield f"Hostnames[{number}]", f"can never match: {text}"
+
+    def _unreachable_matches(self, key: EntryKey) -> Problems:
+        by_path: dict[tuple[str, str], list[_RankedMatch]] = {}
+        rivals = chain.from_iterable(self._ranked(name) for _, name in (key, *self._rivals(key)))
+        for item in sorted(rivals, key=lambda item: item.rank):
+            by_path.setdefault((item.match.path_exact, item.match.path_prefix), []).append(item)
+        regexes = by_path.get(("", ""), [])
+        for own in self._ranked(key[1]):
+            if reason := contradiction(own.match):
+                yield own.at, f"can never match: {reason}"
+                continue
+            # A more specific path has precedence, so only the same path or a regex can take all its requests.
+            same_path = by_path[own.match.path_exact, own.match.path_prefix]
+            for other in islice(chain(same_path, regexes), EARLIER_MAX):
+                if other.rank < own.rank and includes(other.match, own.match):
+                    named = other.at if other.route == own.route else f"{other.at} of {key[0]} {other.route!r}"
+                    yield own.at, f"can never match: {named} takes precedence and matches all of its requests"
+                    break
+
+    def _ranked(self, route: str) -> list[_RankedMatch]:
+        if route not in self._matches:
+            found = self._matches[route] = []
+            for number, rule in enumerate(self._view.form((HTTP_ROUTE.name, route)).rules):
+                for position, written in enumerate(rule.matches or (RouteMatch(),)):
+                    at = f"Rules[{number}]" + (f".Matches[{position}]" if rule.matches[1:] else "")
+                    match = with_lower_case_headers(compiled_match(written))
+                    found.append(_RankedMatch(route, at, match, (*precedence(match), route, len(found))))
+        return self._matches[route]
+
+    def _rivals(self, key: EntryKey) -> list[EntryKey]:
+        """Return the other routes that are served wherever this one is."""
+        scope = self._scope(key)
+        sharing = self._by_place[min(scope)] if scope else ()
+        return [other for other in sharing if other != key and scope <= self._scope(other)]
+
+    @cached_property
+    def _routes(self) -> list[EntryKey]:
+        return sorted(key for key in self._view.entries if key[0] in _ROUTE_KINDS)
+
+    @cached_property
+    def _by_place(self) -> dict[tuple[str, str, str], list[EntryKey]]:
+        found: dict[tuple[str, str, str], list[EntryKey]] = {}
+        for key in self._routes:
+            for place in self._scope(key):
+                found.setdefault(place, []).append(key)
+        return found
+
+    def _scope(self, key: EntryKey) -> Scope:
+        if key not in self._scopes:
+            self._scopes[key] = frozenset(self._places(key))
+        return self._scopes[key]
+
+    def _places(self, key: EntryKey) -> Iterator[tuple[str, str, str]]:
+        route = self._view.form(key)
+        if key[0] == TCP_ROUTE.name and not route.services:
+            return
+        hostnames = route.hostnames if key[0] == HTTP_ROUTE.name else ()
+        for parent in route.parents:
+            if (API_GATEWAY.name, parent.name) not in self._view.entries:
+                selector = f"{key[0]}/{parent.section_name}:{parent.port}"  # stands for the unknown listeners
+                yield from ((parent.name, selector, host.lower()) for host in hostnames or ("*",))
+            for listener in self._listeners(key[0], parent):
+                yield from ((parent.name, listener.name, h.lower()) for h in hosts_of(listener.hostname, hostnames))
+
+    def _parents(self, key: EntryKey) -> tuple[Parent, ...]:
+        parents: tuple[Parent, ...] = self._view.form(key).parents
+        return parents
+
+    def _listeners(self, kind: str, parent: Parent) -> list[Listener]:
+        """Return the listeners that a parent reference selects, and that accept this kind of route."""
+        gateway = API_GATEWAY.name, parent.name
+        listeners = self._view.form(gateway).listeners if gateway in self._view.entries else ()
+        return [one for one in listeners if parent.selects(one.name, one.port) and ROUTES[one.protocol].name == kind]
+
+    def _hosts_at(self, gateway: str, listener: Listener, hostnames: tuple[str, ...]) -> list[str]:
+        """Return the hostnames that reach a listener, and not a more specific one on its port."""
+        narrower = [
+            other.host_pattern
+            for other in self._view.form((API_GATEWAY.name, gateway)).listeners
+            if other.port == listener.port and other.host_pattern not in ("", listener.host_pattern)
+            if covers(listener.host_pattern or "*", other.host_pattern)
+        ]
+        hosts = hosts_of(listener.hostname, hostnames)
+        return [host for host in hosts if not any(covers(pattern, host) for pattern in narrower)]

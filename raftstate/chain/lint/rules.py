@@ -1,0 +1,65 @@
+"""Unreachable rules in lists where the first match wins: a router's routes and an intention's permissions."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+
+from raftstate.chain.form import Problems
+from raftstate.chain.kinds.service_intentions import IntentionsEntry, PermissionPart
+from raftstate.chain.kinds.service_router import RouterEntry
+from raftstate.chain.lint.matches import contradiction, includes, with_lower_case_headers
+from raftstate.chain.lint.view import ClusterView
+from raftstate.chain.references import EntryKey
+from raftstate.model.intention import DENY, HTTPMatch, Permission
+from raftstate.model.plan import Match
+
+EARLIER_MAX = 128
+"""The number of earlier rules that each rule is compared with."""
+
+
+def unreachable_in_entry(view: ClusterView, key: EntryKey) -> Problems:
+    """Yield the routes or permissions of an entry that no request can reach."""
+    form = view.form(key)
+    if isinstance(form, RouterEntry):
+        yield from _unreachable("Routes", [route.http for route in form.routes])
+    elif isinstance(form, IntentionsEntry):
+        for number, source in enumerate(form.sources or ()):
+            for at, text in unreachable_permissions(source.permissions or ()):
+                yield f"Sources[{number}].{at}", text
+
+
+def unreachable_permissions(permissions: Sequence[Permission | PermissionPart]) -> Problems:
+    """Yield the permissions of an intention that no request can reach."""
+    conditions = [permission.http or HTTPMatch() for permission in permissions]
+
+    def is_final(earlier: int, later: int) -> bool:
+        if permissions[earlier].jwt is not None:
+            return False  # the next permission may accept other tokens
+        if permissions[earlier].action == DENY:
+            return True
+        # An allow is narrower than it is written; see `proxy.authz.permission`.
+        misses_connect = not conditions[earlier].methods and "CONNECT" in map(str.upper, conditions[later].methods)
+        misses_absent = permissions[later].action == DENY and any(one.invert for one in conditions[earlier].header)
+        return not (misses_connect or misses_absent)
+
+    matches = [
+        Match(http.path_exact, http.path_prefix, http.path_regex, header=http.header, methods=http.methods)
+        for http in conditions
+    ]
+    return _unreachable("Permissions", matches, is_final)
+
+
+def _unreachable(
+    field: str, written: Sequence[Match], is_final: Callable[[int, int], bool] = lambda earlier, later: True
+) -> Problems:
+    """``is_final``: whether an earlier rule that includes a later one really keeps all requests from it."""
+    matches = [with_lower_case_headers(match) for match in written]
+    for later, match in enumerate(matches):
+        if reason := contradiction(match):
+            yield f"{field}[{later}]", f"can never match: {reason}"
+            continue
+        for earlier in range(min(later, EARLIER_MAX)):
+            if includes(matches[earlier], match) and is_final(earlier, later):
+                reason = f"{field}[{earlier}] comes first and matches all of its requests"
+                yield f"{field}[{later}]", f"can never match: {reason}; reorder them, or remove one"
+                break
