@@ -152,6 +152,33 @@ async def test_the_forms_keep_to_wcag_aa_and_to_a_phones_width(browser: Browser,
     assert not found, "\n\n".join(f"{view}\n{report}" for view, report in found.items())
 
 
+async def log_in(page: Page) -> None:
+    await page.get_by_label("Secret ID").fill(ROOT)
+    await page.get_by_label("Secret ID").press("Enter")
+
+
+async def test_login_reloads_everything_on_the_page(browser: Browser, node: Node) -> None:
+    await ask(node, "PUT", "/v1/agent/service/register", ROOT, json={"Name": "api", "ID": "api-1", "Port": 80})
+    async with await browser.new_context(base_url=node.url) as context:
+        page = await context.new_page()
+        await page.goto("/ui/services/api")
+        await log_in(page)
+        await expect(page.locator("#main")).to_contain_text("api-1")
+        await expect(page.get_by_text("Use another token")).to_be_hidden()
+        await expect(page.locator("#side")).to_contain_text("dc1")
+
+
+async def test_login_for_a_write_keeps_the_form(browser: Browser, node: Node) -> None:
+    async with await browser.new_context(base_url=node.url) as context:
+        page = await context.new_page()
+        await page.goto("/ui/configuration?new=tcp-route")
+        await page.get_by_label("Name", exact=True).fill("db")
+        await page.get_by_label("Name", exact=True).press("Tab")
+        await log_in(page)  # validation needs a token
+        await expect(page.get_by_text("Token in use")).to_be_visible()
+        await expect(page.get_by_label("Name", exact=True)).to_have_value("db")
+
+
 async def test_without_access_control_that_is_said(empty: Node, page: Page) -> None:
     await page.goto("/ui/access")
     await expect(page.get_by_role("heading", name="Access control is off")).to_be_visible()

@@ -24,7 +24,7 @@ export class ApiError extends Error {
   }
 }
 
-/** Events for the page frame: `state` (detail: the connection error, or "") and `access` (see `access`). */
+/** Events for the page frame: `state` (detail: the connection error, or ""), `access` (see `access`) and `token` (the user has changed it). */
 export const events = new EventTarget();
 
 /** ACL status: whether ACLs are enabled, and whether they have filtered any results. */
@@ -111,7 +111,9 @@ async function ask(method, where, { signal, body, quiet, missing }) {
       if (signal?.aborted) throw error;
       throw new ApiError(0, "This node is not responding.");
     }
-    note(response);
+    const outdated = secret !== token.get();
+    if (outdated && method === "GET" && !quiet) continue; // it shows what the previous token may see
+    if (!outdated) note(response);
     if (response.ok || (missing && response.status === 404)) return response;
     const text = (await response.text()).trim() || response.statusText || `Status ${response.status}`;
     if (response.status === 403 && !quiet) {
@@ -119,7 +121,7 @@ async function ask(method, where, { signal, body, quiet, missing }) {
       const lost = secret && text.includes("ACL not found");
       if (lost) token.set("");
       if (lost || (!secret && /permission|token|acl/i.test(text))) {
-        asking ??= askToken(lost ? "Your token has expired or was deleted." : `API error: ${text}`).finally(() => (asking = null));
+        asking ??= askToken(lost ? "Your token has expired or was deleted." : `API error: ${text}`, method !== "GET").finally(() => (asking = null));
         if (await asking) continue;
       }
     }
@@ -155,9 +157,11 @@ export async function follow(where, onData, signal, { everyS = 3, block = true, 
     const held = new AbortController();
     const stop = () => held.abort();
     const hide = () => document.hidden && stop();
+    const restart = () => ((index = 0), stop()); // another token sees other data at the same index
     let late = false;
     const timer = setTimeout(() => ((late = true), stop()), (ANSWER_S + (index ? WAIT_S : 0)) * 1000);
     signal.addEventListener("abort", stop);
+    events.addEventListener("token", restart);
     document.addEventListener("visibilitychange", hide);
     try {
       // Long polls use stale reads: one held by the leader would fail with it, and log an error in the console.
@@ -167,6 +171,7 @@ export async function follow(where, onData, signal, { everyS = 3, block = true, 
       const data = response.ok ? await read(response) : null;
       clearTimeout(timer);
       if (signal.aborted) return;
+      if (held.signal.aborted) continue;
       const next = block ? Number(response.headers.get("X-Consul-Index") ?? 0) : 0;
       tell(where, "");
       if (!index || next !== index) onData(data);
@@ -186,6 +191,7 @@ export async function follow(where, onData, signal, { everyS = 3, block = true, 
     } finally {
       clearTimeout(timer);
       signal.removeEventListener("abort", stop);
+      events.removeEventListener("token", restart);
       document.removeEventListener("visibilitychange", hide);
       if (signal.aborted) tell(where, "");
     }

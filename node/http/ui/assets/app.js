@@ -209,8 +209,8 @@ function showAccess() {
 }
 showAccess();
 
-/** Ask for a token, and return whether it changed. `why`: a sentence that explains the prompt. */
-async function askForToken(why = "") {
+/** Ask for a token, and return whether it changed. `why`: a sentence that explains the prompt. `writing`: a write is waiting for it. */
+async function askForToken(why = "", writing = false) {
   const changed = await dialog("Access token", (close) => [
     why && h("p", { class: "hint" }, why),
     form({
@@ -238,14 +238,17 @@ async function askForToken(why = "") {
     }),
     token.get() && h("button", { class: "link", type: "button", onclick: () => (token.set(""), close(true)) }, "Forget the token"),
   ]);
-  if (changed && !why) open();
+  if (changed) events.dispatchEvent(new Event("token"));
+  if (changed && !writing && !unsaved() && !document.querySelector("dialog[open]")) open(); // otherwise only live data reloads
   return changed === true;
 }
 onTokenNeeded(askForToken);
 
-get("/v1/agent/self", { quiet: true })
+const showPlace = () => get("/v1/agent/self", { quiet: true })
   .then(({ Config }) => fill(place, Config.Datacenter, h("span", {}, " · "), Config.NodeName))
   .catch(() => fill(place, location.host));
+events.addEventListener("token", showPlace);
+showPlace();
 
 // Links within the page, and the keyboard
 
