@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from cli.errors import UsageError
 from cli.flags import Args, Command, Commands, Flag
@@ -12,32 +14,68 @@ from cli.output import say
 
 Choice = tuple[str, str]
 """A completion candidate and its description."""
+_SERVICE = re.compile(r"\b(?:SERVICE|SOURCE|DESTINATION)\b")
+"""The placeholders, in a command's usage, that stand for a service name."""
 
 commands = Commands()
 
 
-def choices(families: Mapping[str, Mapping[str, Command]]) -> dict[str, tuple[list[Choice], list[Flag]]]:
+@dataclass
+class Following:
+    """What can follow a command prefix."""
+
+    words: list[Choice] = field(default_factory=list)
+    flags: list[Flag] = field(default_factory=list)
+    takes_services: bool = False
+    """Whether its positional arguments are service names."""
+
+    @property
+    def value_flags(self) -> dict[str, bool]:
+        """For each flag that has a value, whether that is a service name."""
+        return {
+            flag.name: bool(_SERVICE.fullmatch(flag.value)) or (flag.name, flag.value) == ("service", "NAME")
+            for flag in self.flags
+            if not flag.switch
+        }
+
+
+def choices(families: Mapping[str, Mapping[str, Command]]) -> dict[str, Following]:
     """Return the subcommands and flags that can follow each command prefix, such as ``acl token``."""
-    found: dict[str, tuple[list[Choice], list[Flag]]] = {"": ([(word, ALL[word][1]) for word in families], [])}
+    found: dict[str, Following] = {"": Following([(word, ALL[word][1]) for word in families])}
     for word, commands in families.items():
-        found[word] = ([], [])
+        found[word] = Following()
         for name, command in commands.items():
             parts = name.split()
             for length in range(1, len(parts)):
                 before = " ".join(parts[:length])
-                words = found.setdefault(before, ([], []))[0]
+                words = found.setdefault(before, Following()).words
                 if parts[length] not in [word for word, _ in words]:
                     words.append((parts[length], command.summary if length == len(parts) - 1 else ""))
-            found.setdefault(name, ([], []))[1].extend(command.flags)
+            found.setdefault(name, Following()).flags.extend(command.flags)
+            found[name].takes_services = bool(_SERVICE.search(command.words))
     return found
 
 
-def bash(found: Mapping[str, tuple[list[Choice], list[Flag]]]) -> str:
+def _service_positions(found: Mapping[str, Following]) -> dict[str, str]:
+    """Return where service names are offered (``yes``), and the exceptions (``no``).
+
+    A key is ``COMMAND/`` for positional arguments, or ``COMMAND/-FLAG`` for the value of a flag.
+    """
+    positions = {f"{key}/": "yes" for key, item in found.items() if item.takes_services}
+    for key, item in found.items():
+        for flag, is_service in item.value_flags.items():
+            if is_service or item.takes_services:
+                positions[f"{key}/-{flag}"] = "yes" if is_service else "no"
+    return positions
+
+
+def bash(found: Mapping[str, Following]) -> str:
     """Return the completion for bash."""
-    words = "\n".join(f'    ["{key}/"]="{" ".join(word for word, _ in item[0])}"' for key, item in found.items())
+    words = "\n".join(f'    ["{key}/"]="{" ".join(word for word, _ in item.words)}"' for key, item in found.items())
     flags = "\n".join(
-        f'    ["{key}/"]="{" ".join(f"-{flag.name}" for flag in item[1])}"' for key, item in found.items()
+        f'    ["{key}/"]="{" ".join(f"-{flag.name}" for flag in item.flags)}"' for key, item in found.items()
     )
+    services = "\n".join(f'    ["{key}"]={value}' for key, value in _service_positions(found).items())
     return f"""# bash completion for lictor
 declare -gA _lictor_words=(
 {words}
@@ -45,8 +83,14 @@ declare -gA _lictor_words=(
 declare -gA _lictor_flags=(
 {flags}
 )
+declare -gA _lictor_services=(
+{services}
+)
 _lictor() {{
-    local word key="" longer current="${{COMP_WORDS[COMP_CWORD]}}"
+    local word key="" longer current="${{COMP_WORDS[COMP_CWORD]}}" previous="${{COMP_WORDS[COMP_CWORD-1]}}"
+    [[ $previous == = ]] && previous="${{COMP_WORDS[COMP_CWORD-2]}}"
+    previous="${{previous/#--/-}}"
+    [[ $previous =~ ^-[a-z-]+$ ]] || previous=""
     for word in "${{COMP_WORDS[@]:1:COMP_CWORD-1}}"; do
         longer="${{key:+$key }}$word"
         [[ -v _lictor_words["$longer/"] ]] && key="$longer"
@@ -54,7 +98,11 @@ _lictor() {{
     if [[ $current == -* ]]; then
         COMPREPLY=($(compgen -W "${{_lictor_flags["$key/"]}}" -- "$current"))
     else
-        COMPREPLY=($(compgen -W "${{_lictor_words["$key/"]}}" -- "$current"))
+        local offered="${{_lictor_words["$key/"]}}" line="${{COMP_LINE:-${{COMP_WORDS[*]}}}}"
+        if [[ ${{_lictor_services["$key/$previous"]:-${{_lictor_services["$key/"]-}}}} == yes ]]; then
+            offered+=" $(lictor completion services "$line" 2>/dev/null)"
+        fi
+        COMPREPLY=($(compgen -W "$offered" -- "$current"))
     fi
 }}
 complete -o default -F _lictor lictor
@@ -65,18 +113,21 @@ def _zsh_quoted(text: str) -> str:
     return "'" + text.replace("'", "'\\''") + "'"
 
 
-def zsh(found: Mapping[str, tuple[list[Choice], list[Flag]]]) -> str:
+def zsh(found: Mapping[str, Following]) -> str:
     """Return the completion for zsh."""
     cases = []
-    for key, (words, flags) in found.items():
-        listed = " ".join(_zsh_quoted(f"{word}:{about}") for word, about in words)
-        options = " ".join(_zsh_quoted(f"-{flag.name}:{flag.help}") for flag in flags)
+    for key, item in found.items():
+        listed = " ".join(_zsh_quoted(f"{word}:{about}") for word, about in item.words)
+        options = " ".join(_zsh_quoted(f"-{flag.name}:{flag.help}") for flag in item.flags)
         cases.append(f"        {_zsh_quoted(key)}) words_=({listed}); flags_=({options}) ;;")
     known = " ".join(_zsh_quoted(key) for key in found if key)
+    services = " ".join(f"{_zsh_quoted(key)} {value}" for key, value in _service_positions(found).items())
     return f"""#compdef lictor
 _lictor() {{
     local word key="" longer
-    local -a known words_ flags_
+    local -a known words_ flags_ names
+    local -A services
+    services=({services})
     known=({known})
     for word in "${{(@)words[2,CURRENT-1]}}"; do
         longer="${{key:+$key }}$word"
@@ -85,8 +136,14 @@ _lictor() {{
     case "$key" in
 {chr(10).join(cases)}
     esac
+    local value="$key/${{words[CURRENT-1]/#--/-}}" argument="$key/"
+    if [[ "$PREFIX" != -* && "${{services[$value]:-${{services[$argument]}}}}" == yes ]]; then
+        names=($(lictor completion services "${{words[*]}}" 2>/dev/null))
+    fi
     if [[ "$PREFIX" == -* ]]; then
         _describe -o 'flag' flags_
+    elif (( $#names )); then
+        _describe 'service' names || _files
     elif (( $#words_ )); then
         _describe 'command' words_
     else
@@ -101,7 +158,7 @@ def _fish_quoted(text: str) -> str:
     return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
 
-def fish(found: Mapping[str, tuple[list[Choice], list[Flag]]]) -> str:
+def fish(found: Mapping[str, Following]) -> str:
     """Return the completion for fish."""
     known = " ".join(_fish_quoted(key) for key in found if key)
     lines = [
@@ -115,13 +172,18 @@ def fish(found: Mapping[str, tuple[list[Choice], list[Flag]]]) -> str:
         "    end",
         '    test "$key" = "$argv[1]"',
         "end",
+        "function __lictor_services",
+        "    lictor completion services (commandline -p | string collect) 2>/dev/null",
+        "end",
     ]
-    for key, (words, flags) in found.items():
+    services = "-f -a '(__lictor_services)'"
+    for key, item in found.items():
         when = f"complete -c lictor -n {_fish_quoted(f'__lictor_after {_fish_quoted(key)}')}"
-        lines += [f"{when} -f -a {_fish_quoted(word)} -d {_fish_quoted(about)}" for word, about in words]
-        lines += [
-            f"{when}{'' if flag.switch else ' -r'} -o {flag.name} -d {_fish_quoted(flag.help)}" for flag in flags
-        ]
+        lines += [f"{when} -f -a {_fish_quoted(word)} -d {_fish_quoted(about)}" for word, about in item.words]
+        lines += [f"{when} {services}"] if item.takes_services else []
+        for flag in item.flags:
+            value = "" if flag.switch else f" -r {services}" if item.value_flags[flag.name] else " -r"
+            lines.append(f"{when}{value} -o {flag.name} -d {_fish_quoted(flag.help)}")
     return "\n".join(lines) + "\n"
 
 
@@ -130,13 +192,25 @@ SHELLS = {"bash": bash, "zsh": zsh, "fish": fish}
 
 @commands.add("completion", words="bash|zsh|fish", example="bash")
 def completion(args: Args) -> None:
-    """Print a shell completion script for commands and flags.
+    """Print a shell completion script for commands, flags and service names.
 
     bash: add  source <(lictor completion bash)  to ~/.bashrc
     zsh:  lictor completion zsh > a file named _lictor in a directory on $fpath
     fish: lictor completion fish > ~/.config/fish/completions/lictor.fish
+
+    Service names come from the agent that the command would use. If it does not respond within a second, none are
+    offered.
     """
     shell = args.words[0].lower()
     if shell not in SHELLS:
         raise UsageError(f"lictor completion: unsupported shell {args.words[0]!r}; use one of {', '.join(SHELLS)}")
     say(SHELLS[shell](choices({word: load(word) for word in ALL})), end="")
+
+
+@commands.add("completion services", words="[LINE]", example="'lictor why -http-addr 10.0.0.11:8500'")
+def services(args: Args) -> None:
+    """Print the service names to offer for a partial command line. The completion scripts call this."""
+    from cli.completion_names import service_names  # generating a script does not need the API client
+
+    for name in service_names(" ".join(args.words)):
+        say(name)

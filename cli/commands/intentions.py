@@ -249,10 +249,10 @@ def check(args: Args) -> int:
 
 @commands.add(
     "intentions match",
-    Flag("source", "NAME is the source", switch=True),
-    Flag("destination", "NAME is the destination (the default)", switch=True),
+    Flag("source", "SERVICE is the source", switch=True),
+    Flag("destination", "SERVICE is the destination (the default)", switch=True),
     *READ_FLAGS,
-    words="NAME",
+    words="SERVICE",
     example="-destination api",
 )
 def match(args: Args) -> None:

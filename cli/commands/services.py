@@ -170,7 +170,7 @@ def list_services(args: Args) -> None:
 _CALLS = ("Service", "Calls/s", "Errors", "Rejected/s", "p99 ms")
 
 
-@commands.add("services show", *READ_FLAGS, words="NAME", example="web")
+@commands.add("services show", *READ_FLAGS, words="SERVICE", example="web")
 def show(args: Args) -> None:
     """Show a service across the cluster: its instances, callers, upstreams and problems."""
     api, name = Api.of(args), args.words[0]

@@ -1,0 +1,48 @@
+"""Shell completion of service names."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import sys
+from pathlib import Path
+
+import pytest
+
+from cli import completion_names
+from cli.main import main
+from tests.support.http_api import serving
+
+SCRIPT = """
+    source <(lictor completion bash)
+    offer() { COMP_WORDS=(lictor "$@") COMP_CWORD=$#; _lictor; echo "${COMPREPLY[@]}"; }
+    offer why -http-addr "$1" w
+    offer catalog nodes -http-addr "$1" -service ""
+    offer why -http-addr "$1" -path ""
+    offer kv get -http-addr "$1" ""
+"""
+
+
+async def test_bash_offers_service_names_where_one_is_expected(tmp_path: Path) -> None:
+    async with serving(tmp_path) as node:
+        for name in ("web", "api", "web-sidecar-proxy", "$(echo x)"):
+            await node.put("/v1/catalog/register", {"Node": "a", "Address": "::1", "Service": {"Service": name}})
+        environment = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin"}
+        shell = await asyncio.create_subprocess_exec(
+            "bash", "-c", SCRIPT, "bash", node.url, env=environment, stdout=asyncio.subprocess.PIPE
+        )
+        output, _ = await shell.communicate()
+    assert output.decode().splitlines() == ["web", "api web", "", ""]
+
+
+@pytest.mark.parametrize("listens", [False, True], ids=["down", "frozen"])
+def test_unresponsive_agent_yields_no_output(
+    listens: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(completion_names, "TIMEOUT_S", 0.1)
+    with socket.socket() as agent:
+        agent.bind(("127.0.0.1", 0))
+        if listens:
+            agent.listen()
+        assert main(["completion", "services", f"lictor why -http-addr=127.0.0.1:{agent.getsockname()[1]} "]) == 0
+    assert tuple(capsys.readouterr()) == ("", "")
