@@ -231,7 +231,7 @@ def test_includes_agrees_with_the_proxy() -> None:
         for value in (b"", b"a", b"A", b"ab", b"ba", b"aa", b"bab", b"abb")
     ]
     matched = {
-        match: {number for number, request in enumerate(requests) if Conditions(match).hold(request)}
+        match: {number for number, request in enumerate(requests) if Conditions(match).matches(request)}
         for match in (*paths, *headers)
     }
     for first, second in product(matched, repeat=2):
