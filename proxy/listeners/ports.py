@@ -6,7 +6,7 @@ import logging
 import socket
 from collections.abc import Sequence
 
-from proxy.config.listeners import Ipv6SocketSpec, ListenerSpec, LocalListenerSpec
+from proxy.config.listeners import Ipv6SocketSpec, ListenerSpec, LocalListenerSpec, ipv6_socket_name
 from proxy.errors import PortUnavailable
 from proxy.listeners.port import Port
 from proxy.listeners.socket_store import SocketStore
@@ -93,7 +93,8 @@ class ListenerPorts:
                 raise PortUnavailable(f"{spec.host} is not a loopback address, so other hosts could call as the app")
             self.bind(spec.name, spec.host, spec.port)
         except PortUnavailable as error:
-            self.errors.append(f"upstream {spec.name} is not served: {error}")
+            kind = "upstream" if isinstance(spec, LocalListenerSpec) else "listener"
+            self.errors.append(f"{kind} {spec.name} is not served: {error}")
             self.unbound[spec.name] = str(error)
             log.warning("%s", self.errors[-1])
 
@@ -103,7 +104,8 @@ class ListenerPorts:
             inherited = self._sockets.take("upstream", spec.name, spec.host, spec.port)
             self.adopt(spec.name, inherited or bind_ipv6_only(spec.port, shared=self._shared))
         except OSError as error:
-            if spec.port not in self._ipv4_only:
+            serves_ipv4 = spec.name not in map(ipv6_socket_name, self.unbound)
+            if serves_ipv4 and spec.port not in self._ipv4_only:
                 self._ipv4_only.add(spec.port)
                 log.warning("port %d serves IPv4 only: cannot listen on [::]: %s", spec.port, error.strerror)
 
