@@ -109,6 +109,9 @@ def _service(
             "terminating-gateway entry"
         )
         return Declared(SERVICE, name, failing("sidecar", text, remedy, level, service=name))
-    remedy = f"{suggestion(name, evidence.services)}start {name} with its sidecar, or remove the reference"
+    create = f"start {name} with its sidecar"
+    if name in linked:
+        create = f"register {name} in the catalog or set a Destination in its service-defaults"
+    remedy = f"{suggestion(name, evidence.services)}{create}, or remove the reference"
     text = f"{name} is not registered, so it has no instance; {used}"
     return Declared(SERVICE, name, failing("not-registered", text, remedy, level, service=name))

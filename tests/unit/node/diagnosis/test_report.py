@@ -85,6 +85,13 @@ def test_the_root_cause_comes_first(change: dict[str, Any], culprit: str, words:
     assert next(one for one in found.objects if one.id == "http-route/r").state == "failing"
 
 
+def test_a_missing_service_of_a_terminating_gateway_is_to_be_defined_as_external() -> None:
+    found = report({("terminating-gateway", "egress"): {"Services": [{"Name": "billing"}]}})
+    (remedy,) = (one.remedy for one in found.problems if one.object == "service/billing")
+    assert "Destination" in remedy
+    assert "sidecar" not in remedy
+
+
 def test_a_gateway_that_is_too_old_for_a_listener_is_to_be_upgraded() -> None:
     error = flat_plan(Plan("/edge/web", port_feature="TLS passthrough")).error
     (one,) = report(error=error).problems
