@@ -74,6 +74,7 @@ async def run_hook(program: str, action: str, name: str, value: str) -> None:
         if process.returncode is None:
             with suppress(ProcessLookupError):
                 os.killpg(process.pid, signal.SIGKILL)
+            await asyncio.shield(process.wait())
     if code:
         raise OrderError(f"acme_dns_hook {action} {name} exited with {code}", rejected=False)
 

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 from cryptography import x509
@@ -54,9 +56,18 @@ async def test_a_server_without_a_hook_names_the_setting() -> None:
 
 
 async def test_a_hook_that_hangs_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    started: list[asyncio.subprocess.Process] = []
+    create = asyncio.create_subprocess_exec
+
+    async def recording(*command: str, **options: Any) -> asyncio.subprocess.Process:
+        started.append(await create(*command, **options))
+        return started[-1]
+
+    monkeypatch.setattr(asyncio, "create_subprocess_exec", recording)
     monkeypatch.setattr(dns_challenge, "HOOK_TIMEOUT_S", 0.05)
     with pytest.raises(OrderError, match="did not finish"):
         await run_hook(hook(tmp_path, "sleep 60"), PRESENT, "name.", "value")
+    assert started[0].returncode == -signal.SIGKILL, "the hook must be reaped"
 
 
 async def test_a_cancelled_order_ends_the_hook_and_its_children_and_cleans_up(tmp_path: Path) -> None:
