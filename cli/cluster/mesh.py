@@ -22,11 +22,11 @@ from cli.cluster.supervisor import READY_TIMEOUT_S, Supervisor
 from cli.cluster.workloads import SERVICE, Workload, workloads_of
 from cli.errors import CliError, Rejected
 from cli.ready_line import ready_lines
+from cli.sidecar.app_check import app_check
 from node.host.files import write_private
 from node.host.free_ports import is_free
 from raftstate.model.address import LOOPBACK, host_port
 
-CHECK_INTERVAL = "1s"
 READY_AFTER_S = 1.5
 """An app without a port counts as ready once it has run for this long."""
 _POLL_S = 0.05
@@ -141,8 +141,7 @@ class Mesh:
         definition: dict[str, Any] = {"Name": workload.service, "ID": workload.name, "Port": workload.port}
         if workload.port:
             definition["Address"] = LOOPBACK
-            target = host_port(LOOPBACK, workload.port)
-            definition["Check"] = {"Name": "App listening", "TCP": target, "Interval": CHECK_INTERVAL}
+            definition["Check"] = app_check(LOOPBACK, workload.port, supervised=True)
         api.put("/v1/agent/service/register", definition)
 
     def _deregister(self, workload: Workload) -> None:

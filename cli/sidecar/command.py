@@ -10,6 +10,7 @@ from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import note, say
 from cli.sidecar import envoy, expose, proxy_command
+from cli.sidecar.app_check import APP_CHECK, app_check
 from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, choose, read_proxy_file
 from cli.sidecar.public_address import public_address
 from cli.sidecar.registered import as_proxy_service, kept, registered, sidecar_of
@@ -18,11 +19,7 @@ from cli.sidecar.startup import RetryingApi, startup_of
 from cli.sidecar.ttl_check import SIDECAR_CHECK, register_check
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
 from proxy.logs.serving_output import serving_output
-from raftstate.model.address import LOOPBACK, host_port, is_ip
-
-APP_CHECK = "App listening"
-"""The name of the check that ``-register`` adds to an instance."""
-APP_CHECK_INTERVAL = "5s"
+from raftstate.model.address import LOOPBACK, is_ip
 
 _DETAILS = """
 -upstreams is a comma-separated list of NAME[=SERVICE][:PORT]. NAME resolves to the service of that name or, if
@@ -94,7 +91,7 @@ def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService
     app_port = entry.port if entry is not None else 0
     definition: dict[str, Any] = {"Name": name, "ID": instance, "Port": app_port}
     if entry is not None and app_port:
-        definition["Check"] = _app_check(entry)
+        definition["Check"] = app_check(entry.app_address, entry.port)
     api.put("/v1/agent/service/register", definition)
     say(f"Registered service: {name} ({instance})")
     return name, app_port, True
@@ -104,19 +101,6 @@ def _has_check(api: Api, instance: str, *names: str) -> bool:
     """Return whether the instance has a check that an earlier run with ``-register`` left behind."""
     checks = api.get("/v1/agent/checks").json().values()
     return any(check["ServiceID"] == instance and check["Name"] in names for check in checks)
-
-
-def _app_check(entry: ProxyService) -> dict[str, Any]:
-    """Return the check for an instance added by ``-register``, so that it passes only while the app is listening. The
-    app may start after its sidecar, so the first failure does not count.
-    """
-    return {
-        "Name": APP_CHECK,
-        "TCP": host_port(entry.app_address, entry.port),
-        "Interval": APP_CHECK_INTERVAL,
-        "FailuresBeforeCritical": 2,
-        "Status": "passing",
-    }
 
 
 def _instance(api: Api, instance: str) -> tuple[dict[str, Any], str]:
