@@ -1,4 +1,4 @@
-"""``lictor tap``: streams live calls to a service."""
+"""``lictor tap``: streams live calls to a service or through a gateway."""
 
 from __future__ import annotations
 
@@ -10,32 +10,29 @@ from cli.commands.monitor import lines_of
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, note, one_line, say
-from raftstate.model.catalog import GATEWAYS
 
 commands = Commands()
 
 
 @commands.add(
     "tap",
-    Flag("from", "only calls from this service or instance", "SOURCE"),
+    Flag("from", "only calls from this service, instance or ingress client address", "SOURCE"),
     Flag("path", "only requests with this path prefix", "PREFIX"),
     Flag("method", "only requests with this method", "METHOD"),
     Flag("status", "only this HTTP status, or a status class such as 5xx", "STATUS"),
     Flag("json", "print one JSON line per call", switch=True),
     *API_FLAGS,
-    words="SERVICE",
+    words="SERVICE|GATEWAY",
     example="api -status 5xx",
 )
 def tap(args: Args) -> int:
-    """Stream live calls to a service from all its sidecars, until Ctrl-C."""
+    """Stream live calls to a service, or through a gateway, from all its instances until Ctrl-C."""
     api = Api.of(args)
     service = args.words[0]
     if not api.get(f"/v1/health/connect/{quote(service)}").json():
         raise CliError(
             f"no instance of {service!r} has a sidecar, so there is nothing to tap. See: lictor catalog services"
         )
-    if any(row["ServiceKind"] in GATEWAYS for row in api.get(f"/v1/catalog/service/{quote(service)}").json()):
-        raise CliError(f"{service} is a gateway: tap a service behind it, with lictor tap SERVICE -from {service}")
     params = {name: args.text(flag) for flag, name in _FILTERS.items() if args.given(flag)}
     # The stream starts once the sidecars are notified. While idle, it sends an empty line several times a second.
     for line in lines_of(api.read_stream(f"/v1/mesh/tap/{quote(service)}", params)):
@@ -60,13 +57,17 @@ _FILTERS = {"from": "source", "path": "path", "method": "method", "status": "sta
 def format_call(call: dict[str, Any]) -> list[object]:
     """Return the parts of a call's line."""
     source = call["Source"] + (f" ({call['SourceInstance']})" if call["SourceInstance"] else "")
-    request = f"{call['Method']} {call['Path']}" if call["Method"] else call["Protocol"]
+    target = call["Instance"]
+    if "Gateway" in call:
+        via = call["Instance"] if "Host" in call else f"via {call['Instance']}"
+        target = (call["Destination"] or call["Gateway"]) + (f" ({via})" if via else "")
+    request = f"{call['Method']} {call.get('Host', '')}{call['Path']}" if call["Method"] else call["Protocol"]
     ended = call["Outcome"] if call["Outcome"] != "app" or not call["Status"] else ""
     result = " ".join(str(part) for part in (call["Status"] or "", "ended" if ended == "app" else ended) if part)
     bad = call["Status"] >= 500 or call["Outcome"] != "app"
     return [
         call["Time"][11:23],
-        one_line(f"{source} -> {call['Instance']}"),
+        one_line(f"{source} -> {target}"),
         one_line(request),
         Styled(one_line(result), "red" if bad else "green"),
         f"{call['DurationMs']:g} ms",

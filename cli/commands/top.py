@@ -45,20 +45,19 @@ def view_of(traffic: dict[str, Any], leader: str) -> View:
     def row(service: str) -> dict[str, Any]:
         empty = dict.fromkeys(("CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond", "P50Ms", "P99Ms"), 0.0)
         counts = dict.fromkeys(("Sidecars", "Ready", "Callers", "Active"), 0)
-        return found.setdefault(service, {"Service": service, **counts, **empty})
+        return found.setdefault(service, {"Service": service, "Kind": "", **counts, **empty})
 
     for sidecar in traffic["Sidecars"]:
         service = row(sidecar["Service"])
+        service["Kind"] = sidecar.get("Kind", "")
         service["Sidecars"] += 1
         service["Ready"] += bool(sidecar["Ready"])
-    # A gateway's row shows the calls that pass through it.
-    rows = [(row(pair["Destination"]), pair) for pair in traffic["Pairs"]]
-    for service, _ in rows:
-        service["Callers"] += 1
-    gateways = {item["Service"] for item in traffic["Sidecars"] if item.get("Kind") in GATEWAYS}
-    for service, pair in rows + [
-        (row(pair["Source"]), pair) for pair in traffic["Pairs"] if pair["Source"] in gateways
-    ]:
+    callers: dict[str, set[str]] = {}
+    for receiver, pair in _receivers(traffic):
+        service = row(receiver)
+        if service["Kind"] not in GATEWAYS:
+            callers.setdefault(receiver, set()).add(pair["Source"])
+            service["Callers"] = len(callers[receiver])
         for name in ("CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond", "Active"):
             service[name] = round(service[name] + pair[name], 3)
         for name in ("P50Ms", "P99Ms"):
@@ -68,6 +67,18 @@ def view_of(traffic: dict[str, Any], leader: str) -> View:
         found.values(), key=lambda item: (not has_problems(item), -item["CallsPerSecond"], item["Service"])
     )
     return View(leader, services, refused, traffic["Silent"])
+
+
+def _receivers(traffic: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield each pair with its destination, and again with each gateway that its calls pass through."""
+    ingress = {sidecar["Service"] for sidecar in traffic["Sidecars"] if sidecar.get("Kind") in GATEWAYS}
+    terminating: dict[str, set[str]] = {}
+    for sidecar in traffic["Sidecars"]:
+        for external in sidecar.get("Outside", ()):
+            terminating.setdefault(external["Service"], set()).add(sidecar["Service"])
+    for pair in traffic["Pairs"]:
+        for name in {pair["Destination"], *terminating.get(pair["Destination"], ()), *ingress & {pair["Source"]}}:
+            yield name, pair
 
 
 def has_problems(service: dict[str, Any]) -> bool:
@@ -211,7 +222,7 @@ def picture(view: View, height: int) -> RenderableType:
     for service in view.services[:room]:
         table.add_row(*map(text, cells(service)))
     hidden = view.services[room:]
-    total = sum(item["CallsPerSecond"] for item in view.services)
+    total = sum(item["CallsPerSecond"] for item in view.services if not item["Kind"])
     lines: list[RenderableType] = [
         text(f"Leader: {view.leader or '(none)'}   {len(view.services)} services   {total:.1f} calls/s"),
         Text(),

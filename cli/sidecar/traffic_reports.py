@@ -60,6 +60,8 @@ class TrafficReports:
         self._sidecar.tap(taps, self._buffer_call)
 
     def _buffer_call(self, call: TappedCall) -> None:
+        if call.gateway and not self._accepts_diagnostics:
+            return
         self._calls.append(call)
         if len(self._calls) == 1:
             self.on_call()
@@ -68,6 +70,11 @@ class TrafficReports:
     def details(self) -> bool:
         """Whether the agent accepts the fields that older releases reject."""
         return self._watch is not None and self._watch.details
+
+    @property
+    def _accepts_diagnostics(self) -> bool:
+        """Whether the agent accepts the fields that agents before 0.4.0 reject."""
+        return self._watch is not None and self._watch.reason_codes
 
     @property
     def is_watched(self) -> bool:
@@ -115,7 +122,7 @@ class TrafficReports:
         if not self.details:
             return ack
         report = sidecar.status()
-        is_current = self._watch is not None and self._watch.reason_codes  # an older agent needs every name for taps
+        is_current = self._accepts_diagnostics  # an older agent needs every name for taps
         return msgspec.structs.replace(
             ack,
             version=version,

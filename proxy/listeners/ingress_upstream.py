@@ -57,6 +57,7 @@ class IngressUpstream(Upstream):
         mirrors: Mirrors,
     ) -> None:
         super().__init__(name, config, sessions, metrics, tasks, telemetry)
+        self.router.telemetry.observer = telemetry.inbound
         self.trusted = TrustedProxies()
         """The load balancers in front of the listener."""
         self._listener = GatewayListener()

@@ -57,6 +57,13 @@ class Upstreams:
             upstream = self.by_name[name] = IngressUpstream(name, *shared, self.ingress_mirrors)
         return upstream
 
+    def observe_ingress(self) -> None:
+        """Apply the current taps to the ingress listeners."""
+        for upstream in self.by_name.values():
+            if isinstance(upstream, IngressUpstream):
+                upstream.router.telemetry.observer = self._telemetry.inbound
+                upstream.configure_http()
+
     def mirror_target(self, service: str) -> Upstream | None:
         """Return the upstream that takes the requests mirrored to ``service``; None if it is unavailable."""
         name = self._config.listeners.mirror_targets.get(service)

@@ -234,10 +234,11 @@ class Proxy:
         self.config.tokens.on_unknown_key = call
 
     def tap(self, taps: Sequence[Tap], take: OnCall) -> None:
-        """Pass the inbound calls that match one of ``taps`` to ``take``, replacing earlier taps."""
+        """Pass the inbound and ingress calls that match one of ``taps`` to ``take``, replacing earlier taps."""
         self.context.telemetry.tap(taps, take)
         for calls in self.roles.admissions():
             calls.service.observe(self.context.telemetry.inbound)
+        self.upstreams.observe_ingress()
 
     def reopen_log(self) -> None:
         """Reopen the access log after log rotation."""

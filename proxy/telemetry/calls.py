@@ -53,11 +53,12 @@ class CallTelemetry:
         # Bound methods, because CPython calls them faster than objects with __call__.
         self.outbound: Observer | None = all_of(*[item.take for item in (self._log, self._spans) if item is not None])
         self.inbound = self.outbound
-        """The outbound observers, and the current taps."""
+        """For calls from the mesh and from ingress clients: the outbound observers, and the current taps."""
 
-    def tap(self, taps: Sequence[Tap], take: OnCall) -> None:
-        """Make :attr:`inbound` pass the calls that match one of ``taps`` to ``take``."""
-        self.inbound = all_of(self.outbound, CallTap(taps, take).observe if taps else None)
+    def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
+        """Make :attr:`inbound` pass the calls that match one of ``taps`` to ``on_call``."""
+        own_name = self._config.self.service if self._config.self is not None else ""
+        self.inbound = all_of(self.outbound, CallTap(taps, on_call, own_name).observe if taps else None)
 
     def _resource(self) -> dict[str, str]:
         """Return the resource attributes of our spans, by OpenTelemetry's conventions."""

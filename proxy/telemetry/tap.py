@@ -5,9 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
-import msgspec
+from msgspec.structs import replace
 
-from proxy.telemetry.access_log import Entry, LineClock
+from proxy.telemetry.access_log import Entry, IngressInfo, LineClock
+from raftstate.chain.listener_name import is_listener
 from raftstate.model.traffic import Tap, TappedCall, matches
 
 CALLS_PER_S = 200
@@ -17,10 +18,10 @@ OnCall = Callable[[TappedCall], None]
 
 
 class CallTap:
-    """Passes the calls that one of ``taps`` matches to ``take``."""
+    """Passes the calls that one of ``taps`` matches to ``on_call``. ``own_name``: the proxy's service or gateway."""
 
-    def __init__(self, taps: Sequence[Tap], take: OnCall) -> None:
-        self._taps, self._take = taps, take
+    def __init__(self, taps: Sequence[Tap], on_call: OnCall, own_name: str = "") -> None:
+        self._taps, self._on_call, self._own_name = taps, on_call, own_name
         self._clock = LineClock()
         self._second = self._passed = self._missed = 0
 
@@ -40,9 +41,21 @@ class CallTap:
             outcome=entry.origin,
             duration_ms=round(entry.seconds * 1000, 3),
         )
-        if not any(matches(tap, call) for tap in self._taps):
-            return
-        second = now_ns // 1_000_000_000
+        for view in self._views(call, entry.ingress):
+            if any(matches(tap, view) for tap in self._taps):
+                self._report(view, now_ns // 1_000_000_000)
+
+    def _views(self, call: TappedCall, ingress: IngressInfo | None) -> tuple[TappedCall, ...]:
+        """Return the call as a tap on its destination sees it, and as a tap on the gateway does."""
+        if ingress is not None:  # the destination's own sidecar reports the call too
+            destination = "" if is_listener(call.destination) else call.destination
+            client = {"source": ingress.client, "source_instance": "", "host": ingress.host}
+            return (replace(call, gateway=call.source, destination=destination, **client),)
+        if self._own_name and call.destination != self._own_name:  # a terminating gateway
+            return call, replace(call, gateway=self._own_name)
+        return (call,)
+
+    def _report(self, call: TappedCall, second: int) -> None:
         if second != self._second:
             self._second, self._passed = second, 0
         if self._passed >= CALLS_PER_S:
@@ -50,4 +63,4 @@ class CallTap:
             return
         self._passed += 1
         missed, self._missed = self._missed, 0
-        self._take(msgspec.structs.replace(call, missed=missed) if missed else call)
+        self._on_call(replace(call, missed=missed) if missed else call)

@@ -110,7 +110,7 @@ def _intention(body: IntentionBody) -> Intention:
 
 @routes.add("GET", "/v1/mesh/tap/{service:.*}", access=to_write("service"), response=bytes, streams=True)
 async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
-    """Stream the calls to a service from all its sidecars, as JSON lines. Empty lines are keepalives.
+    """Stream the calls to a service, or through a gateway, as JSON lines. Empty lines are keepalives.
 
     ``?source=&path=&method=&status=`` filter the calls.
     """
