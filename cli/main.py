@@ -83,7 +83,7 @@ FAMILIES = {
     "validate": ("cli.commands.validate", "Check configuration files without starting anything"),
     "reload": ("cli.commands.status", "Reload the agent's configuration"),
     "maint": ("cli.commands.maint", "Enable or disable maintenance mode for a node or service"),
-    "logs": ("cli.commands.monitor", "Show the last lines of the agent's log"),
+    "logs": ("cli.commands.monitor", "Show the log of the agent, a sidecar or a gateway"),
     "monitor": ("cli.commands.monitor", "Stream the agent's log"),
     "debug": ("cli.commands.debug", "Collect an agent's debugging information into an archive"),
     "join": ("cli.commands.status", "Join the agent to a cluster"),

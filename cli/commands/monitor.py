@@ -1,4 +1,4 @@
-"""``lictor monitor`` and ``lictor logs``: stream the agent's log, or show its recent lines."""
+"""``lictor monitor`` and ``lictor logs``: stream or show the log of an agent, a sidecar or a gateway."""
 
 from __future__ import annotations
 
@@ -51,17 +51,19 @@ def monitor(args: Args) -> int:
     Flag("lines", "how many lines, up to 1000 (default 100)", "N", parse=whole_number),
     _LEVEL,
     *API_FLAGS,
-    example="-follow -log-level warn",
+    words="[NAME]",
+    example="-follow -log-level warn edge",
 )
 def logs(args: Args) -> None:
-    """Show the last lines of the agent's log.
+    """Show the last lines of the log of the agent, or of a sidecar or gateway.
 
-    This covers only the agent you connect to, since it started. For a sidecar that runs under systemd, use:
-    journalctl -u lictor-sidecar@NAME
+    NAME is a service, an instance or a gateway on the host of the agent you connect to. The agent keeps the last 300
+    lines of each proxy, even after it has exited, until the agent restarts.
     """
     follow, ends = args.on("follow"), {} if args.on("follow") else {"follow": "false"}
+    proxy = {"proxy": args.words[0]} if args.words else {}
     lines = str(args.number("lines", 100))
-    for line in log_lines(Api.of(args), args.text("log-level", "info"), recent=lines, **ends):
+    for line in log_lines(Api.of(args), args.text("log-level", "info"), recent=lines, **ends, **proxy):
         say(line)
     if follow:
         raise CliError("the agent closed the log stream: it stopped or restarted")

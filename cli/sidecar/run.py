@@ -32,6 +32,7 @@ from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment
 from node.host.service_manager import inherited_sockets, notify, notify_ready
 from proxy.errors import ProxyError
+from proxy.logs.backlog import LogBacklog, printed
 from proxy.logs.serving_output import log_handler
 from proxy.net.descriptors import lower_limit, raise_limit
 from proxy.net.event_loop import SidecarLoop
@@ -57,12 +58,21 @@ REPLACED_DRAIN_S = 600.0
 class Runner:
     """One run of ``lictor connect``."""
 
-    def __init__(self, plan: SidecarPlan, api: Api, *, files: int = 0, before: Predecessor | None = None) -> None:
+    def __init__(
+        self,
+        plan: SidecarPlan,
+        api: Api,
+        *,
+        files: int = 0,
+        before: Predecessor | None = None,
+        backlog: LogBacklog | None = None,
+    ) -> None:
         """``files`` is the child's open file limit (0 to inherit ours). ``before`` is the process that this one
-        replaces.
+        replaces. The lines in ``backlog`` are forwarded to the agent.
         """
         self.plan = plan
         self.api = api
+        self._backlog = backlog or LogBacklog()
         options = plan.options()
         try:
             found = before.sockets if before is not None else inherited_sockets()
@@ -109,13 +119,14 @@ class Runner:
             self.api,
             self.plan.sidecar_id,
             self.plan.definition(self.ports),
-            TrafficReports(self.sidecar, time.time()),
+            TrafficReports(self.sidecar, time.time(), self._backlog),
             Prober(self.sidecar.config),
-            say=say,
+            say=_say,
             applied=self._applied,
             replaces=self._before.pid if self._before is not None else "",
         )
         self.sidecar.on_unknown_key(stream.schedule_ack)
+        self._backlog.on_pending(stream.schedule_ack)
         self._handle_signals()
         running: asyncio.Task[None] | None = None
         if self.plan.has_ttl_check:
@@ -181,7 +192,7 @@ class Runner:
     async def _replace(self, stream: UpdateStream) -> None:
         """Start a new process, and hand over the sockets and the configuration stream."""
         if not self.ready.is_set() or self.sidecar.draining:
-            say("Cannot reload this sidecar: it is not ready, or is shutting down")
+            _say("Cannot reload this sidecar: it is not ready, or is shutting down")
             ReloadReport().finish("it is not ready, or is shutting down")
             return
         from cli.sidecar.keeper import Keeper  # psutil is slow to import
@@ -192,7 +203,7 @@ class Runner:
         try:
             successor = await start_successor(self.sidecar.sockets.all(), keeper.environment if keeper else {})
         except CliError as error:
-            say(f"Reload failed, and this process keeps serving: {error}")
+            _say(f"Reload failed, and this process keeps serving: {error}")
             ReloadReport().finish(str(error))  # the new process may not have got far enough to report
             if keeper is not None:
                 keeper.close()
@@ -208,7 +219,7 @@ class Runner:
         successor.go()
         if self._ttl_refresher is not None:
             self._ttl_refresher.cancel()
-        say(f"Process {successor.pid} is the sidecar now. Process {os.getpid()} is draining its calls in flight")
+        _say(f"Process {successor.pid} is the sidecar now. Process {os.getpid()} is draining its calls in flight")
         self.sidecar.start_drain(REPLACED_DRAIN_S, replaced=True)
 
     async def _follow(self, keeper: Keeper) -> None:
@@ -357,13 +368,13 @@ class Runner:
         token_error = self._stream.token_error if self._stream is not None else ""
         if token_error != self._token_error:
             self._token_error, self._registered = token_error, config.registered
-            say(_token_line(self.plan, token_error) if token_error else "The ACL token is accepted again")
+            _say(_token_line(self.plan, token_error) if token_error else "The ACL token is accepted again")
         elif config.registered != self._registered:
             self._registered = config.registered
             gone = (
                 f"{self.plan.service_id} was deregistered: its inbound calls were closed, and new ones are rejected"
             )
-            say(gone if not config.registered else f"{self.plan.service_id} is registered again, and accepts calls")
+            _say(gone if not config.registered else f"{self.plan.service_id} is registered again, and accepts calls")
         if config.outside is not None:
             for _, _, changed in difference(self._printed_external, config.outside):
                 for service in changed:
@@ -378,8 +389,8 @@ class Runner:
         elif self.plan.gateway and config.upstreams_known and not config.upstreams:
             missing = f"The gateway has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
             self._print_upstream_line("", f"{missing} (docs/tasks/ingress.md)")
-        printed, self._printed_upstreams = self._printed_upstreams, config.upstreams
-        for spec in config.upstreams if config.upstreams is not printed else ():
+        before, self._printed_upstreams = self._printed_upstreams, config.upstreams
+        for spec in config.upstreams if config.upstreams is not before else ():
             if spec.error:
                 line = f"upstream {spec.name}: {spec.error}"
             elif spec.listener is not None:
@@ -395,15 +406,15 @@ class Runner:
         """Print a line about an upstream, unless it is unchanged."""
         if self._upstream_lines.get(upstream) != line:
             self._upstream_lines[upstream] = line
-            say(line)
+            _say(line)
 
     def _print_ready(self) -> None:
         leaf = self.sidecar.config.leaf
         plan = self.plan
         workers = f", {plan.workers} workers" if plan.workers > 1 else ""
         what = "Gateway" if plan.gateway else "Sidecar of"
-        say(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
-        say(f"  identity  {leaf.service_uri if leaf else '?'}")
+        _say(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
+        _say(f"  identity  {leaf.service_uri if leaf else '?'}")
         if plan.gateway:
             self._print_admin()
             return
@@ -412,14 +423,14 @@ class Runner:
             if plan.app_port
             else "accepts no calls: the app has no port"
         )
-        say(f"  public    {host_port(plan.public.host, self.ports.public_port)}  {taken}")
+        _say(f"  public    {host_port(plan.public.host, self.ports.public_port)}  {taken}")
         for name, address in self._upstream_addresses().items():
-            say(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
+            _say(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
         self._print_admin()
 
     def _print_admin(self) -> None:
         if self.ports.admin_port:
-            say(f"  admin     http://{LOOPBACK}:{self.ports.admin_port}/stats")
+            _say(f"  admin     http://{LOOPBACK}:{self.ports.admin_port}/stats")
 
     def _deregister(self) -> None:
         # Deregistering an instance also deregisters its sidecar.
@@ -431,7 +442,13 @@ class Runner:
         except CliError as error:
             if isinstance(error, Rejected) and error.status in (404, 409):
                 return  # already deregistered, perhaps with its service, or taken over by another process
-            say(f"cannot deregister {gone}, which stays registered as critical: {error}")
+            _say(f"cannot deregister {gone}, which stays registered as critical: {error}")
+
+
+def _say(line: str) -> None:
+    """Print a status line, and keep it for ``lictor logs``."""
+    say(line)
+    printed.info("%s", line.strip())
 
 
 def _token_line(plan: SidecarPlan, error: str) -> str:
@@ -471,13 +488,15 @@ def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
     """Run a sidecar until it exits. Returns the exit code; raises :class:`CliError`."""
     level = logging.DEBUG if verbose else logging.INFO
     logging.basicConfig(level=level, format="%(asctime)s %(levelname)s %(message)s", handlers=[log_handler()])
+    backlog = LogBacklog()
+    backlog.install()
     files = raise_limit()
     before = predecessor()
     if before is not None:
         plan = replace(plan, command=())  # the app is already running
 
     async def main() -> int:
-        return await Runner(plan, api, files=files, before=before).run()
+        return await Runner(plan, api, files=files, before=before, backlog=backlog).run()
 
     with asyncio.Runner(loop_factory=SidecarLoop) as runner:
         return runner.run(main())

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from proxy.logs.backlog import LogBacklog
 from raftstate.model.external import STATES_MAX, ExternalState
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, SidecarTraffic, Tap, TappedCall
@@ -27,7 +28,8 @@ WATCHED_INTERVAL_S_MAX = 10.0
 class TrafficReports:
     """The reports of one sidecar, whose counters began at ``since`` (Unix time)."""
 
-    def __init__(self, sidecar: Proxy | WorkerGroup, since: float) -> None:
+    def __init__(self, sidecar: Proxy | WorkerGroup, since: float, backlog: LogBacklog | None = None) -> None:
+        self._backlog = backlog or LogBacklog()
         self._sidecar, self._since = sidecar, since
         self._watch: Watch | None = None
         self._taken: dict[tuple[str, str], CallerCounts] = {}
@@ -129,6 +131,7 @@ class TrafficReports:
             error=report.error,
             demands=sidecar.take_demands(),
             mirrored=report.mirrored,
+            log=self._backlog.drain() if is_current else (),
             outside=_shown(report.external) if is_current else report.external,
         )
 

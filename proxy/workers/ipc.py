@@ -20,7 +20,7 @@ from proxy.roles.options import SidecarOptions
 from proxy.roles.report import ProxyReport
 from proxy.telemetry.metrics import Snapshot
 from raftstate.model.request_limits import Demand
-from raftstate.model.sidecar import SidecarUpdate
+from raftstate.model.sidecar import LogLine, SidecarUpdate
 from raftstate.model.traffic import Tap, TappedCall
 
 MAX_MESSAGE_BYTES = 256 << 20
@@ -34,6 +34,8 @@ class Begin(msgspec.Struct, tag="begin"):
     upstream_fds: dict[str, int]
     options: SidecarOptions
     log_level: int = 20
+    forward_log: bool = False
+    """Whether the parent accepts :class:`Logged`."""
 
 
 class Configure(msgspec.Struct, tag="configure"):
@@ -79,6 +81,12 @@ class Observed(msgspec.Struct, tag="observed"):
     call: TappedCall
 
 
+class Logged(msgspec.Struct, tag="logged"):
+    """Lines that the worker has logged."""
+
+    lines: tuple[LogLine, ...]
+
+
 class Started(msgspec.Struct, tag="started"):
     """The worker has started, and will serve as soon as it has a configuration."""
 
@@ -109,7 +117,7 @@ class UnknownKeys(msgspec.Struct, tag="unknown-keys"):
 
 
 ToWorker = Begin | Configure | Drain | AppEnded | Ask | Reopen | Observe
-FromWorker = Started | Applied | Report | Observed | UnknownKeys
+FromWorker = Started | Applied | Report | Observed | Logged | UnknownKeys
 
 
 class Link:

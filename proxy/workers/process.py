@@ -13,10 +13,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from proxy.errors import ProxyError
+from proxy.logs.backlog import printed
 from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Snapshot
 from proxy.telemetry.tap import OnCall
-from proxy.workers.ipc import Applied, Begin, FromWorker, Link, Observed, Report, Started, UnknownKeys
+from proxy.workers.ipc import Applied, Begin, FromWorker, Link, Logged, Observed, Report, Started, UnknownKeys
 from raftstate.model.request_limits import Demand, joined_demands
 
 log = logging.getLogger("lictor.proxy")
@@ -65,7 +66,7 @@ class WorkerProcess:
         reader, writer = await asyncio.open_connection(sock=ours)
         worker = cls(index, process, Link(reader, writer, FromWorker))
         own, log_level = replace(options, shared=True, worker=index), logging.getLogger().getEffectiveLevel()
-        worker.link.send(Begin(public_fd, upstream_fds, own, log_level))
+        worker.link.send(Begin(public_fd, upstream_fds, own, log_level, forward_log=True))
         return worker
 
     async def receive_messages(self) -> None:
@@ -92,6 +93,10 @@ class WorkerProcess:
             return
         if isinstance(message, Observed):
             self.on_call(message.call)
+            return
+        if isinstance(message, Logged):
+            for line in message.lines:
+                printed.log(line.level, "worker %d: %s", self.index, line.text)
             return
         if isinstance(message, UnknownKeys):
             self.on_unknown_keys(message.providers)

@@ -16,6 +16,7 @@ from collections.abc import AsyncIterator
 import msgspec
 
 from proxy.errors import ProxyError
+from proxy.logs.backlog import LogBacklog
 from proxy.logs.serving_output import log_handler, serving_output
 from proxy.net.descriptors import raise_limit
 from proxy.net.event_loop import SidecarLoop
@@ -28,6 +29,7 @@ from proxy.workers.ipc import (
     Configure,
     Drain,
     Link,
+    Logged,
     Observe,
     Observed,
     Reopen,
@@ -124,6 +126,10 @@ async def _main(descriptor: int) -> None:
     if isinstance(begin, Begin):
         line = f"%(asctime)s %(levelname)s worker {begin.options.worker}: %(message)s"
         logging.basicConfig(level=begin.log_level, format=line, handlers=[log_handler()])
+        if begin.forward_log:
+            backlog = LogBacklog()
+            backlog.on_pending(lambda: link.send(Logged(backlog.drain())))
+            backlog.install()
         await Worker(link, begin).run()
         await link.flush()
 

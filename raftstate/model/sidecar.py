@@ -310,6 +310,20 @@ class ProbeReport(Wire, frozen=True):
     tried: tuple[ProbeResult, ...]
 
 
+LOG_LINES_MAX, LOG_CHARS_MAX = 300, 1000
+"""How many of a proxy's log lines are kept, and how much of each."""
+
+
+class LogLine(Wire, frozen=True):
+    """A line of a proxy's log."""
+
+    time: float
+    """Seconds since the epoch."""
+    level: int
+    """As in Python's ``logging``."""
+    text: str
+
+
 class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """What a sidecar may report when it acknowledges a line of its stream."""
 
@@ -336,6 +350,8 @@ class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """The results of mirrored requests. Sent with ``version``."""
     outside: tuple[ExternalState, ...] = ()
     """From a terminating gateway: the status of its external services. Sent with ``version``."""
+    log: tuple[LogLine, ...] = ()
+    """What it has logged since the last acknowledgement. Sent only if the agent sets ``Watch.reason_codes``."""
 
 
 class Watch(Wire, frozen=True, omit_defaults=True):

@@ -15,6 +15,7 @@ from node.agent.streams.connected import ConnectedSidecar, for_instance
 from node.agent.streams.health import StreamHealth
 from node.agent.streams.limit_shares import LimitShares
 from node.agent.streams.probes import SidecarProbes
+from node.agent.streams.proxy_logs import ProxyLogs
 from node.agent.streams.registration import SidecarDefinitions, UnknownTarget
 from node.agent.streams.traffic import TrafficReports
 from node.errors import NodeError
@@ -53,6 +54,7 @@ class SidecarStreams:
         self.traffic = TrafficReports(self._connected)
         self.probes = SidecarProbes(self._connected)
         self.limit_shares = LimitShares(self._connected)
+        self.logs = ProxyLogs()
 
     def __len__(self) -> int:
         return len(self._connected)
@@ -149,6 +151,7 @@ class SidecarStreams:
         sidecar.feed.remember(ack.left)
         sidecar.feed.refetch_keys(ack.unknown_keys)
         self.probes.record_ack(ack)
+        self.logs.add(sidecar.service, sidecar.instance, ack.log)
         self.limit_shares.record_ack(sidecar, ack)
         self.traffic.record_ack(sidecar, ack)
         self.health.record_ack(sidecar, ack)

@@ -1,4 +1,4 @@
-"""``/v1/agent/monitor``: streams the agent's log."""
+"""``/v1/agent/monitor``: streams the log of the agent, or of one of its sidecars and gateways."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from aiohttp import web
 
 from node.host.logs import JsonFormatter, following, on_one_line, recent, time_of
 from node.http.context import AGENT_READ, Context, Routes
-from node.http.errors import BadRequest
+from node.http.errors import BadRequest, NotFound
 
 routes = Routes("monitor", read=AGENT_READ)
 LEVELS = {
@@ -24,6 +24,7 @@ LINES_MAX = 512
 """Maximum number of lines buffered for a slow reader. Beyond it, the oldest are dropped."""
 IDLE_S = 10.0
 """How often an idle stream checks whether its reader is still connected."""
+PROXY_POLL_S = 0.25
 
 
 class ConsulFormatter(logging.Formatter):
@@ -57,7 +58,8 @@ class LineQueue(logging.Handler):
 async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Stream the agent's log. ``?loglevel=`` sets the minimum level, and ``?logjson`` selects JSON lines.
 
-    ``?recent=N`` starts with the last N lines, and ``?follow=false`` returns only those.
+    ``?recent=N`` starts with the last N lines, and ``?follow=false`` returns only those. ``?proxy=`` selects the
+    log of a sidecar or gateway on this node, by its service or instance.
     """
     level = request.query.get("loglevel", "info").lower()
     if level not in LEVELS:
@@ -67,6 +69,8 @@ async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not count.isdecimal() or len(count) > 6:
         raise BadRequest(f"recent must be a number of lines, not {count[:20]!r}")
     formatter = JsonFormatter() if as_json else ConsulFormatter()
+    if name := request.query.get("proxy"):
+        return await _proxy_log(ctx, request, name, LEVELS[level], int(count), formatter)
     past = "".join(f"{formatter.format(item)}\n" for item in recent.since(LEVELS[level], int(count)))
     if request.query.get("follow", "true") == "false":
         return web.Response(text=past)
@@ -82,4 +86,36 @@ async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
             except TimeoutError:
                 continue
             await response.write((line + "\n").encode())
+    return response
+
+
+async def _proxy_log(
+    ctx: Context, request: web.Request, name: str, level: int, count: int, formatter: logging.Formatter
+) -> web.StreamResponse:
+    """Respond with the last ``count`` lines of the proxies that ``name`` selects, and optionally follow them."""
+    logs = ctx.agent.streams.logs
+
+    def readable() -> list[tuple[str, str]]:
+        return [proxy for proxy in logs.proxies(name) if ctx.may_read("service", proxy[0])]
+
+    def text(records: list[logging.LogRecord]) -> str:
+        return "".join(f"{formatter.format(record)}\n" for record in records)
+
+    if not readable():
+        raise NotFound(
+            f"the agent on {ctx.agent.options.node} has no log of a sidecar or gateway {name[:80]!r}. Run this on its "
+            "host (see lictor sidecars), with a token that can read it. Envoy and releases before 0.4.0 send no log"
+        )
+    records, after = logs.records(readable(), level), logs.last_number
+    past = text(records[max(0, len(records) - count) :])
+    if request.query.get("follow", "true") == "false":
+        return web.Response(text=past)
+    response = web.StreamResponse(headers={"Content-Type": "text/plain; charset=utf-8"})
+    await response.prepare(request)
+    await response.write(past.encode())
+    while request.transport is not None and not request.transport.is_closing():
+        await asyncio.sleep(PROXY_POLL_S)
+        records, after = logs.records(readable(), level, after), logs.last_number
+        if records:
+            await response.write(text(records).encode())
     return response
