@@ -27,7 +27,7 @@ async def run_probes(
 ) -> tuple[ProbeResult, ...]:
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
     if request.listeners:
-        return await probes.probe_listeners(request.instance, request.listeners)
+        return await probes.probe_listeners(request.instance, request.listeners, request.host)
     wanted = request.callees[:PROBE_TARGETS_MAX]
     found: dict[tuple[str, str, str], Endpoint] = {}
     for service in {service for service, _, _ in wanted}:

@@ -1,33 +1,141 @@
-"""Connects to the listeners of a gateway on this host. Only addresses in the gateway's configuration are dialled."""
+"""Connects to the listeners of a gateway on this host. Only addresses in the gateway's configuration are dialled.
+
+A probe never sends a request, and performs a handshake only where the gateway itself responds to it.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import socket
+import ssl
 import struct
+import time
+from collections.abc import Mapping
+from datetime import UTC, datetime
 
+from node.diagnosis.certificates import covers
+from node.mesh.problems import named
+from proxy.matching.hostnames import Hostnames
+from proxy.net.trusted import TrustedProxies
 from raftstate.model.address import LOOPBACK, host_port, is_ip
-from raftstate.model.sidecar import ProbeResult
+from raftstate.model.plan import HTTP_PROTOCOLS
+from raftstate.model.sidecar import GatewayListener, ListenerTls, ProbeResult, SidecarUpstream
 
-CONNECT_TIMEOUT_S = 2.0
+TIMEOUT_S = 2.0
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
+_SETTINGS_FRAME = 4
+_HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, _SETTINGS_FRAME, 0, 0, 0, 0, 0))
+"""Starts a connection without starting a request. The server responds with SETTINGS (RFC 9113, section 3.4)."""
 
 
-async def probe_listener(bind_address: str, port: int) -> ProbeResult:
-    """Open a connection and reset it immediately, so that no request is made. An empty cause means success."""
-    host = {"": LOOPBACK, "0.0.0.0": LOOPBACK, "::": "::1"}.get(bind_address, bind_address)
-    address = host_port(host, port)
-    if not is_ip(host):
+async def probe_listener(listeners: Mapping[str, SidecarUpstream], name: str, host: str = "") -> ProbeResult:
+    """Connect to one of a gateway's listeners and, with ``host``, perform a handshake as a client of that host.
+
+    An empty cause means success. The text then describes the handshake, if there was one.
+    """
+    spec = listeners[name]
+    ip = {"": LOOPBACK, "0.0.0.0": LOOPBACK, "::": "::1"}.get(spec.bind_address, spec.bind_address)
+    address, stage = host_port(ip, spec.bind_port), "the connection attempt"
+    if not is_ip(ip) or spec.listener is None:
         return ProbeResult(address=address)
+    if host and spec.listener.tls is not None and (selected := _selected(listeners, spec.bind_port, host)) != name:
+        by = f"listener {selected}" if selected else "no listener"
+        return ProbeResult("route", f"the SNI of a client for {host} selects {by}", address)
     try:
-        with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as sock:
+        with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET) as sock:
             sock.setblocking(False)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
-            async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                await asyncio.get_running_loop().sock_connect(sock, (host, port))
+            async with asyncio.timeout(TIMEOUT_S):
+                await asyncio.get_running_loop().sock_connect(sock, (ip, spec.bind_port))
+                if not host or spec.protocol not in HTTP_PROTOCOLS:
+                    return ProbeResult(address=address)
+                stage = "the handshake"
+                return ProbeResult(*await _handshake(sock, spec.listener, host), address)
     except TimeoutError:
-        return ProbeResult("timeout", f"no response within {CONNECT_TIMEOUT_S:g} s", address)
+        return ProbeResult("timeout", f"no response to {stage} within {TIMEOUT_S:g} s", address)
+    except ssl.SSLError as error:
+        return ProbeResult("tls", f"the TLS handshake failed: {error.reason or error}", address)
     except OSError as error:
         return ProbeResult("refused", os.strerror(error.errno) if error.errno else str(error), address)
-    return ProbeResult(address=address)
+
+
+def _selected(listeners: Mapping[str, SidecarUpstream], port: int, host: str) -> str:
+    """Return the listener that a TLS client reaches on a port; empty if there is none."""
+    on_port = {
+        spec.listener.hostname: spec.name for spec in listeners.values() if spec.listener and spec.bind_port == port
+    }
+    if len(on_port) == 1:
+        return next(iter(on_port.values()))
+    hostname = Hostnames(on_port).match("" if is_ip(host) else host)
+    return "" if hostname is None else on_port[hostname]
+
+
+async def _handshake(sock: socket.socket, listener: GatewayListener, host: str) -> tuple[str, str]:
+    """Return the cause of a failure, if any, and a description. Raises OSError."""
+    loop, tls = asyncio.get_running_loop(), listener.tls
+    if listener.accept_proxy_protocol and sock.getsockname()[0] in TrustedProxies(listener.trusted_proxies):
+        await loop.sock_sendall(sock, b"PROXY UNKNOWN\r\n")
+    if tls is not None:
+        return await _tls_handshake(sock, tls, host)
+    await loop.sock_sendall(sock, _HTTP2_PREFACE)
+    if (await _receive(sock))[3:4] != bytes((_SETTINGS_FRAME,)):
+        return "protocol", "the response is not from a Lictor gateway"
+    return "", "the gateway responds without TLS"
+
+
+async def _tls_handshake(sock: socket.socket, tls: ListenerTls, host: str) -> tuple[str, str]:
+    needs_certificate = tls.client_validation is not None and not tls.client_validation.allow_missing
+    if needs_certificate and tls.max_version == "TLSv1_2":
+        return "", "TLS is not tested: with TLS 1.2, the handshake needs a client certificate"
+    # The clients' CAs are unknown, so the chain is not verified. Nothing is sent over this connection.
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.set_ciphers("ALL")
+    loop, incoming, outgoing = asyncio.get_running_loop(), ssl.MemoryBIO(), ssl.MemoryBIO()
+    try:
+        session = context.wrap_bio(incoming, outgoing, server_hostname=host)
+    except (ValueError, TypeError):
+        return "route", f"{host!r} is not a valid hostname"
+    while True:
+        try:
+            session.do_handshake()
+            break
+        except ssl.SSLWantReadError:
+            await loop.sock_sendall(sock, outgoing.read())
+            incoming.write(await _receive(sock))
+    if not needs_certificate:  # otherwise the gateway would log and count a rejected client
+        await loop.sock_sendall(sock, outgoing.read())
+    cause, text = _check_certificate(session.getpeercert(binary_form=True) or b"", host, time.time())
+    required = "; clients need a certificate" if needs_certificate else ""
+    return cause, text if cause else f"{session.version()}, {text}{required}"
+
+
+async def _receive(sock: socket.socket) -> bytes:
+    if data := await asyncio.get_running_loop().sock_recv(sock, 65536):
+        return data
+    raise ConnectionError("the connection was closed during the handshake")
+
+
+def _check_certificate(der: bytes, host: str, now: float) -> tuple[str, str]:
+    """Return whether clients of ``host`` would reject a certificate, as a cause, and a description of it."""
+    # Imported late: client agents do not otherwise need `cryptography`.
+    from cryptography import x509
+
+    from proxy.identity.ingress_tls import names_of
+
+    try:
+        leaf = x509.load_der_x509_certificate(der)
+        names = names_of(leaf)
+    except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
+        return "certificate", f"it serves a certificate that cannot be parsed: {error}"
+    serves = f"it serves a certificate for {named(sorted(names) or ['no host'])} (serial {leaf.serial_number:x})"
+    begins, ends = leaf.not_valid_before_utc, leaf.not_valid_after_utc
+    if not covers(names, host):
+        return "certificate", f"{serves}, which is not valid for {host}"
+    if not begins <= datetime.fromtimestamp(now, UTC) < ends:
+        return (
+            "certificate",
+            f"{serves}, which is valid only from {begins:%Y-%m-%d %H:%M} to {ends:%Y-%m-%d %H:%M} UTC",
+        )
+    return "", serves

@@ -205,14 +205,10 @@ class SidecarFeed:
             self._providers.refresh_errors(),
         )
 
-    def listener_addresses(self) -> dict[str, tuple[str, int]]:
-        """Return the bind address and port of each of a gateway's listeners."""
+    def listeners(self) -> dict[str, SidecarUpstream]:
+        """Return a gateway's listeners as they were last sent, by name."""
         upstreams = self._sent.get("upstreams", ())
-        return {
-            upstream.name: (upstream.bind_address, upstream.bind_port)
-            for upstream in upstreams
-            if upstream.listener is not None
-        }
+        return {upstream.name: upstream for upstream in upstreams if upstream.listener is not None}
 
     def describe_tests(self, now: float) -> str:
         """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""

@@ -68,14 +68,19 @@ async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeRe
     names = tuple(upstream.name for upstream in upstreams if is_listener(upstream.service))
     if not names:
         return {}
-    request = TrialRequest(gateway.node, gateway.service, gateway.instance, (), listeners=names)
+    results = await probe_listeners(
+        ctx, TrialRequest(gateway.node, gateway.service, gateway.instance, (), listeners=names)
+    )
+    return {(gateway.node, gateway.instance, name): item for name, item in zip(names, results, strict=False)}
+
+
+async def probe_listeners(ctx: Context, request: TrialRequest) -> tuple[ProbeResult, ...]:
+    """Have a gateway's agent probe its listeners. There are no results if the agent cannot be asked."""
     try:
         async with asyncio.timeout(PROBES_S):
-            if gateway.node == ctx.agent.options.node:
-                tried = await ctx.agent.mesh_reports.run_probes(request)
-            else:
-                reply = await ctx.unfiltered.operator(TRY, {"request": to_msgpack(request)})
-                tried = msgspec.convert(reply, TrialReply).tried
+            if request.node == ctx.agent.options.node:
+                return await ctx.agent.mesh_reports.run_probes(request)
+            reply = await ctx.unfiltered.operator(TRY, {"request": to_msgpack(request)})
+            return msgspec.convert(reply, TrialReply).tried
     except (NodeError, TimeoutError):
-        return {}
-    return {(gateway.node, gateway.instance, name): item for name, item in zip(names, tried, strict=False)}
+        return ()

@@ -135,6 +135,8 @@ class TrialRequest(_Row, frozen=True):
     """Whether the request is only for the agents connected to this server."""
     listeners: tuple[str, ...] = ()
     """If set, the instance is a gateway, and its agent connects to these listeners instead."""
+    host: str = ""
+    """With ``listeners``: also perform a handshake as a client of this host would. It is never resolved."""
 
 
 class TrialReply(_Row, frozen=True):

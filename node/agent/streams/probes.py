@@ -39,13 +39,18 @@ class SidecarProbes:
         finally:
             del self._pending[request.id]
 
-    async def probe_listeners(self, instance: str, names: Sequence[str]) -> tuple[ProbeResult, ...]:
-        """Connect to the listeners of a gateway on this host. There are no results if one of them is unknown."""
+    async def probe_listeners(self, instance: str, names: Sequence[str], host: str = "") -> tuple[ProbeResult, ...]:
+        """Connect to the listeners of a gateway on this host. There are no results if one of them is unknown.
+
+        With ``host``, also perform a handshake, unless the gateway's configuration is out of date: its port could
+        then still relay bytes to an app.
+        """
         gateway = for_instance(self._connected, instance)
-        addresses = gateway.feed.listener_addresses() if gateway is not None else {}
-        if len(names) > len(addresses) or not addresses.keys() >= set(names):
+        listeners = gateway.feed.listeners() if gateway is not None else {}
+        if gateway is None or len(names) > len(listeners) or not listeners.keys() >= set(names):
             return ()
-        return tuple(await asyncio.gather(*(probe_listener(*addresses[name]) for name in names)))
+        host = host if gateway.feed.is_current(gateway.applied) else ""
+        return tuple(await asyncio.gather(*(probe_listener(listeners, name, host) for name in names)))
 
     def record_ack(self, ack: SidecarAck) -> None:
         """Deliver the results in an acknowledgement."""

@@ -103,8 +103,8 @@ async def _proxy_log(
 
     if not readable():
         raise NotFound(
-            f"the agent on {ctx.agent.options.node} has no log of a sidecar or gateway {name[:80]!r}. Run this on its "
-            "host (see lictor sidecars), with a token that can read it. Envoy and releases before 0.4.0 send no log"
+            f"the agent on {ctx.agent.options.node} has no log of a sidecar or gateway {name[:80]!r}. Run this on "
+            "its host (see lictor sidecars), with a token that can read it. Envoy and releases before 0.4.0 send none"
         )
     records, after = logs.records(readable(), level), logs.last_number
     past = text(records[max(0, len(records) - count) :])

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
 from node.diagnosis.objects import WORKING, ObjectState
 from node.diagnosis.request import Step, Url, certificate_for, filters_of, forwarded_target, listeners_for, rule_for
 from node.http.context import Context
 from node.http.endpoints.mesh_status import report_of
+from node.http.evidence import probe_listeners
 from node.mesh.parties import Reason
+from node.mesh.reports import TrialRequest
 from node.mesh.why import CAUSES, NOTHING, Facts
 from raftstate.chain.listener_name import listener_service
 from raftstate.model.plan import Plan
+from raftstate.model.sidecar import PROBE_TARGETS_MAX
 
 Explain = Callable[[str, str, str], Awaitable[tuple[Facts, Reason]]]
 """Diagnoses the calls from a gateway to a service, for a request target."""
@@ -53,6 +57,8 @@ async def _follow(
         if certificate.state != WORKING:
             return _reason(certificate)
         steps.append(Step("certificate", f"{certificate.kind} {certificate.name}: {certificate.text}"))
+    if (failed := await _handshakes(ctx, url, gateway, listener, steps)) is not None:
+        return failed
     name = "" if listener.name == f"port {url.port}" else listener.name
     params = {"service": listener_service(gateway.name, name), "datacenter": ctx.agent.options.datacenter}
     plan = (await ctx.unfiltered.query("gateway.plan", params)).decode(Plan)
@@ -80,6 +86,33 @@ async def _follow(
             return reason
         steps.append(Step("instances", f"{backend.service}: {', '.join(callee.named for callee in facts.callees)}"))
     return Reason(NOTHING, f"nothing is blocking {method} {url.host}{url.target}")
+
+
+async def _handshakes(
+    ctx: Context, url: Url, gateway: ObjectState, listener: ObjectState, steps: list[Step]
+) -> Reason | None:
+    """Perform a handshake with each running instance of the gateway. Return the first failure."""
+    running = [instance for instance in gateway.details["Instances"] if instance["Healthy"]][:PROBE_TARGETS_MAX]
+    requests = [
+        TrialRequest(instance["Node"], gateway.name, instance["ID"], (), listeners=(listener.name,), host=url.host)
+        for instance in running
+    ]
+    replies = await asyncio.gather(*(probe_listeners(ctx, request) for request in requests))
+    for request, results in zip(requests, replies, strict=True):
+        where = f"{request.instance} on {request.node}"
+        if not results or not results[0].text:
+            reason = "its agent did not respond or is an older release, or its configuration is being updated"
+            steps.append(Step("handshake", f"{where} is not tested: {reason}"))
+        elif (result := results[0]).cause:
+            text = f"listener {listener.name} of the gateway {where}, at {result.address}: {result.text}"
+            if result.cause == "certificate":
+                return Reason("certificate", text, f"give the listener a valid certificate for {url.host}")
+            if result.cause == "route":
+                return Reason("route", text, "check the Hostname of each listener on the port")
+            return Reason("port", text, f"check its log on {request.node}: lictor logs {request.instance}")
+        else:
+            steps.append(Step("handshake", f"{where}, at {result.address}: {result.text}"))
+    return None
 
 
 def _reason(one: ObjectState) -> Reason:
