@@ -1,7 +1,8 @@
 """Classifies the failure streaks that proxies report: a sustained one is a problem, whatever its reason code.
 
-There are two exceptions. Client errors at a gateway, such as a 404 or a 401, produce at most a note. And a failure
-that the traffic counters for its source and destination already explain is not listed twice.
+There are two exceptions. Client errors at a gateway, such as a 404 or a 401, produce at most a note, unless the proxy
+attributes them to a recent change of an entry. And a failure that the traffic counters for its source and destination
+already explain is not listed twice.
 """
 
 from __future__ import annotations
@@ -17,7 +18,8 @@ from node.diagnosis.references import read_command, services_of
 from node.mesh.older import Entries
 from node.mesh.problems import DEGRADED, ERRORS_MANY, ERRORS_MIN, STOPPED, Problem
 from proxy.message import local_reply
-from raftstate.model.observations import ABANDONED, HANDSHAKE, INBOUND, INGRESS, FailureStreak
+from raftstate.model.catalog import KIND_INGRESS_GATEWAY
+from raftstate.model.observations import ABANDONED, HANDSHAKE, INBOUND, INGRESS, REGRESSION_S, FailureStreak
 from raftstate.model.traffic import SERVER_ERROR
 
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
@@ -39,7 +41,7 @@ class Failure:
     streak: FailureStreak
     problem: Problem
     subject: str
-    """The ID of the listener, upstream or service at which it occurs."""
+    """The ID of the entry that causes it, or else of the listener, upstream or service at which it occurs."""
     is_counted: bool
     """Whether the traffic counters for its source and destination include it."""
 
@@ -49,7 +51,7 @@ def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
     found: dict[tuple[object, ...], FailureStreak] = {}
     for proxy in proxies:
         for item in proxy.observations.failures if proxy.observations is not None else ():
-            key = (item.reason, item.status, item.direction, item.listener, item.source, item.destination)
+            key = item.key
             found[key] = item.joined(found[key]) if key in found else item
     kept = (
         item for item in found.values() if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
@@ -78,6 +80,8 @@ def _is_problem(one: FailureStreak) -> bool:
     is_all = one.count >= max(ALL_COUNT, ALL_SHARE * one.attempts) and one.last - one.since >= ALL_S
     if one.origin in _DELIBERATE:
         return False
+    if one.entry:
+        return True
     if one.reason == SERVER_ERROR:
         return one.count >= ERRORS_MIN * one.attempts
     if one.reason == ABANDONED:
@@ -90,7 +94,7 @@ def _is_problem(one: FailureStreak) -> bool:
 
 
 def _is_counted(one: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str, Any]]) -> bool:
-    if one.origin == local_reply.MALFORMED:
+    if one.origin == local_reply.MALFORMED or one.entry:
         return False
     if one.destination:
         rows = [pairs[key] for key in [(one.source, one.destination)] if key in pairs]
@@ -103,6 +107,8 @@ def _is_counted(one: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str,
 
 
 def _subject(one: FailureStreak) -> str:
+    if one.entry:
+        return object_id(*one.entry)
     if one.direction == INBOUND:
         return object_id(SERVICE, one.destination)
     return object_id(LISTENER if one.direction == INGRESS else UPSTREAM, one.source, one.listener)
@@ -137,6 +143,8 @@ def _problem(one: FailureStreak, entries: Entries) -> Problem:
 
 def _explanation(one: FailureStreak, entries: Entries) -> tuple[str, str, str]:
     """Return the cause, a phrase for what happens to the calls, and the remedy."""
+    if one.entry:
+        return _regression(one, entries)
     if one.reason in _TIMEOUTS and (found := next(_timeouts(one, entries), None)) is not None:
         kind, name, setting = found
         remedy = f"find out why {one.destination} is slow, or raise the timeout: {read_command(kind, name)}"
@@ -152,6 +160,19 @@ def _explanation(one: FailureStreak, entries: Entries) -> tuple[str, str, str]:
     if one.destination:
         return "failures", "fail", f"lictor why {one.source} {one.destination}"
     return "failures", "fail", f"check the log of {one.source}"
+
+
+def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]:
+    """Explain requests that succeeded until an entry changed."""
+    kind, name = streak.entry[0], streak.entry[-1]
+    cause = "route" if streak.reason == local_reply.NO_ROUTE.code else "token"
+    if cause == "route" and (KIND_INGRESS_GATEWAY, streak.source) in entries:  # its routes are not entries
+        kind, name = KIND_INGRESS_GATEWAY, streak.source
+    intended = f"if the change is intended, this is reported for at most {REGRESSION_S / 60:.0f} minutes"
+    if (kind, name) not in entries:
+        return cause, f"fail since {kind} {name} was deleted", f"write the {kind} again; {intended}"
+    changed = "or its keys changed" if cause == "token" else "changed"
+    return cause, f"fail since {kind} {name} {changed}", f"{intended}. To review it: {read_command(kind, name)}"
 
 
 def _protocol_entry(service: str, entries: Entries) -> tuple[str, str]:

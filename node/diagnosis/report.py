@@ -117,7 +117,10 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
     """Add a sustained failure to the problems, unless one of them explains it. Return whether it was added."""
     new = msgspec.structs.replace(failure.problem, object=failure.subject)
     same = [problem for problem in problems if problem.service == new.service and problem.level < INFO]
-    if (
+    if failure.streak.entry:
+        if any(problem.object == failure.subject and problem.level == STOPPED for problem in problems):
+            return False
+    elif (
         new.cause == "timeout"
         and (generic_problem := next((item for item in same if item.cause == "errors"), None)) is not None
     ):

@@ -21,6 +21,7 @@ from proxy.authz.request import Request
 from proxy.message.headers import Field, HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import JWT_MISSING, JWT_REJECTED, LocalReply
 from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider
+from raftstate.model.observations import REGRESSION_S
 
 UNAUTHORIZED: Final = 401
 FORBIDDEN: Final = 403
@@ -51,9 +52,17 @@ class JwtRejected(Exception):
         """The ID of the token's key, if refreshing the provider's keys may help."""
         self.wait: KeyWait | None = None
         """Set if the request should wait for that refresh, and then be verified again."""
+        self.changed_provider = ""
+        """The provider that would have accepted the token before its settings or keys changed."""
 
     def reply(self) -> LocalReply:
         """Return the reply for the client. A 401 includes the challenge of RFC 6750, section 3."""
+        reply = self._reply()
+        if self.changed_provider:
+            reply.entry = ("jwt-provider", self.changed_provider)
+        return reply
+
+    def _reply(self) -> LocalReply:
         text = str(self)
         if self.status != UNAUTHORIZED:
             return LocalReply(self.status, JWT_REJECTED, text)
@@ -88,6 +97,10 @@ class _Provider:
         self._kept_bytes = 0
         self._kept_max = provided.cache_size or CACHED_TOKENS_MAX
         self._keys: list[SigningKey] = []
+        self._has_accepted = False
+        self._previous: _Provider | None = None
+        """The last version that accepted a token. It only explains rejections, and never admits a request."""
+        self._changed_at = 0.0
         self.problem = provided.problem
         if provided.key_set:
             try:
@@ -95,6 +108,29 @@ class _Provider:
                 self.problem = ""
             except BadKeySet as error:
                 self.problem = str(error)
+
+    def follow(self, replaced: _Provider) -> None:
+        """Remember the version that this one replaces, without its cached tokens."""
+        if replaced._has_accepted:
+            self._previous, self._changed_at = _Provider(replaced.given, self._clock), self._clock()
+        else:
+            self._previous, self._changed_at = replaced._previous, replaced._changed_at
+
+    def previously_accepted(self, request: Request) -> bool:
+        """Whether a request's token is valid for the version of the provider before a recent change."""
+        previous = self._previous
+        if previous is None:
+            return False
+        if self._clock() - self._changed_at >= REGRESSION_S:
+            self._previous = None
+            return False
+        try:
+            token = previous.find(request, [])
+            if token:
+                previous.verified(token, in_flight=False)
+        except JwtRejected:
+            return False
+        return len(token) > 0
 
     def find(self, request: Request, locations: list[TokenLocation]) -> bytes:
         """Return the request's token, or empty if it has none, and add its location to ``locations``.
@@ -127,6 +163,7 @@ class _Provider:
         raise JwtRejected(f"the token has expired: it was valid until {_moment(known.ends - skew)}", _INVALID)
 
     def _keep(self, token: bytes, verified: _Verified) -> None:
+        self._has_accepted = True
         self._kept[token] = verified
         self._kept_bytes += len(token)
         while len(self._kept) > self._kept_max or self._kept_bytes > CACHED_BYTES_MAX:
@@ -230,7 +267,10 @@ class JwtVerifier:
             provided = replace(provider, refreshes=0)
             existing = before.get(provided.name)
             if existing is None or existing.given != provided:
-                existing = _Provider(provided, self._clock)
+                replacement = _Provider(provided, self._clock)
+                if existing is not None:
+                    replacement.follow(existing)
+                existing = replacement
             self._providers[provided.name] = existing
             built |= existing.claim_header_names()
         self.claim_header_names = frozenset(built)
@@ -279,7 +319,16 @@ class JwtVerifier:
             return None
         if unknown and refused.reached == _UNSIGNED:
             refused.wait = self._refreshes.wait_for(unknown)
+        if refused.reached != _CLAIMS and refused.wait is None and not request.in_flight:
+            refused.changed_provider = self._changed_provider(request, asked)
         raise refused
+
+    def _changed_provider(self, request: Request, requirement: JwtRequirement) -> str:
+        for use in requirement.providers:
+            provider = self._providers.get(use.name)
+            if provider is not None and provider.previously_accepted(request):
+                return use.name
+        return ""
 
     def _request_refresh(self, provider: str) -> None:
         if provider not in self._unknown:

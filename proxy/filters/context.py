@@ -14,6 +14,7 @@ from proxy.limits.rate_limiter import RequestLimiter
 from proxy.matching.hostnames import Hostnames
 from proxy.message.local_reply import LocalReply
 from proxy.router.mirror import Mirrors
+from proxy.router.route_history import RouteHistory
 from proxy.router.router import Router
 from proxy.telemetry.access_log import Observer
 from proxy.telemetry.tracing import Tracer
@@ -42,6 +43,7 @@ class IngressSettings:
     hostname: str = ""
     port_hostnames: Hostnames | None = None
     """The hostnames of all listeners on its port, if there are several."""
+    route_history: RouteHistory | None = None
 
 
 @dataclass(frozen=True)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Final
 
 from proxy.telemetry.failures import FailureLog
@@ -45,6 +46,8 @@ class HttpCounters:
         self.latency_sum_s = 0.0
         self.latency_count = 0
         self.failures = FailureLog()
+        self.on_success: Callable[[str, bytes], bool] | None = None
+        """Receives the service and target of each routed request with a status below 400, until it returns False."""
 
     @property
     def requests(self) -> dict[tuple[str, int, str], int]:

@@ -176,6 +176,8 @@ class Pipeline:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
         if exchange.local_reply is not None or not 0 < exchange.status < 500:
             _count_failure(exchange)
+        elif counters.on_success is not None:
+            _sample_success(exchange)
         for item in self._end:
             item.on_end(exchange)
 
@@ -183,6 +185,15 @@ class Pipeline:
         """Let the filters release what the request holds."""
         for item in self._close:
             item.on_close(exchange)
+
+
+def _sample_success(exchange: Exchange) -> None:
+    counters, route = exchange.client.counters, exchange.route
+    on_success = counters.on_success
+    if on_success is None or route is None or exchange.status >= 400:
+        return
+    if not on_success(route.service, exchange.received.target):
+        counters.on_success = None
 
 
 def _count_failure(exchange: Exchange) -> None:
@@ -197,8 +208,9 @@ def _count_failure(exchange: Exchange) -> None:
     if status >= 400 or (reply is None and not exchange.response_bytes):
         counters, route = exchange.client.counters, exchange.route
         calls, destination = counters.latency_count, route.service if route is not None else ""
+        entry: tuple[str, ...] = reply.entry if reply is not None else ()
         counters.failures.add(
-            reason, exchange.origin, message, calls, time.time(), status, destination, exchange.received
+            reason, exchange.origin, message, calls, time.time(), status, destination, exchange.received, entry
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 
 from proxy.clusters.balancer import Key
@@ -25,6 +26,7 @@ from proxy.net.tasks import Tasks
 from proxy.net.trusted_proxies import TrustedProxies
 from proxy.router.ingress_client import IngressClient
 from proxy.router.mirror import Mirrors
+from proxy.router.route_history import RouteHistory
 from proxy.router.tcp import AppConnection, TcpCall
 from proxy.router.virtual_hosts import IngressHttp1Connection, IngressHttp2Connection, VirtualHost
 from proxy.telemetry.calls import CallTelemetry
@@ -61,7 +63,9 @@ class IngressUpstream(Upstream):
         self.trusted = TrustedProxies()
         """The load balancers in front of the listener."""
         self._listener = GatewayListener()
-        self._settings = IngressSettings(FairShares(REQUESTS_MAX))
+        self._history = RouteHistory()
+        self.http_counters.on_success = self._history.record_success
+        self._settings = IngressSettings(FairShares(REQUESTS_MAX), route_history=self._history)
         self._mirrors = mirrors
         self._client_addresses: ClientAddresses | None = None
         self._tcp.logs_clients = True
@@ -78,7 +82,14 @@ class IngressUpstream(Upstream):
             self._listener, self._settings = listener, replace(self._settings, acme_challenges=challenges)
         if spec is not None and spec.plan is not None and spec.plan.client_addresses != self._client_addresses:
             self._restrict_clients(spec.plan.client_addresses)
+        if spec is not None and spec.plan is not None:
+            self._history.update(spec.plan.http_routes, time.monotonic())
         return super().update(spec)
+
+    def tick(self, now: float) -> None:
+        super().tick(now)
+        self._history.resume_sampling()
+        self.http_counters.on_success = self._history.record_success
 
     def _restrict_clients(self, lists: ClientAddresses | None) -> None:
         """Apply the listener's address lists, also to open TCP connections. HTTP has a filter for them."""

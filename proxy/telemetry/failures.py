@@ -61,7 +61,7 @@ class FailureLog:
     def __init__(self) -> None:
         self.by_reason: Counter[str] = Counter()
         """All failures so far."""
-        self._streaks: dict[tuple[str, int, str], _Streak] = {}
+        self._streaks: dict[tuple[str, int, str, tuple[str, ...]], _Streak] = {}
 
     def add(
         self,
@@ -73,10 +73,11 @@ class FailureLog:
         status: int = 0,
         destination: str = "",
         head: RequestHead = NO_REQUEST,
+        entry: tuple[str, ...] = (),
     ) -> None:
         """Count a failure. ``calls``: the running total, including this call. ``now``: seconds since the epoch."""
         self.by_reason[reason] += 1
-        key = (reason, status, destination)
+        key = (reason, status, destination, entry)
         streak = self._streaks.get(key)
         # A recent streak resumes even if it had ended, or failures a few seconds apart would never add up.
         if streak is None or (now - streak.last > IDLE_S_MIN and streak.has_ended(calls - 1, now)):
@@ -91,10 +92,19 @@ class FailureLog:
         self, calls: int, now: float, direction: str, source: str, destination: str, listener: str = ""
     ) -> Iterator[FailureStreak]:
         """Yield the streaks that have not ended. ``destination`` is the default for failures without one."""
-        for (reason, status, routed_to), item in self._streaks.items():
+        for (reason, status, routed_to, entry), item in self._streaks.items():
             if not item.has_ended(calls, now):
                 where = (direction, listener, source, routed_to or destination)
                 attempts = max(calls - item.calls_before, item.count)
                 yield FailureStreak(
-                    reason, item.origin, status, *where, item.count, attempts, item.since, item.last, item.sample()
+                    reason,
+                    item.origin,
+                    status,
+                    *where,
+                    item.count,
+                    attempts,
+                    item.since,
+                    item.last,
+                    item.sample(),
+                    entry,
                 )

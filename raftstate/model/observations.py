@@ -14,6 +14,8 @@ HANDSHAKE, CONNECTION = "handshake", "connection"
 """The origins of failures that have no HTTP request."""
 ABANDONED = "abandoned"
 """The reason code of a request that ended before any response."""
+REGRESSION_S = 900.0
+"""How long after a configuration change the requests that it breaks are attributed to it."""
 STREAKS_MAX = 64
 """The maximum number of failure streaks that one proxy reports."""
 FILES_MAX = 200
@@ -43,6 +45,13 @@ class FailureStreak(Wire, frozen=True):
     """The times of the first and the last failure, in seconds since the epoch."""
     sample: str = ""
     """The last failure: its method, host and path, and the error."""
+    entry: tuple[str, ...] = ()
+    """The kind and name of the entry that causes the failures, if the proxy knows it."""
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """What the streaks of several processes have in common if they describe the same failure."""
+        return self.reason, self.status, self.direction, self.listener, self.source, self.destination, self.entry
 
     def joined(self, other: FailureStreak) -> FailureStreak:
         """Merge this streak with the matching streak from another process."""
@@ -102,15 +111,12 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         unbound |= part.unbound
         files |= {file.path: file for file in part.files}
         for failure in part.failures:
-            key = (
-                failure.reason,
-                failure.status,
-                failure.direction,
-                failure.listener,
-                failure.source,
-                failure.destination,
-            )
+            key = failure.key
             streaks[key] = failure.joined(streaks[key]) if key in streaks else failure
-    kept = sorted(streaks.values(), key=lambda failure: (0 < failure.status < 500, -failure.count))[:STREAKS_MAX]
-    by_urgency = sorted(files.values(), key=lambda failure: failure.expires)
+    kept = sorted(streaks.values(), key=_noise_last)[:STREAKS_MAX]
+    by_urgency = sorted(files.values(), key=lambda file: file.expires)
     return ProxyObservations(tuple(kept), unbound, tuple(by_urgency[:FILES_MAX]))
+
+
+def _noise_last(failure: FailureStreak) -> tuple[bool, int]:
+    return 0 < failure.status < 500 and not failure.entry, -failure.count
