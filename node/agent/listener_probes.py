@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from node.diagnosis.certificates import covers
 from node.mesh.problems import named
 from proxy.matching.hostnames import Hostnames
-from proxy.net.trusted import TrustedProxies
+from proxy.net.trusted_proxies import TrustedProxies
 from raftstate.model.address import LOOPBACK, host_port, is_ip
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.model.sidecar import GatewayListener, ListenerTls, ProbeResult, SidecarUpstream

@@ -1,0 +1,176 @@
+"""``why``, ``status``, ``tap``, ``top`` and ``logs`` at real gateways."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import json
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from cli.commands.tap import format_call
+from cli.commands.top import view_of
+from node.diagnosis import failures
+from node.diagnosis.evidence import proxies_of
+from node.mesh.why import CAUSES
+from tests.support.gateways import certificate_for
+from tests.support.ports import free_ports
+from tests.support.provider import Signer
+from tests.support.small_mesh import SmallMesh, poll, route, small_mesh
+
+
+@pytest.fixture
+async def mesh(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[SmallMesh]:
+    monkeypatch.setattr(failures, "SUSTAINED_S", 0.2)
+    async with small_mesh(tmp_path) as running:
+        yield running
+
+
+async def tls_for(mesh: SmallMesh, host: str, **settings: Any) -> dict[str, Any]:
+    """Write a certificate for a host, and return the ``TLS`` of a listener that serves it."""
+    pair, reference = certificate_for(host), {"Kind": "inline-certificate", "Name": host}
+    await mesh.write(reference | {"Certificate": pair.certificate, "PrivateKey": pair.private_key})
+    return {"Certificates": [reference], **settings}
+
+
+async def why(mesh: SmallMesh, url: str, words: str) -> int:
+    """Wait until ``lictor why`` prints these words, and return its exit code."""
+    return (await poll(lambda: mesh.lictor("why", url), lambda result: words in result[1]))[0]
+
+
+async def test_why_performs_a_handshake_and_sends_the_app_nothing(mesh: SmallMesh) -> None:
+    received, url = mesh.app_bytes, f"https://shop.example:{mesh.port}/cart"
+    assert await why(mesh, f"http://shop.example:{mesh.port}/cart", "the gateway responds without TLS") == 0
+
+    other = {"Name": "other", "TLS": await tls_for(mesh, "other.example")}
+    await mesh.listen({"Hostname": "shop.example", "TLS": await tls_for(mesh, "shop.example")}, other)
+    assert await why(mesh, url, "TLSv1.3, it serves a certificate for shop.example") == 0
+
+    validation = {"CACert": certificate_for("clients.example").certificate}
+    balanced = {"TrustedProxies": ["127.0.0.1"], "ProxyProtocol": {"Accept": True}}
+    await mesh.listen({"TLS": await tls_for(mesh, "shop.example", ClientValidation=validation), **balanced})
+    assert await why(mesh, url, "clients need a certificate") == 0
+    assert mesh.proxies["edge"][0].sidecar.report().observations.failures == ()
+    assert mesh.app_bytes == received
+
+
+async def test_why_reports_the_certificate_that_is_served_if_it_is_not_the_configured_one(mesh: SmallMesh) -> None:
+    url = f"https://shop.example:{mesh.port}/cart"
+    other = {"Name": "other", "Port": free_ports(1)[0], "TLS": await tls_for(mesh, "other.example")}
+    await mesh.listen({"TLS": await tls_for(mesh, "shop.example")}, other)
+    assert await why(mesh, url, "it serves a certificate for shop.example") == 0
+    proxy: Any = mesh.proxies["edge"][0].sidecar
+    listeners = proxy.roles.ingress.listeners
+    listeners["web"].certificates = listeners["other"].certificates
+    assert await why(mesh, url, "which is not valid for shop.example") == CAUSES["certificate"]
+
+
+async def test_why_sends_no_client_hello_to_a_passthrough_listener(mesh: SmallMesh) -> None:
+    passthrough = {"Name": "raw", "Hostname": "shop.example", "Protocol": "tcp", "TLS": {"Mode": "passthrough"}}
+    await mesh.listen({"TLS": await tls_for(mesh, "shop.example")}, passthrough)
+    assert await why(mesh, f"https://shop.example:{mesh.port}/cart", "selects listener raw") == CAUSES["route"]
+
+
+async def test_a_deleted_route_is_reported_only_if_its_requests_used_to_succeed(mesh: SmallMesh) -> None:
+    await mesh.write(route("/", "rest"))
+    await poll(lambda: mesh.get("/wp-login.php"), lambda _: mesh.app_bytes > 500)
+    mesh.keep_sending("/wp-login.php")
+    await mesh.write(route("/other", "rest"))
+    status = await poll(mesh.status, lambda status: any("no-route" in note for note in status["Notes"]))
+    assert (status["Healthy"], status["Troubles"]) == (True, [])
+
+    mesh.keep_sending("/cart/17")
+    await mesh.run("config", "delete", "-kind", "http-route", "-name", "store")
+    assert "/cart/17" in (await mesh.problem("since http-route store was deleted"))["Text"]
+    await mesh.write(route("/cart/new"))
+    assert (await mesh.problem("since http-route store changed"))["Object"] == "http-route/store"
+    await mesh.write(route())
+    await mesh.healthy()
+
+
+@pytest.mark.parametrize("where", ["listener", "intention"])
+async def test_a_provider_is_reported_only_if_it_rejects_tokens_that_used_to_pass(
+    mesh: SmallMesh, where: str
+) -> None:
+    signer, forger = Signer(), Signer()
+    keys = {"Local": {"JWKS": base64.b64encode(json.dumps({"keys": [signer.jwk()]}).encode()).decode()}}
+    provider = {"Kind": "jwt-provider", "Name": "login", "JSONWebKeySet": keys, "Audiences": ["shop"]}
+    required = {"JWT": {"Providers": [{"Name": "login"}]}}
+    await mesh.write(provider)
+    if where == "listener":
+        await mesh.listen({"Default": required})
+    else:
+        await mesh.node.put(
+            "/v1/connect/intentions/exact?source=edge&destination=shop", {"Action": "allow"} | required
+        )
+    await poll(mesh.get, lambda status: status == 401)
+    await poll(lambda: mesh.get(Authorization=f"Bearer {signer.token(aud='shop')}"), lambda status: status == 200)
+
+    await mesh.write(provider | {"Audiences": ["shpo"]})
+    mesh.keep_sending(Authorization=f"Bearer {forger.token(aud='shop')}")
+    mesh.keep_sending(Authorization=f"Bearer {signer.token(aud='shop', exp=1)}")
+    await poll(lambda: mesh.node.get("/v1/mesh/traffic"), has_sustained_failure)
+    assert (await mesh.status())["Troubles"] == []
+
+    mesh.keep_sending(Authorization=f"Bearer {signer.token(aud='shop', sub='new')}")
+    assert "must be for 'shpo'" in (await mesh.problem("since jwt-provider login"))["Text"]
+
+
+def has_sustained_failure(traffic: dict[str, Any]) -> bool:
+    return bool(failures.sustained(proxies_of(traffic)))
+
+
+async def tapped(mesh: SmallMesh, name: str, query: str = "") -> str:
+    """Return the first line of ``lictor tap``, without its time and duration."""
+    async with mesh.node.http.get(f"{mesh.node.url}/v1/mesh/tap/{name}{query}") as response:
+        line = await poll(response.content.readline, bytes.strip)
+    return " ".join(map(str, format_call(json.loads(line))[1:-1]))
+
+
+async def test_tap_shows_the_requests_of_an_ingress_gateway(mesh: SmallMesh) -> None:
+    mesh.keep_sending("/cart?secret", Host="shop.example")
+    mesh.keep_sending("/nowhere", Host="shop.example")
+    assert await asyncio.gather(
+        tapped(mesh, "edge", "?status=200"), tapped(mesh, "edge", "?status=4xx"), tapped(mesh, "shop")
+    ) == [
+        "127.0.0.1 -> shop (shop-1) GET shop.example/cart 200",
+        "127.0.0.1 -> edge GET shop.example/nowhere 404 no-route",
+        "edge (edge-1) -> shop-1 GET /cart 200",
+    ]
+
+
+async def test_tap_and_top_cover_a_terminating_gateway(mesh: SmallMesh) -> None:
+    await mesh.register("billing", mesh.app.port)
+    await mesh.write({"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "billing"}]})
+    await mesh.run("intentions", "create", "cron", "billing")
+    await mesh.start("egress", kind="terminating-gateway")
+    await mesh.start("cron", upstreams="billing")
+    await poll(lambda: mesh.get(via="cron"), lambda status: status == 200)
+    mesh.keep_sending(via="cron")
+    assert await tapped(mesh, "egress") == "cron (cron-1) -> billing (via egress-1) GET /cart 200"
+
+    async def rows() -> dict[str, Any]:
+        return {row["Service"]: row for row in view_of(await mesh.node.get("/v1/mesh/traffic"), "").services}
+
+    found = await poll(rows, lambda found: found["egress"]["CallsPerSecond"])
+    assert (found["egress"]["CallsPerSecond"], found["egress"]["Callers"]) == (found["billing"]["CallsPerSecond"], 1)
+
+
+async def test_logs_shows_what_a_proxy_and_its_workers_logged_even_after_it_has_exited(mesh: SmallMesh) -> None:
+    code, output = await mesh.lictor("logs", "edge")
+    assert (code, "has no log of a sidecar or gateway 'edge'" in output) == (1, True)
+    await mesh.stop("edge")
+    gateway = await mesh.spawn("gateway", "edge", "-id", "edge-1", "-workers", "2")
+    await poll(lambda: mesh.lictor("logs", "edge"), lambda result: "[INFO] edge-1: listener web" in result[1])
+
+    async with mesh.node.http.get(f"{mesh.node.url}/v1/agent/monitor?proxy=edge-1&loglevel=warn") as followed:
+        await mesh.stop("shop")
+        mesh.keep_sending()
+        await poll(followed.content.readline, lambda line: b"[WARN] edge-1: worker " in line)
+    gateway.terminate()
+    await gateway.wait()
+    assert "[WARN] edge-1: worker " in (output := await mesh.run("logs", "-log-level", "warn", "-lines", "1", "edge"))
+    assert len(output.splitlines()) == 1
