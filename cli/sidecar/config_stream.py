@@ -68,8 +68,12 @@ class UpdateStream:
         say: Callable[[str], None],
         applied: Callable[[], None],
         replaces: str = "",
+        deregistration_delay_s: float = 0.0,
     ) -> None:
-        """``replaces`` identifies the process whose stream this one takes over, if any."""
+        """``replaces`` identifies the process whose stream this one takes over, if any. A deregistration is passed on
+        only after ``deregistration_delay_s``, so that calls in flight can finish; a rejected token is never delayed.
+        """
+        self._deregistration_delay_s = deregistration_delay_s
         self._replaces = replaces
         self.ours = asyncio.Event()
         """Cleared while another process is about to take over the stream, so that losing it is not reported."""
@@ -154,6 +158,8 @@ class UpdateStream:
                         update = self.read(line)
                         self._configured |= update.upstreams is not None
                         self.token_error = update.token_error or ""
+                        if update.registered is False and not update.token_error:
+                            await self._delay_deregistration()
                         if update.watch is not None:
                             self._traffic.watch(update.watch)
                             self._poll_failures()
@@ -184,6 +190,11 @@ class UpdateStream:
                 self._log(f"{message}; keeping the last configuration and retrying")
             await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
             pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
+
+    async def _delay_deregistration(self) -> None:
+        if self._deregistration_delay_s:
+            self._log(f"deregistered; calls in flight have {self._deregistration_delay_s:g} s to finish")
+            await asyncio.sleep(self._deregistration_delay_s)
 
     def _rejects_token(self, error: Rejected) -> bool:
         """Whether an error means that the token is not valid. A sidecar without one keeps serving: ACLs may have

@@ -11,6 +11,8 @@ from cli.sidecar.upstreams import UpstreamSpec
 from node.host.free_ports import is_free
 from proxy.roles.options import BoundPorts, SidecarOptions
 from raftstate.model.address import LOOPBACK
+from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
+from raftstate.model.sidecar import drains_after_deregistration
 
 FIRST_OWN_PORT = 22000
 """First port for upstreams that may resolve to the app itself. It leaves 21000 free for the sidecar of a client on
@@ -55,6 +57,12 @@ class SidecarPlan:
     def sidecar_id(self) -> str:
         """Id under which the sidecar is registered."""
         return f"{self.service_id}-sidecar-proxy"
+
+    @property
+    def deregistration_delay_s(self) -> float:
+        """How long the proxy keeps serving after it is deregistered."""
+        drains = self.gateway == KIND_TERMINATING_GATEWAY and drains_after_deregistration(self.service_id)
+        return self.drain_s if drains else 0.0
 
     def options(self) -> SidecarOptions:
         """Return the options of the sidecar."""

@@ -124,6 +124,7 @@ class Runner:
             say=_say,
             applied=self._applied,
             replaces=self._before.pid if self._before is not None else "",
+            deregistration_delay_s=self.plan.deregistration_delay_s,
         )
         self.sidecar.on_unknown_key(stream.schedule_ack)
         self._backlog.on_pending(stream.schedule_ack)

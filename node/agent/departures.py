@@ -8,7 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from raftstate.model.sidecar import FORMER_ENDPOINTS_MAX, Endpoint, Instances, Key, key_of
+from raftstate.model.sidecar import (
+    FORMER_ENDPOINTS_MAX,
+    Endpoint,
+    Instances,
+    Key,
+    drains_after_deregistration,
+    key_of,
+)
 
 DEPARTED_SERVICES_MAX = 50
 """Maximum number of services watched for this purpose."""
@@ -59,7 +66,7 @@ class Departures:
             return
         known = set[Key]().union(*registered.values())
         for key, endpoint in unrouted.items():
-            if key in routed_to:
+            if key in routed_to or (endpoint.gateway and drains_after_deregistration(endpoint.service_id)):
                 continue
             if endpoint.service in registered and key not in known:
                 self._deregistered[key] = endpoint

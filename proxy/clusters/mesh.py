@@ -19,7 +19,7 @@ from proxy.telemetry.metrics import Metrics
 from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.plan import HTTP_PROTOCOLS, Plan, ResolverNode, target_id
-from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream, key_of
+from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream, drains_after_deregistration, key_of
 
 LOCAL_APP_OPTIONS = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)
 """For an upstream that is our own app: there is no other instance to prefer."""
@@ -45,7 +45,8 @@ class MeshCluster(Cluster):
         """Apply a new configuration; return the instances that no longer exist.
 
         An instance that merely gets no more calls, because the plan or the service changed, is not among them: its
-        calls in flight may finish. The agent reports it when it is deregistered.
+        calls in flight may finish. The agent reports it when it is deregistered. Nor is a gateway that drains after
+        its deregistration.
         """
         before, self._spec = self._spec, spec
         self._source = me.service if me is not None else ""
@@ -63,7 +64,7 @@ class MeshCluster(Cluster):
             gone.update(self._update_target(id, now, before))
         self.balancer = self.balancers[next(iter(endpoints))] if endpoints else Balancer(random.random)
         self.keys = frozenset().union(*[balancer.instances for balancer in self.balancers.values()])
-        return {key for key in gone if key not in self.keys}
+        return {key for key in gone - self.keys if not (key.gateway and drains_after_deregistration(key.instance))}
 
     def _configure_balancers(self, changed: list[str], me: SidecarSelf | None) -> None:
         """Give new targets a balancer, and new options to those whose resolver or settings have changed."""

@@ -124,6 +124,14 @@ class Key(NamedTuple):
         return Destination(self.service, "" if self.gateway else self.instance)
 
 
+def drains_after_deregistration(gateway_instance: str) -> bool:
+    """Whether a terminating gateway with this ID finishes its calls in flight after it is deregistered.
+
+    Nomad deregisters an allocation before it stops the task. Other proxies drain, then deregister themselves.
+    """
+    return gateway_instance.startswith("_nomad-task-")
+
+
 def key_of(endpoint: Endpoint) -> Key:
     """Return the endpoint's key."""
     return Key(endpoint.address, endpoint.port, endpoint.service, endpoint.service_id, endpoint.gateway)

@@ -1,0 +1,55 @@
+"""What happens to a terminating gateway's calls in flight when somebody else deregisters it."""
+
+from __future__ import annotations
+
+import socket
+import socketserver
+import sys
+import time
+
+import pytest
+
+from cli.demo.stage import wait_until
+from tests.e2e.support_e2e import Mesh, running
+from tests.support.apps import serving
+from tests.support.promises import PATIENCE_S
+
+
+class Echo(socketserver.BaseRequestHandler):
+    def handle(self):
+        while data := self.request.recv(100):
+            self.request.sendall(data)
+
+
+def echoes(connection):
+    try:
+        connection.sendall(b"x")
+        return connection.recv(1) == b"x"
+    except OSError:
+        return False
+
+
+def new_connection_echoes(address):
+    with socket.create_connection(address, PATIENCE_S) as connection:
+        return echoes(connection)
+
+
+@pytest.mark.parametrize(("instance", "drain_s"), [("_nomad-task-1-group-egress", 3), ("egress-1", 600)])
+def test_only_a_nomad_gateway_drains_after_its_deregistration(lictor: Mesh, instance, drain_s):
+    api = lictor.api()
+    command = [sys.executable, "-m", "cli", "gateway", "egress", "-id", instance, "-drain", f"{drain_s}s"]
+    with serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), Echo)) as port:
+        service = {"Service": "echo", "Port": port}
+        api.put("/v1/catalog/register", {"Node": "echo-host", "Address": "127.0.0.1", "Service": service})
+        api.put("/v1/config", {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "echo"}]})
+        lictor.lictor("intentions", "create", "-replace", "web", "echo")
+        with running(command, env=lictor.environment()):
+            lictor.stand("web", "web-1", upstreams="echo")
+            address = ("127.0.0.1", int(lictor.upstream("web-1", "ECHO").partition(":")[2]))
+            assert wait_until(lambda: new_connection_echoes(address), PATIENCE_S)
+            with socket.create_connection(address, PATIENCE_S) as connection:
+                assert echoes(connection)
+                start = time.monotonic()
+                api.put(f"/v1/agent/service/deregister/{instance}")
+                assert wait_until(lambda: not echoes(connection), PATIENCE_S)
+                assert (time.monotonic() - start >= drain_s) is instance.startswith("_nomad")
