@@ -27,6 +27,7 @@ from node.version import unsupported_envoy
 from proxy.logs.serving_output import serving_output
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.address import LOOPBACK, host_port
+from raftstate.model.catalog import ENVOY_DRAIN_REASON
 
 LISTENER_DRAIN_S = 1
 """Envoy's drain time: how long the connections of a replaced listener stay open, and so how long a revocation takes.
@@ -34,8 +35,6 @@ LISTENER_DRAIN_S = 1
 ADMIN_TIMEOUT_S = 2.0
 POLL_S = 0.05
 PR_SET_PDEATHSIG = 1
-DRAIN_REASON = "Envoy is shutting down"
-"""Distinguishes the maintenance mode of a drain from an operator's."""
 
 
 @dataclass(frozen=True)
@@ -147,8 +146,6 @@ class EnvoyRun:
         while not await self._mesh_listener_is_up(admin):  # noqa: ASYNC110 - another process' state
             await asyncio.sleep(POLL_S)
         self._ready = True
-        with suppress(CliError):
-            await asyncio.to_thread(self._end_stale_maintenance)
         row = self.plan.row
         proxy = row["Proxy"]
         service, instance = proxy["DestinationServiceName"], proxy["DestinationServiceID"]
@@ -208,24 +205,15 @@ class EnvoyRun:
 
     def _begin_maintenance(self) -> None:
         """Enable maintenance mode to stop new calls, unless an operator already has."""
-        if self._maintenance_reason() is None:
-            self._put_maintenance({"enable": "true", "reason": DRAIN_REASON})
+        checks = self._short_api().get("/v1/agent/checks").json()
+        if f"_service_maintenance:{self.plan.row['ID']}" not in checks:
+            self._put_maintenance({"enable": "true", "reason": ENVOY_DRAIN_REASON})
             self._in_maintenance = True
-
-    def _end_stale_maintenance(self) -> None:
-        """End the maintenance mode of an earlier run that was killed, or lost its agent, while it drained."""
-        if self._maintenance_reason() == DRAIN_REASON and not self._stopping.is_set():
-            self._put_maintenance({"enable": "false"})
 
     def _end_maintenance(self) -> None:
         if self._in_maintenance:
             with suppress(CliError):
                 self._put_maintenance({"enable": "false"})
-
-    def _maintenance_reason(self) -> str | None:
-        """Return why the sidecar is in maintenance mode; None if it is not."""
-        check = self._short_api().get("/v1/agent/checks").json().get(f"_service_maintenance:{self.plan.row['ID']}")
-        return None if check is None else str(check["Notes"])
 
     def _put_maintenance(self, query: dict[str, str]) -> None:
         self._short_api().put(f"/v1/agent/service/maintenance/{quote(self.plan.row['ID'])}", None, query)

@@ -35,7 +35,7 @@ from node.host.data_dir import node_id
 from node.tasks import Tasks
 from node.verbs import AskHealth, RemovePeer, TransferLeader, ask
 from node.version import LICTOR_VERSION
-from raftstate.model.catalog import ALL_GATEWAYS, NODE_WARNING, VERSION_META, WARNING, Node
+from raftstate.model.catalog import ALL_GATEWAYS, ENVOY_DRAIN_REASON, NODE_WARNING, VERSION_META, WARNING, Node
 
 log = logging.getLogger("lictor.agent")
 
@@ -65,7 +65,7 @@ class LocalAgent:
         self.ttl_states = TtlStates(directory / "ttl-checks.json")
         self.checks = CheckManager(self.local, self.views, self._reap, options, self.ttl_states)
         self.key_sets = KeySets(directory / "key-sets")
-        self.streams = SidecarStreams(options, self.local, self._new_feed, self._register_sidecar)
+        self.streams = SidecarStreams(options, self.local, self._new_feed, self._register_sidecar, self._end_drain)
         self._cache_files = CacheFiles(directory / "cache")
         self.sidecar_tokens = SidecarTokens(self._cache_files, self.streams.suspend)
         self.cache = SidecarCache(
@@ -195,6 +195,13 @@ class LocalAgent:
 
     async def _register_sidecar(self, definition: ServiceDefinition, origin: SidecarOrigin) -> None:
         await self.registrations.register_sidecar(definition, origin)
+
+    async def _end_drain(self, sidecar_id: str) -> None:
+        """End the maintenance mode of an Envoy that was killed, or lost its agent, while it drained."""
+        check = self.local.checks.get(f"_service_maintenance:{sidecar_id}")
+        if check is not None and check.row.notes == ENVOY_DRAIN_REASON:
+            with suppress(NotRegistered):
+                await self.registrations.set_maintenance(sidecar_id, False, "")
 
     async def _reap(self, service_id: str) -> None:
         with suppress(NotRegistered):

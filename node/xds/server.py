@@ -148,9 +148,10 @@ class XdsServer:
         try:
             definition = self._definition(first)
             watch_token = await self._permit(_token(context), definition)
-            async with self._agent.streams.open(definition, ENVOY_PID) as feed:
+            resumes = bool(first.initial_resource_versions)
+            async with self._agent.streams.open(definition, ENVOY_PID, resumes=resumes) as feed:
                 watch_token()
-                if not first.initial_resource_versions:
+                if not resumes:
                     feed.reset_stream(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))
                 session = Session(first.node.id, self._checks, _checked(first))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager
 
 from node.agent.definitions import ServiceDefinition
@@ -35,6 +35,7 @@ class SidecarStreams:
     """All configuration streams of this node.
 
     ``new_feed`` returns the updates for a sidecar's registration; ``register`` saves the registration.
+    ``end_drain`` ends the maintenance mode that a draining Envoy left on a sidecar, if any.
     """
 
     def __init__(
@@ -43,8 +44,11 @@ class SidecarStreams:
         local: LocalState,
         new_feed: Callable[[ServiceDefinition], SidecarFeed],
         register: Callable[[ServiceDefinition, SidecarOrigin], Awaitable[None]],
+        end_drain: Callable[[str], Coroutine[None, None, None]],
     ) -> None:
         self._local, self._new_feed, self._register = local, new_feed, register
+        self._end_drain = end_drain
+        self._shutting_down = False
         self._connected: dict[str, ConnectedSidecar] = {}
         self._draining_feeds: list[tuple[str, SidecarFeed]] = []
         """Feeds of replaced processes that are still draining, with their sidecar IDs."""
@@ -61,14 +65,22 @@ class SidecarStreams:
 
     @asynccontextmanager
     async def open(
-        self, definition: ServiceDefinition, pid: str = "", *, acks: bool = False, replaces: str = ""
+        self,
+        definition: ServiceDefinition,
+        pid: str = "",
+        *,
+        acks: bool = False,
+        replaces: str = "",
+        resumes: bool = False,
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and open its configuration stream.
 
         Its check is passing inside the context, and critical as soon as the context exits. With ``acks``, the
         sidecar acknowledges each line (:meth:`on_ack`), and its check is critical while it does not. ``replaces``
-        is the process being replaced, whose stream is closed. The stream of a draining process is closed too. Raises
-        StreamInUse, BadDefinition, UnknownTarget, Refused.
+        is the process being replaced, whose stream is closed. The stream of a draining process is closed too.
+        ``resumes`` means that an Envoy is reconnecting, so it may still be draining.
+
+        Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
         sidecar_id = definition.service_id()
         before = self._connected.get(sidecar_id)
@@ -93,6 +105,8 @@ class SidecarStreams:
         monitor: asyncio.Task[None] | None = None
         try:
             await self._register(definition, origin)
+            if not resumes:
+                await self._end_drain(sidecar_id)
             self.health.opened(sidecar_id)
             if acks:
                 self.traffic.subscribe(sidecar)
@@ -105,6 +119,8 @@ class SidecarStreams:
                 del self._connected[sidecar_id]
                 self.traffic.ledger.end(sidecar_id)
                 self.health.ended(sidecar_id)
+                if owner.is_envoy and not self._shutting_down:
+                    self._tasks.spawn(self._end_drain(sidecar_id))
 
     @asynccontextmanager
     async def open_draining(self, sidecar_id: str) -> AsyncIterator[SidecarFeed]:
@@ -191,6 +207,7 @@ class SidecarStreams:
 
     def end_all(self) -> None:
         """End all streams for an agent shutdown. The sidecars keep running, and their checks keep their status."""
+        self._shutting_down = True
         self.health.close()
         for feed in (*(item.feed for item in self._connected.values()), *(feed for _, feed in self._draining_feeds)):
             feed.close()
