@@ -29,6 +29,7 @@ from node.xds.jwt import has_token
 from node.xds.types import ANY, JOINED_HEADERS_TYPE, Rule, all_of, any_of, in_metadata, negated
 from proxy.authz.permission import compile_permission
 from proxy.matching.method_override import OVERRIDE_HEADERS
+from raftstate.model.header_names import folded_name
 from raftstate.model.intention import DENY, HeaderMatch, HTTPMatch, Permission
 from raftstate.model.jwt import JwtRequirement
 
@@ -268,8 +269,11 @@ def _header(match: HeaderMatch, *, deny: bool) -> Rule:
 
 
 def _name(match: HeaderMatch) -> str:
-    """Return a header's normalized name. Requests with ``_`` in a header name are rejected."""
-    return match.name.lower().replace("_", "-")
+    """Return a header's name as Envoy must match it. Other spellings are rejected (``_``) or removed (``.``).
+
+    Dots are kept, because Envoy compares names literally.
+    """
+    return ".".join(map(folded_name, match.name.split(".")))
 
 
 def _some_value(match: HeaderMatch) -> Rule:

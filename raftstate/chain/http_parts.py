@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from raftstate.chain.form import Problems, repeated
+from raftstate.model.header_names import folded_name
 from raftstate.model.input_warnings import warn
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import HeaderChange, Match, QueryCondition, Redirect
@@ -51,7 +52,9 @@ def header_changes(change: HeaderChange) -> Problems:
         for name in names:
             if not TOKEN.fullmatch(name):
                 yield field, f"{name[:80]!r} is not a valid header name"
-            if name.lower().replace("_", "-") in _FRAMING:
+            if folded_name(name) in _FRAMING and "." in name:
+                warn(f"some apps read the header {name!r} as {folded_name(name)!r}, which must not be changed")
+            elif folded_name(name) in _FRAMING:
                 yield field, f"{name!r} cannot be changed: it controls message framing or identifies the caller"
     for field, pairs in (("Add", change.add), ("Set", change.set)):
         for name, value in pairs.items():

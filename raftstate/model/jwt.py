@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
+from raftstate.model.header_names import folded_name
 from raftstate.model.wire import Wire
 
 CLOCK_SKEW_S = 30
@@ -87,7 +88,7 @@ class JwtForwarding(Wire, frozen=True):
     def header_names(self) -> set[str]:
         """These header names as applications may read them: lower case, with ``-`` for ``_`` and ``.``."""
         names = (self.header_name, *(header.name for header in self.claim_headers))
-        return {name.lower().replace("_", "-").replace(".", "-") for name in names if name}
+        return {folded_name(name) for name in names if name}
 
 
 class SidecarJwtProvider(Wire, frozen=True):

@@ -17,6 +17,8 @@ import msgspec
 from raftstate.chain.form import Duration, Entry, Part, Problems, count
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
+from raftstate.model.header_names import folded_name
+from raftstate.model.input_warnings import warn
 from raftstate.model.jwt import DEFAULT_LOCATIONS, JwtForwarding, JwtLocation
 from raftstate.model.levels import NOTHING, Needed
 from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
@@ -253,16 +255,21 @@ def _forwarding(forwarding: JwtForwarding) -> Problems:
         names.append((f"Forwarding.ClaimHeaders[{number}].Name", header.name))
         if not header.path or not all(header.path):
             yield f"Forwarding.ClaimHeaders[{number}].Path", 'must name a claim, such as ["sub"]'
-    taken: set[str] = set()
+    taken: dict[str, str] = {}
     for at, name in names:
-        plain = name.lower().replace("_", "-")
+        folded = folded_name(name)
+        conflict = ""
+        if folded in _RESERVED_HEADERS or folded.startswith("x-forwarded-"):
+            conflict = f"{name!r} cannot be used because proxies set it: choose another name, such as X-Claims"
+        elif folded in taken:
+            conflict = f"{name!r} is used twice: give each header its own name"
         if not name:
             yield at, "must not be empty"
-        elif plain in _RESERVED_HEADERS or plain.startswith("x-forwarded-"):
-            yield at, f"{name!r} cannot be used because proxies set it: choose another name, such as X-Claims"
-        elif plain in taken:
-            yield at, f"{name!r} is used twice: give each header its own name"
-        taken.add(plain)
+        elif conflict and "." in name + taken.get(folded, ""):
+            warn(f"{at}: some apps read a dot in a header name as a hyphen, and for those {conflict}")
+        elif conflict:
+            yield at, conflict
+        taken[folded] = name
         yield from _header_name(name, at)
 
 

@@ -1,0 +1,22 @@
+"""A dotted spelling of a reserved header is accepted with a warning, because earlier releases accept it."""
+
+from __future__ import annotations
+
+import pytest
+
+from raftstate.chain.http_parts import header_changes
+from raftstate.chain.kinds.jwt_provider import _forwarding
+from raftstate.model.input_warnings import WarningsTo
+from raftstate.model.jwt import JwtForwarding
+from raftstate.model.plan import HeaderChange
+
+
+@pytest.mark.parametrize(("separator", "errors", "warnings"), [("_", 2, 0), (".", 0, 2), ("", 0, 0)])
+def test_other_spellings_of_reserved_headers(separator: str, errors: int, warnings: int) -> None:
+    warned: list[str] = []
+    with WarningsTo(warned.append):
+        problems = [
+            *header_changes(HeaderChange(remove=(f"Content{separator}Length",))),
+            *_forwarding(JwtForwarding(header_name=f"X{separator}Forwarded-User")),
+        ]
+    assert (len(problems), len(warned)) == (errors, warnings)
