@@ -4,6 +4,7 @@ Source: ``Permissions`` of Consul's service-intentions configuration entry. Wher
 
 - A header that occurs several times satisfies a condition of an ``allow`` only if each value does, and that of a
   ``deny`` if any does: whichever value the app uses, it fails closed.
+- A comma-separated value also counts as several values wherever that restricts access (RFC 9110, section 5.3).
 - ``invert`` does not match an absent header in an ``allow``, as in Consul, and does in a ``deny``: it fails closed.
 - ``path_prefix`` is a plain string prefix, as in Consul: ``/admin`` covers ``/administrator``.
 - An ``allow`` covers a CONNECT only if it names that method: no permission sees what the tunnel carries.
@@ -135,6 +136,11 @@ def _rule_path(path: str) -> str:
     return matched
 
 
+def _with_elements(values: list[bytes]) -> list[bytes]:
+    """Return header values, and the elements of those that are comma-separated lists."""
+    return values + [element.strip() for value in values if b"," in value for element in value.split(b",")]
+
+
 def _header_condition(match: HeaderMatch, *, every: bool, allow: bool) -> Condition:
     kinds = [kind for kind in ("exact", "prefix", "suffix", "contains", "regex") if getattr(match, kind)]
     if match.present:
@@ -155,11 +161,14 @@ def _header_condition(match: HeaderMatch, *, every: bool, allow: bool) -> Condit
         )
     test = value_test(match)
     combine = all if every else any
+    by_element = every is invert  # a match can only restrict access
 
     def condition(request: Request) -> bool:
         values = request.values(name)
         if not values:
             return invert and not allow
+        if by_element:
+            values = _with_elements(values)
         return combine(test(value) is not invert for value in values)
 
     return condition

@@ -160,6 +160,7 @@ ADMIN = HeaderMatch("x-role", exact="admin")
         (HTTPMatch(path_regex="/a/[a-z]+"), "GET", "/a;x/file", (), False),
         (HTTPMatch(path_exact="/a", methods=("GET",)), "HEAD", "/a;x", (), False),
         (HTTPMatch(header=(ADMIN,)), "GET", "/", (b"admin", b"guest"), False),
+        (HTTPMatch(header=(ADMIN,)), "GET", "/", (b"guest, admin",), False),
         (HTTPMatch(path_prefix="/a"), "GET", "/b;x/a", (), True),
         (HTTPMatch(header=(ADMIN,)), "GET", "/", (b"guest", b"user"), True),
         (HTTPMatch(header=(msgspec.structs.replace(ADMIN, invert=True),)), "GET", "/", (), True),
@@ -172,6 +173,18 @@ def test_a_jwt_is_needed_if_any_interpretation_matches_its_permission(match, met
     policy = compile_policy([with_jwt(Intention("web", "api", permissions=permissions), None)], False, tokens)
     request = Request(method, target, headers_of([(b"x-role", role) for role in roles]))
     assert policy.decide_request(WEB, "api", "", request).allowed is allowed
+
+
+@pytest.mark.parametrize(("roles", "allowed"), [("user, admin", False), ("user, administrator", True)])
+def test_an_element_of_a_header_value_can_only_restrict_access(roles: str, allowed: bool) -> None:
+    def allows(*permissions: Permission) -> bool:
+        policy = compile_policy([Intention("web", "api", permissions=permissions)], False)
+        return policy.decide_request(WEB, "api", "", Request.of("GET", "/", {"x-role": roles})).allowed
+
+    not_admin = msgspec.structs.replace(ADMIN, invert=True)
+    assert allows(Permission("deny", HTTPMatch(header=(ADMIN,))), Permission("allow")) is allowed
+    assert allows(Permission("allow", HTTPMatch(header=(not_admin,)))) is allowed
+    assert not allows(Permission("allow", HTTPMatch(header=(ADMIN,))))
 
 
 def test_a_permission_matches_a_header_whose_own_name_has_a_dot() -> None:
