@@ -11,7 +11,7 @@ from proxy.authz import Request
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter, Pause
-from proxy.limits.rate_limiter import for_conditions
+from proxy.limits.rate_limiter import matches_any_path
 from proxy.matching.conditions import Conditions
 from proxy.message.local_reply import INJECTED_FAULT, LocalReply
 from raftstate.model.request_tests import Fault, RequestTests
@@ -46,7 +46,7 @@ class FaultFilter(Filter):
             fault = item.fault
             if now >= item.until or (fault.callers and caller not in fault.callers):
                 continue
-            matches = item.conditions.always or item.conditions.matches(for_conditions(request))
+            matches = matches_any_path(item.conditions, request)
             if matches and self._random() * 100 < fault.percent:
                 return item
         return None

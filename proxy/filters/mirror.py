@@ -13,7 +13,7 @@ from typing import Final
 from proxy.filters.context import FilterContext
 from proxy.http.exchange import BodyCopy, Exchange
 from proxy.http.pipeline import Filter
-from proxy.limits.rate_limiter import for_conditions
+from proxy.limits.rate_limiter import matches_any_path
 from proxy.matching.conditions import Conditions
 from proxy.message.head import RequestView
 from proxy.message.headers import HeaderNames, headers_of
@@ -56,9 +56,7 @@ class MirrorFilter(Filter):
         services = [
             mirror.service
             for mirror, conditions, until in self._rules
-            if now < until
-            and (conditions.always or conditions.matches(for_conditions(request)))
-            and self._random() * 100 < mirror.percent
+            if now < until and matches_any_path(conditions, request) and self._random() * 100 < mirror.percent
         ]
         services += [item.service for item in of_route if self._random() * 100 < item.percent]
         if services:

@@ -57,6 +57,18 @@ def for_conditions(request: Request) -> DecodedRequest:
     return DecodedRequest(RequestView(request.method.encode("latin-1"), target.encode("latin-1"), request.headers))
 
 
+def matches_any_path(conditions: Conditions, request: Request) -> bool:
+    """Return whether a request matches a ``Match`` under any interpretation of its path, as for a rate limit."""
+    if conditions.always or conditions.matches(for_conditions(request)):
+        return True
+    view = RequestView(request.method.encode("latin-1"), request.target.encode("latin-1"), request.headers)
+    try:
+        interpretations = other_interpretations(DecodedRequest(view), by_values=False)
+    except TooManyInterpretations:
+        return False
+    return any(conditions.matches_any(item) for item in interpretations)
+
+
 def _key_of(value: bytes) -> str:
     """Return the bucket key for a value: its hash, because it may be secret and arbitrarily long."""
     return blake2b(value, digest_size=12).hexdigest() if value else ""

@@ -43,6 +43,12 @@ def test_a_share_of_some_callers_requests_meets_the_first_fault_that_fits() -> N
     assert faults(Fault(100, status=500), end=time.time() - 1).pick(Request("GET", "/"), "web") is None, "it is over"
 
 
+@pytest.mark.parametrize(("path", "matches"), [("/j/s;a", True), ("/;a/j/s", True), ("/j/t;a", False)])
+def test_a_match_ignores_path_parameters(path: str, matches: bool) -> None:
+    exact = faults(Fault(100, status=503, match=Match(path_exact="/j/s")))
+    assert (exact.pick(Request("GET", path), "web") is not None) is matches
+
+
 async def test_http1_requests_are_answered_in_the_apps_place_or_later() -> None:
     async with rig(App()) as r:
         r.http.configure(tests=entries(Fault(100, status=503)))
