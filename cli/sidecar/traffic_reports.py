@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
-from itertools import filterfalse, islice
+from itertools import accumulate, filterfalse, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING
 
@@ -12,8 +12,10 @@ import msgspec
 
 from proxy.logs.backlog import LogBacklog
 from raftstate.model.external import STATES_MAX, ExternalState
+from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, SidecarTraffic, Tap, TappedCall
+from raftstate.model.wire import to_json
 
 if TYPE_CHECKING:
     from proxy.runtime.proxy import Proxy
@@ -21,6 +23,8 @@ if TYPE_CHECKING:
 
 CALLS_MAX = 1000
 """The maximum number of tapped calls queued for the agent; the oldest are dropped."""
+ROUTE_BYTES_MAX = 192 * 1024
+"""The maximum size of the route counts in one report, which must fit in a request to the agent."""
 WATCHED_INTERVAL_S_MAX = 10.0
 """A report interval up to this long means that someone is watching the traffic."""
 
@@ -34,6 +38,8 @@ class TrafficReports:
         self._watch: Watch | None = None
         self._taken: dict[tuple[str, str], CallerCounts] = {}
         """The counts that the agent already has, by caller and destination."""
+        self._sent_routes: dict[tuple[str, str], RouteCounts] = {}
+        """Likewise, by listener and route."""
         self._due_at = 0.0
         self._failed, self._is_failing = 0, False
         """The number of failed and denied calls as of the last report, and whether that report increased it."""
@@ -47,6 +53,7 @@ class TrafficReports:
             self._tap(())
         self._watch = None
         self._taken.clear()
+        self._sent_routes.clear()
         self._calls.clear()
         self._due_at = 0.0
 
@@ -106,7 +113,19 @@ class TrafficReports:
             tuple(counts for counts in changed if counts.destination),
             ejected=report.ejected if self.details else (),
             observations=report.observations if self._watch.reason_codes else None,
+            routes=self._changed_routes(report.routes) if self._watch.reason_codes else (),
         )
+
+    def _changed_routes(self, routes: Sequence[RouteCounts]) -> tuple[RouteCounts, ...]:
+        """Return the counts that the agent does not have yet. If they do not all fit, the smallest changes wait."""
+        current = {(counts.listener, counts.route): counts for counts in routes}
+        self._sent_routes = sent = {key: counts for key, counts in self._sent_routes.items() if key in current}
+        unsent = {
+            key: counts.requests - (sent[key].requests if key in sent else 0) for key, counts in current.items()
+        }
+        changed = [current[key] for key in sorted(unsent, key=lambda key: -unsent[key]) if unsent[key]]
+        sizes = accumulate(len(to_json(counts)) for counts in changed)
+        return tuple(counts for counts, size in zip(changed, sizes, strict=True) if size <= ROUTE_BYTES_MAX)
 
     def taken(self, report: SidecarTraffic, now: float) -> None:
         """Record that the agent has accepted a report."""
@@ -114,6 +133,7 @@ class TrafficReports:
             # Reports are sent with acknowledgements, whose timing varies slightly.
             self._due_at = now + self._watch.every_s * 0.9
         self._taken.update({_key(counts): counts for counts in (*report.callers, *report.refused)})
+        self._sent_routes.update({(counts.listener, counts.route): counts for counts in report.routes})
         before, self._failed = self._failed, _failed(self._taken.values())
         self._is_failing = self._failed > before
 

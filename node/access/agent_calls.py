@@ -36,7 +36,8 @@ _OPEN_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskStatus.verb, v.AskServers.verb, v.ReachLevel.verb,
     v.WriteAcl.verb, v.OpenSecrets.verb, v.WriteBatch.verb, v.SealKey.verb, v.OpenKeys.verb,
     v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb,
-    mesh.REPORT, mesh.TRAFFIC, mesh.CALLS, mesh.TRY, mesh.TRIED, ListExternal.verb, *AGENT_VERBS,
+    mesh.REPORT, mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.TRY, mesh.TRIED,
+    ListExternal.verb, *AGENT_VERBS,
 })  # fmt: skip
 """RPC verbs that need no permission, or check a token themselves."""
 _READING_VERBS = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb, mesh.SEEN})

@@ -130,12 +130,12 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
     return whole | {"ErrorsPerSecond": errors_per_s(whole), "RefusalsPerSecond": refusals_per_s(whole)}
 
 
-def quantile_ms(buckets: Sequence[int], share: float) -> float:
+def quantile_ms(buckets: Sequence[float], share: float) -> float:
     """Return a quantile of a histogram, interpolated within its bucket, or 0 if the histogram is empty."""
     total = sum(buckets)
     if not total:
         return 0.0
-    rank, below, low = share * total, 0, 0.0
+    rank, below, low = share * total, 0.0, 0.0
     for count, high in zip(buckets, LATENCY_BOUNDS_S, strict=False):
         if count and below + count >= rank:
             return round((low + (high - low) * (rank - below) / count) * 1000, 2)

@@ -20,6 +20,10 @@ TRAFFIC = "mesh.traffic"
 """The RPC verb that returns the traffic of the whole mesh."""
 SEEN = "mesh.seen"
 """The RPC verb that returns all recorded calls, with method and path where known."""
+ROUTES = "mesh.routes"
+"""The RPC verb that returns the traffic of the gateways' routes."""
+HISTORY = "mesh.history"
+"""The RPC verb that returns the last hour of a service's traffic."""
 CALLS = "mesh.calls"
 """The RPC verb with which an agent forwards tapped calls."""
 TAP = "mesh.tap"
@@ -78,6 +82,20 @@ class PairTraffic(_Row, frozen=True):
     refusal_cause: RefusalCause = NO_CAUSE
 
 
+class RouteTraffic(_Row, frozen=True):
+    """The requests to one route at one of a gateway's listeners. Shared fields are as in :class:`PairTraffic`."""
+
+    listener: str
+    route: str
+    calls: int = 0
+    errors: int = 0
+    calls_per_s: float = 0.0
+    errors_per_s: float = 0.0
+    client_errors_per_s: float = 0.0
+    latency: tuple[int, ...] = ()
+    last_call: float = 0.0
+
+
 class SidecarState(_Row, frozen=True):
     """A sidecar that is registered with the agent."""
 
@@ -109,6 +127,8 @@ class SidecarState(_Row, frozen=True):
     """None unless it is connected to an agent of release 0.4.0 or later."""
     kind: str = ""
     """The kind of gateway; empty for a sidecar."""
+    routes: tuple[RouteTraffic, ...] = ()
+    """Ingress gateways only: the routes that have had requests."""
 
 
 class AgentTraffic(_Row, frozen=True):

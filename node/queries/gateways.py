@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from node.backend import Reads
+from node.backend import ReadMode, Reads
 from raftstate.chain.certificate_status import CertificateStatus, certificate_statuses
 from raftstate.chain.gateway_status import Entries, services_behind
 from raftstate.chain.ingress import INGRESS, ports_to_all
@@ -16,9 +16,9 @@ from raftstate.model.catalog import GATEWAYS
 from raftstate.model.plan import Plan
 
 
-async def entries_of(backend: Reads) -> Entries:
+async def entries_of(backend: Reads, mode: ReadMode = "default") -> Entries:
     """Return all configuration entries that the backend can read."""
-    rows: list[dict[str, Any]] = (await backend.query("config.list", {"kind": ""})).value
+    rows: list[dict[str, Any]] = (await backend.query("config.list", {"kind": ""}, mode=mode)).value
     kinds = ("Kind", "Name", "CreateIndex", "ModifyIndex")
     return {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in kinds} for row in rows}
 

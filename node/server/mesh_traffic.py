@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, TypeVar
@@ -16,12 +17,15 @@ from typing import Any, TypeVar
 import msgspec
 
 from node.errors import BadRequest, NodeError
+from node.mesh.history import History, HistoryPart, ServiceHistory, service_history
 from node.mesh.merge import seen_of, traffic_of
 from node.mesh.reports import (
+    HISTORY,
     TAP,
     TRAFFIC,
     TRY,
     AgentTraffic,
+    RouteTraffic,
     TapReply,
     TapRequest,
     TrialReply,
@@ -30,6 +34,7 @@ from node.mesh.reports import (
     read,
     read_report,
 )
+from node.mesh.route_traffic import routes_by_gateway
 from node.protocol import OperatorRequest, encode
 from node.server.mesh_probes import PROBE_TIMEOUT_S, Probes
 from node.server.mesh_taps import Taps
@@ -91,6 +96,7 @@ class MeshTraffic:
         """
         self._node, self._call_server, self._servers, self._agents = node, call_server, servers, agents
         self._reports: dict[str, _LastReport] = {}
+        self._history = History(time.time())
         self._watched_until = 0.0
         self._waiting: dict[str, asyncio.Event] = {}
         """By node: set to release the held response to its report."""
@@ -113,7 +119,11 @@ class MeshTraffic:
         node = str(params.get("node") or self._node)
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
             raise BadRequest(f"this server already holds the reports of {AGENTS_MAX} agents")
-        self._reports[node] = _LastReport(self._now(), read_report(params.get("report")))
+        report, previous = read_report(params.get("report")), self._reports.get(node)
+        # After a longer gap, the agent has probably been reporting to another server, which recorded those calls.
+        if previous is not None and self._now() - previous.at < STALE_AFTER_S:
+            self._history.record(previous.report, report, time.time())
+        self._reports[node] = _LastReport(self._now(), report)
         changed = self._waiting[node] = asyncio.Event()
         try:
             if not self.probes.has_pending(node):
@@ -159,6 +169,21 @@ class MeshTraffic:
         """Return all calls that the agents remember."""
         await self.traffic({})
         return seen_of(*self._latest)
+
+    async def routes(self, params: dict[str, Any]) -> dict[str, list[RouteTraffic]]:
+        """Return the traffic of the routes of one ``gateway``, or of all."""
+        await self.traffic({})
+        return routes_by_gateway((report for _, report in self._latest[0]), str(params.get("gateway", "")))
+
+    async def history(self, params: dict[str, Any]) -> ServiceHistory | HistoryPart:
+        """Return the last hour of a ``service``; with ``own`` set, the part that this server has recorded."""
+        service = str(params.get("service", ""))
+        own = self._history.part(service)
+        if params.get("own") is True:
+            return own
+        request = {"service": service, "own": True}
+        others = (self._query_server(*server, HISTORY, request, HistoryPart) for server in self._other_servers())
+        return service_history([own, *filter(None, await asyncio.gather(*others))], time.time())
 
     def _local_rows(self) -> list[_Row]:
         now = self._now()

@@ -20,7 +20,7 @@ from node.config import SERVER, ClusterConfig, NodeConfig
 from node.errors import NodeError, OlderRelease, PkiError
 from node.external.verbs import AskAssignedChecks, ListExternal, RemoveInstance, TellResult
 from node.host.data_dir import node_id
-from node.mesh.reports import CALLS, REPORT, SEEN, TAP, TRAFFIC, TRIED, TRY
+from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC, TRIED, TRY
 from node.protocol import CERTIFICATE, OPERATOR, CertificateReply, Heartbeat
 from node.rpc.listener import Joining, Listener
 from node.server.acl_writes import AclWrites
@@ -308,6 +308,8 @@ class ServerNode:
         verbs.add_raw(TRAFFIC, mesh.traffic)
         verbs.add_raw(SEEN, mesh.observed_calls)
         verbs.add_raw(CALLS, mesh.record_calls)
+        verbs.add_raw(ROUTES, mesh.routes)
+        verbs.add_raw(HISTORY, mesh.history)
         verbs.add_raw(TAP, mesh.tap)
         verbs.add_raw(TRY, mesh.probe)
         verbs.add_raw(TRIED, mesh.probes.record_result)

@@ -15,7 +15,7 @@ import msgspec
 
 from proxy.admission.seen_requests import SeenRequests
 from proxy.authz import Decision, Request, refusal_of
-from proxy.http.counters import HttpCounters
+from proxy.http.counters import FAILED_GRPC, HttpCounters
 from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
 from proxy.telemetry.metrics import PairStats
 from raftstate.model.traffic import (
@@ -33,8 +33,6 @@ from raftstate.model.traffic import (
     joined_requests,
 )
 
-FAILED_GRPC = frozenset({"2", "4", "13", "14", "15"})
-"""gRPC statuses that indicate a server error: unknown, deadline exceeded, internal, unavailable, data loss."""
 REQUEST_TEXT_MAX = 200
 REJECTION_ORIGINS = frozenset(("denied", RATE_LIMITED))
 """The origins of responses to rejected requests."""

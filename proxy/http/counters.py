@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from proxy.telemetry.failures import FailureLog
+from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.traffic import LATENCY_BOUNDS_S
 
 _BOUNDS_S: Final[list[float]] = list(LATENCY_BOUNDS_S)
@@ -21,6 +22,32 @@ METHODS = frozenset({
 GRPC_METHODS_MAX = 256
 """gRPC methods counted by name for each pair of services; callers choose them, so further ones count as ``other``."""
 GRPC_METHOD_BYTES_MAX = 256
+FAILED_GRPC = frozenset({"2", "4", "13", "14", "15"})
+"""gRPC statuses that indicate a server error: unknown, deadline exceeded, internal, unavailable, data loss."""
+
+
+class RouteCounters:
+    """The request counts of one route at a gateway's listener."""
+
+    def __init__(self) -> None:
+        self._latency_buckets = [0] * (_BUCKETS + 1)
+        self._errors = 0
+        self._client_errors = 0
+
+    def request(self, code: int, grpc_status: bytes, bucket: int) -> None:
+        """Count a request that has ended. ``code`` and ``bucket`` are as in :meth:`HttpCounters.request`."""
+        self._latency_buckets[bucket] += 1
+        if code >= 500 or code == 0:
+            self._errors += 1
+        elif code >= 400:
+            self._client_errors += 1
+        elif grpc_status and grpc_status != b"0" and grpc_status.decode("latin-1") in FAILED_GRPC:
+            self._errors += 1
+
+    def counts(self, listener: str, route: str) -> RouteCounts:
+        """Return the counts so far."""
+        latency = tuple(self._latency_buckets)
+        return RouteCounts(listener, route, sum(latency), self._errors, self._client_errors, latency)
 
 
 class HttpCounters:
@@ -61,9 +88,11 @@ class HttpCounters:
         self._add_grpc_run()
         return self._grpc_calls
 
-    def request(self, method: str, code: int, seconds: float, origin: str) -> None:
-        """Count a request that has ended. ``origin``: see :mod:`proxy.message.local_reply`; ``code`` is 0 if no
-        complete response was sent."""
+    def request(self, method: str, code: int, seconds: float, origin: str) -> int:
+        """Count a request that has ended, and return its latency bucket.
+
+        ``origin``: see :mod:`proxy.message.local_reply`. ``code`` is 0 if no complete response was sent.
+        """
         if code != self._code or method != self._method or origin != self._origin:
             self._add_run()
             self._method, self._code, self._origin = method, code, origin
@@ -74,6 +103,7 @@ class HttpCounters:
         self.latency_buckets[bucket] += 1
         self.latency_sum_s += seconds
         self.latency_count += 1
+        return bucket
 
     def _add_run(self) -> None:
         if self._run:

@@ -171,7 +171,10 @@ class Pipeline:
             paused.cancel()
         exchange.seconds = now - exchange.started
         counters = exchange.client.counters
-        counters.request(exchange.method_name, exchange.status, exchange.seconds, exchange.origin)
+        bucket = counters.request(exchange.method_name, exchange.status, exchange.seconds, exchange.origin)
+        route = exchange.route
+        if route is not None and route.counters is not None:
+            route.counters.request(exchange.status, exchange.grpc_status, bucket)
         if exchange.received.grpc:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
         if exchange.local_reply is not None or not 0 < exchange.status < 500:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from proxy.http.cors import CorsPolicy
+from proxy.http.counters import RouteCounters
 from proxy.message.headers import HeaderNames, Headers, headers_of
 from proxy.net.mypyc_hints import mypyc_attr
 from raftstate.model.gateway_filters import ClientAddresses, Compression, ForwardAuth
@@ -52,6 +53,8 @@ class RouteSettings:
         """The destination; empty if the route has none, as when no rule of a gateway's listener matches."""
         self.protocol = protocol
         """The destination's protocol. Known at gateways only, whose routes reach services of several protocols."""
+        self.counters: RouteCounters | None = None
+        """Set at gateways only, and shared by all rules of a route."""
         self.jwt: tuple[JwtRequirement, ...] = ()
         self.redirect: Redirect | None = None
         self.client_addresses: ClientAddresses | None = None

@@ -18,6 +18,7 @@ from proxy.roles.role import Role
 from proxy.telemetry.metrics import Labels
 from raftstate.model.observations import ProxyObservations
 from raftstate.model.request_tests import MirrorCounts
+from raftstate.model.route_traffic import NO_ROUTE, RouteCounts
 
 
 class IngressGatewayRole(Role):
@@ -90,6 +91,15 @@ class IngressGatewayRole(Role):
         served = filter(None, (listener.certificates for listener in self.listeners.values()))
         observations = ProxyObservations(files=tuple(file for item in served for file in item.files()))
         return ProxyReport(error="; ".join(errors), mirrored=self.mirrored(), observations=observations)
+
+    def route_counts(self) -> Iterator[RouteCounts]:
+        """Yield the requests of each route, and the connections of each TCP listener."""
+        for name in self.listeners:
+            router = self._context.upstreams.ingress(name).router
+            if router.protocol == "tcp":
+                yield RouteCounts(name, NO_ROUTE, router.telemetry.stats.total, router.telemetry.failed_connections)
+            elif router.routing is not None:
+                yield from (counters.counts(name, route) for route, counters in router.routing.counters.items())
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         return self._context.upstreams.ingress_mirrors.counts()

@@ -10,6 +10,7 @@ from proxy.admission import callers
 from raftstate.model.external import ExternalState
 from raftstate.model.observations import ProxyObservations, merged_observations
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
+from raftstate.model.route_traffic import RouteCounts, merged_route_counts
 from raftstate.model.traffic import CallerCounts, EjectedInstance
 
 
@@ -30,6 +31,8 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
     mesh_connections: int = 0
     """Connections from other proxies."""
     observations: ProxyObservations = msgspec.field(default_factory=ProxyObservations)
+    routes: tuple[RouteCounts, ...] = ()
+    """The requests to an ingress gateway, by listener and route."""
 
 
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
@@ -45,4 +48,5 @@ def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
         external=next((report.external for report in reports if report.external), ()),
         mesh_connections=sum(report.mesh_connections for report in reports),
         observations=merged_observations(report.observations for report in reports),
+        routes=merged_route_counts(counts for report in reports for counts in report.routes),
     )

@@ -15,6 +15,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from proxy.clusters.balancer import Balancer
+from proxy.http.counters import RouteCounters
 from proxy.http.errors import BadRequest
 from proxy.http.rewrite import rewritten
 from proxy.matching.conditions import DecodedRequest
@@ -26,8 +27,10 @@ from proxy.router.plan_nodes import PlanNodes, Rules, Share
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
 from proxy.router.rule_ambiguity import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
+from raftstate.chain.listener_name import is_listener
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.plan import Backend, Plan, Route, RouterNode
+from raftstate.model.route_traffic import NO_ROUTE
 
 ROUTE_CACHE_SIZE: Final = 16_384
 """Combinations of match, backend, router rule and split are compiled when a request takes them. There may be far more
@@ -47,6 +50,8 @@ class Routing:
         """Whether a gateway's rule matches methods."""
         self.by_values = False
         """Whether a rule matches headers or query parameters."""
+        self.counters: dict[str, RouteCounters] = {}
+        """At a gateway: the request counts by route name."""
         self._plan = plan
         self._random = random
         self._index = RouteIndex()
@@ -62,6 +67,8 @@ class Routing:
         if plan != self._plan:
             self._plan, self._nodes = plan, PlanNodes(plan, balancers, self._nodes)
             self._edits, self._routes, self._only = HeaderEdits(), {}, None
+            for name in [name for name in self.counters if name != NO_ROUTE and name not in plan.http_routes]:
+                del self.counters[name]
             self._start()
 
     @property
@@ -255,6 +262,8 @@ class Routing:
             if len(self._routes) >= ROUTE_CACHE_SIZE:
                 self._routes.clear()
             route = self._routes[key] = PlanRoute(share.destination, self._edits)
+            if match is not None or is_listener(share.destination.service):  # a gateway's subrequests are neither
+                route.counters = self.counters.setdefault(NO_ROUTE if match is None else match.route, RouteCounters())
             if match is not None:
                 action = replace(match.rule.action, match=match.match, jwt=self._jwt_of(match))
                 route.add_gateway_rule(action, match.rule.filters, backend)

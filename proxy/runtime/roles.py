@@ -83,7 +83,11 @@ class Roles:
         """Return the merged report of all roles."""
         ports = self._context.ports
         inbound = tuple(failure for calls in self._called() for failure in calls.service.traffic.failures())
-        own = ProxyReport(error="; ".join(ports.errors), observations=ProxyObservations(inbound, ports.unbound))
+        own = ProxyReport(
+            error="; ".join(ports.errors),
+            observations=ProxyObservations(inbound, ports.unbound),
+            routes=tuple(self.ingress.route_counts()),
+        )
         return merged([own, *(role.report() for role in self._all), self._context.upstreams.report()])
 
     def status(self) -> ProxyReport:

@@ -54,6 +54,11 @@ class UpstreamTelemetry:
         if cause not in ("closed", "timeout"):  # typical of a load balancer's TCP health check
             self._handshakes.add(cause, observations.HANDSHAKE, text, self._handshake_count() + 1, time.time())
 
+    @property
+    def failed_connections(self) -> int:
+        """The number of client connections that no instance accepted."""
+        return self._connections.by_reason.total()
+
     def _handshake_count(self) -> int:
         return self.stats.total + self._handshakes.by_reason.total()
 

@@ -48,7 +48,8 @@ class WorkerReports:
     def retain(self, worker: WorkerProcess) -> None:
         """Keep the counters of a worker that has exited."""
         self._exited_metrics = merged([self._exited_metrics, worker.report.metrics.ended()])
-        self._past = report.merged([self._past, ProxyReport(traffic=callers.ended(worker.report.traffic))])
+        counters = ProxyReport(traffic=callers.ended(worker.report.traffic), routes=worker.report.routes)
+        self._past = report.merged([self._past, counters])
 
     def merged(self) -> ProxyReport:
         """Return the latest reports as one."""

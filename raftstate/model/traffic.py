@@ -11,6 +11,7 @@ import msgspec
 
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import ProxyObservations
+from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.wire import Wire
 
 LATENCY_BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
@@ -148,6 +149,8 @@ class SidecarTraffic(Wire, frozen=True, omit_defaults=True):
     """All currently ejected instances."""
     observations: ProxyObservations | None = None
     """Sent only if the agent sets ``Watch.reason_codes``. Envoy has none."""
+    routes: tuple[RouteCounts, ...] = ()
+    """An ingress gateway's routes whose counts changed. Sent only if the agent sets ``Watch.reason_codes``."""
 
 
 class Tap(Wire, frozen=True):

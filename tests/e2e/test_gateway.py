@@ -90,3 +90,31 @@ def test_the_page_leads_to_https(lictor: Mesh) -> None:
                 return "Hello from echo-server" in done.stdout
 
             assert wait_until(answered, PATIENCE_S)
+
+
+def test_requests_are_counted_by_route_and_recorded_in_the_history(lictor: Mesh, edge: str) -> None:
+    api = lictor.api()
+    rules = [{"Matches": [{"Path": {"Match": "prefix", "Value": "/gone"}}], "Services": [{"Name": "gone"}]}]
+    api.put("/v1/config", {"Kind": "http-route", "Name": "gone", "Parents": [{"Name": "edge"}], "Rules": rules})
+    lictor.lictor("intentions", "create", "edge", "site")
+
+    def is_counted() -> bool:
+        statuses = [get(f"{edge}/{path}")[0] for path in ("shop", "gone", "elsewhere")]
+        (listener,) = api.get("/v1/mesh/gateways/edge").json()["Listeners"]
+        gone, site = (route["Traffic"] for route in listener["Routes"])
+        return (
+            statuses == [200, 503, 404]
+            and listener["Traffic"] is not None
+            and gone["ErrorsPerSecond"] > 0
+            and site["P99Ms"] > 0
+            and listener["Unmatched"]["ClientErrorsPerSecond"] > 0
+            and [route["Health"]["State"] for route in listener["Routes"]] == ["failing", "working"]
+        )
+
+    def is_recorded() -> bool:
+        get(f"{edge}/shop")
+        histories = (api.get(f"/v1/mesh/history/{name}").json()["Points"] for name in ("edge", "site"))
+        return all(any(point["CallsPerSecond"] and point["P50Ms"] for point in points) for points in histories)
+
+    assert wait_until(is_counted, PATIENCE_S), api.get("/v1/mesh/gateways/edge").text
+    assert wait_until(is_recorded, PATIENCE_S), api.get("/v1/mesh/history/edge").text

@@ -163,6 +163,8 @@ REFUSED: list[tuple[str, str, Any, str]] = [
     ("GET /v1/query/{id}/explain", "/v1/query/{query}/explain", None, 'query "q" { policy = "read" }'),
     ("PUT /v1/query/{id}", "/v1/query/{query}", QUERY, 'query "q" { policy = "write" }'),
     ("DELETE /v1/query/{id}", "/v1/query/{query}", None, 'query "q" { policy = "write" }'),
+    ("GET /v1/mesh/history/{service}", "/v1/mesh/history/web", None, WEB_R),
+    ("GET /v1/mesh/gateways/{gateway}", "/v1/mesh/gateways/web", None, WEB_R),
     ("GET /v1/mesh/seen", "", None, OP_R),
     ("GET /v1/mesh/tap/{service}", "/v1/mesh/tap/web?status=none", None, WEB_W),
 ]  # fmt: skip
@@ -207,10 +209,11 @@ HELD = {"GET /v1/agent/monitor", "POST /v1/agent/connect/proxy/{id}/stream"}
 """Answers without an end: tried in test_acl_api."""
 ELSEWHERE = {
     "GET /v1/health/ingress/{service}", "PUT /v1/txn", "GET /v1/query/{id}/execute", "GET /v1/mesh/traffic",
-    "GET /v1/mesh/status", "PUT /v1/mesh/simulate",
+    "GET /v1/mesh/status", "PUT /v1/mesh/simulate", "GET /v1/mesh/gateways", "GET /v1/internal/ui/service-kinds",
     "PUT /v1/batch/warnings",  # in test_entry_warnings
 }  # fmt: skip
-"""Refused or shown part by part: tried in test_acl_api, test_gateways, test_prepared_queries and test_mesh."""
+"""Refused or shown part by part: tried in test_acl_api, test_gateways, test_prepared_queries, test_mesh and
+test_dashboard."""
 
 
 @pytest.fixture

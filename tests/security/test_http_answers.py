@@ -65,6 +65,9 @@ WRITES: list[tuple[str, str, Any]] = [
         {"Weight": 10, "ServiceSubset": "v2"}]}),
     ("PUT", "/v1/config", {"Kind": "service-router", "Name": "api", "Routes": [
         {"Match": {"HTTP": {"PathPrefix": "/x"}}, "Destination": {"Service": "api", "RequestTimeout": "1s"}}]}),
+    ("PUT", "/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8080}]}),
+    ("PUT", "/v1/config", {"Kind": "http-route", "Name": "api", "Parents": [{"Name": "edge"}],
+        "Rules": [{"Services": [{"Name": "api"}]}]}),
     ("PUT", "/v1/config?cas=0", {"Kind": "service-defaults", "Name": "gone", "Protocol": "tcp"}),
     ("DELETE", "/v1/config/service-defaults/gone", None),
     ("DELETE", "/v1/config/service-defaults/gone?cas=1", None),
@@ -119,7 +122,8 @@ READS = [
     "/v1/internal/ui/service-topology/web", "/v1/operator/raft/configuration", "/v1/operator/autopilot/health",
     "/v1/operator/autopilot/state", "/v1/operator/autopilot/configuration", "/v1/operator/usage",
     "/v1/status/leader", "/v1/status/peers", "/v1/openapi.json", "/v1/mesh/traffic", "/v1/mesh/seen", "/v1/query",
-    "/v1/mesh/status",
+    "/v1/mesh/status", "/v1/mesh/history/web", "/v1/mesh/gateways", "/v1/mesh/gateways/edge",
+    "/v1/internal/ui/service-kinds",
     "/v1/mesh/why?source=web&destination=nobody",
     "/v1/query/{query}", "/v1/query/q/execute", "/v1/query/q/explain",
 ]  # fmt: skip

@@ -14,7 +14,7 @@ from node import verbs as v
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
 from node.errors import Refused, Unreachable
 from node.external.verbs import AskAssignedChecks, ListExternal, RemoveInstance, TellResult
-from node.mesh.reports import CALLS, REPORT, SEEN, TAP, TRAFFIC
+from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
 from node.server.acl_writes import decode_write
 from node.server.acl_writes import to_outcome as acl_outcome
@@ -160,6 +160,8 @@ class LocalBackend:
             return to_builtins(await self.mesh.report(dict(params or {})))
         if verb in (TRAFFIC, SEEN):
             return await (self.mesh.traffic if verb == TRAFFIC else self.mesh.observed_calls)({})
+        if verb in (ROUTES, HISTORY):
+            return to_builtins(await (self.mesh.routes if verb == ROUTES else self.mesh.history)(dict(params or {})))
         if verb in (CALLS, TAP):
             return to_builtins(await (self.mesh.record_calls if verb == CALLS else self.mesh.tap)(dict(params or {})))
         if (external := self._external.get(verb)) is not None:

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import random
+import time
 from datetime import UTC, datetime, timedelta
 from typing import Any
+
+from node.mesh.history import STEP_S, STEPS, HistoryPoint, ServiceHistory
 
 Pair = dict[str, Any]
 
@@ -61,6 +65,18 @@ def sidecar(service: str, node: str = "client-1", trouble: str = "") -> dict[str
 def traffic(pairs: list[Pair], sidecars: list[dict[str, Any]] | None = None) -> dict[str, Any]:
     """Return the endpoint's answer."""
     return {"Pairs": pairs, "Sidecars": sidecars or [], "Silent": []}
+
+
+def history(calls_per_s: float) -> ServiceHistory:
+    """Return an hour of traffic that ends at this rate, with a burst of errors 20 minutes ago."""
+    rng, points = random.Random(1), []
+    for age in reversed(range(STEPS)):
+        calls = calls_per_s * (1 + 0.18 * math.sin(-age / 17) + rng.uniform(-0.04, 0.04) * bool(age))
+        burst = math.exp(-(((age - 40) / 3) ** 2))
+        latencies = (4 + rng.random() + 9 * burst, 19 + 6 * rng.random() + 60 * burst) if calls else (0.0, 0.0)
+        start = time_text(age * STEP_S + time.time() % STEP_S)
+        points.append(HistoryPoint(start, calls, calls * (0.002 + 0.08 * burst), 0.0, *latencies))
+    return ServiceHistory(STEP_S, tuple(points), time_text(86400))
 
 
 def shop() -> dict[str, Any]:

@@ -9,11 +9,13 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
+from msgspec import to_builtins
 from playwright.async_api import Browser, async_playwright
 
 from node.backend import Contact
 from node.errors import NoLeader
-from node.mesh.reports import SEEN, TRAFFIC
+from node.mesh.reports import HISTORY, SEEN, TRAFFIC, RouteTraffic
+from node.mesh.reports import ROUTES as ROUTE_TRAFFIC
 from tests.support.http_api import Node, SigningBackend, TestCa, serving
 from tests.ui import meshes
 
@@ -28,6 +30,7 @@ class SiteBackend(SigningBackend):
     def __init__(self) -> None:
         super().__init__(TestCa())
         self.traffic = meshes.traffic([])
+        self.routes: dict[str, list[RouteTraffic]] = {}
         self.health = servers("server-2")
         self.lost = ""
         """Which servers are down, if there is no leader."""
@@ -43,12 +46,20 @@ class SiteBackend(SigningBackend):
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
         if verb == TRAFFIC:
             return self.traffic
+        if verb == ROUTE_TRAFFIC:
+            return to_builtins(self.routes)
+        if verb == HISTORY:
+            return to_builtins(meshes.history(self._call_rate((params or {})["service"])))
         if verb == SEEN:
             pairs = [pair | {"Requests": []} for pair in self.traffic["Pairs"]]
             return {"Pairs": pairs, "Since": {}, "Silent": []}
         if verb == "autopilot.health":
             return self.health
         return await super().operator(verb, params)
+
+    def _call_rate(self, service: str) -> float:
+        calls = [pair["CallsPerSecond"] for pair in self.traffic["Pairs"] if pair["Destination"] == service]
+        return float(sum(calls) + sum(row.calls_per_s for row in self.routes.get(service, ())))
 
 
 def servers(leader: str, ill: str = "") -> dict[str, Any]:

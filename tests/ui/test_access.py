@@ -10,6 +10,7 @@ from playwright.async_api import Browser, Page, expect
 
 from tests.support.http_api import Node
 from tests.support.promises import PATIENCE_S
+from tests.ui.gateways import add_gateways
 from tests.ui.site import open_shop, site
 
 axe = pytest.importorskip("axe_playwright_python.async_playwright", reason="needs the extra `test`")
@@ -21,6 +22,7 @@ RULES = {
 }
 DETAILS = (
     "/ui/services/catalog", "/ui/nodes/client-4", "/ui/mesh?pick=payments", "/ui/mesh?as=list", "/ui/nowhere",
+    "/ui/gateways/edge",
     "/ui/keys?new=app/", "/ui/configuration?new", "/ui/configuration?kind=service-router&name=catalog",
 )  # fmt: skip
 
@@ -46,6 +48,7 @@ async def test_every_view_keeps_to_wcag_aa(
     found = {}
     async with site(tmp_path) as node:
         await open_shop(node)
+        await add_gateways(node)
         # The checker is code that the page's own policy would refuse.
         context = await browser.new_context(base_url=node.url, color_scheme=scheme, bypass_csp=True)
         context.set_default_timeout(PATIENCE_S * 1000)
@@ -60,6 +63,7 @@ async def test_every_view_keeps_to_wcag_aa(
 
 
 async def test_no_view_is_wider_than_a_phone(shop: Node, page: Page) -> None:
+    await add_gateways(shop)
     await page.set_viewport_size({"width": 360, "height": 740})
     wide = {}
     for view in await views(page):

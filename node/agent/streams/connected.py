@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed, StreamOwner
+from node.mesh.route_traffic import RouteWindow
 from raftstate.model.external import ExternalState
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import ProxyObservations
@@ -47,6 +48,8 @@ class ConnectedSidecar:
     """Outcomes of its mirrored requests."""
     observations: ProxyObservations | None = None
     """None until its first report, and for Envoy and sidecars of releases before 0.4.0."""
+    routes: RouteWindow = field(default_factory=RouteWindow)
+    """An ingress gateway's recent requests."""
 
 
 ConnectedSidecars = Mapping[str, ConnectedSidecar]

@@ -60,6 +60,7 @@ class TrafficReports:
         sidecar.ejected = ack.traffic.ejected
         if ack.traffic.observations is not None:
             sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
+        sidecar.routes.record(ack.traffic.routes, sidecar.acked_at, time.time())
         if self.ledger.take(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
             self.on_failure()
         if ack.traffic.whole:
@@ -98,4 +99,5 @@ class TrafficReports:
             outside=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
             dependencies=sidecar.feed.dependencies(),
+            routes=sidecar.routes.rows(),
         )

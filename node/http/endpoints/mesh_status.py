@@ -87,11 +87,11 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(body, headers=filtered_by_acls(hidden))
 
 
-async def report_of(ctx: Context) -> Report:
+async def report_of(ctx: Context, *, probe: bool = True) -> Report:
     """Return a current diagnosis of the whole mesh; an empty one if the token may not read all of it."""
     if not may_diagnose(ctx):
         return Report()
-    return diagnose(await evidence_of(ctx, (await _mesh(ctx, ""))[0], probe=True))
+    return diagnose(await evidence_of(ctx, (await _mesh(ctx, ""))[0], probe=probe))
 
 
 async def _lost_quorum(ctx: Context) -> str:

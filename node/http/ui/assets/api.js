@@ -64,6 +64,19 @@ export const get = async (where, { signal, quiet } = {}) => read(await request("
 export const send = async (method, where, body, { signal } = {}) =>
   read(await request(method, where, { signal, body }));
 
+/** Read a stream of JSON lines until it ends, and call `onItems` with each batch, which may be empty. Throws ApiError. */
+export async function stream(where, onItems, signal) {
+  const reader = (await request("GET", where, { signal })).body.pipeThrough(new TextDecoderStream()).getReader();
+  const interrupted = () => Promise.reject(new ApiError(0, "The connection to this node was lost."));
+  for (let partial = ""; ; ) {
+    const { done, value } = await reader.read().catch(interrupted);
+    if (done) return;
+    const lines = (partial + value).split("\n");
+    partial = lines.pop();
+    onItems(lines.filter(Boolean).map((line) => JSON.parse(line)));
+  }
+}
+
 async function read(response) {
   const text = await response.text();
   if (!response.headers.get("Content-Type")?.startsWith("application/json")) return text;

@@ -29,6 +29,8 @@ const VIEWS = [
   ["mesh", "mesh", "Mesh", "mesh"],
   ["services", "services", "Services", "services"],
   ["services/*service", "service"],
+  ["gateways", "gateways", "Gateways", "gateways"],
+  ["gateways/*gateway", "gateway"],
   ["nodes", "nodes", "Nodes", "nodes"],
   ["nodes/*node", "node"],
   ["intentions", "intentions", "Intentions", "intentions"],

@@ -8,6 +8,7 @@ from cli.sidecar.traffic_reports import TrafficReports
 from proxy.config.configuration import Configuration
 from proxy.roles.report import ProxyReport
 from raftstate.model.external import STATES_MAX, ExternalState
+from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.sidecar import SidecarAck, Watch
 from raftstate.model.traffic import CallerCounts, EjectedInstance, SidecarTraffic, Tap, TappedCall
 from raftstate.model.wire import to_json
@@ -159,3 +160,23 @@ def test_an_acknowledgement_has_a_bounded_number_of_states_with_failures_first()
     assert reports.answer(0.0, 1).outside == (states[700], *states[: STATES_MAX - 1])
     reports.watch(Watch(10.0, details=True))
     assert reports.answer(0.0, 1).outside == states, "an older agent selects taps by these names"
+
+
+def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
+    routes = tuple(RouteCounts("web", f"{n:0250}", requests=n) for n in range(1000))
+
+    class Gateway(Counted):
+        def report(self) -> ProxyReport:
+            return ProxyReport(routes=routes)
+
+    reports = TrafficReports(Gateway(), 5.0)
+    reports.watch(Watch(10.0, details=True))
+    assert b"Routes" not in to_json(reports.due(0.0)), "older agents reject the field"
+    reports.watch(Watch(10.0, details=True, reason_codes=True))
+    sent: list[RouteCounts] = []
+    for now in (10.0, 20.0, 30.0):
+        report = reports.due(now) or SidecarTraffic(0.0)
+        assert len(to_json(report)) < 200 * 1024
+        reports.taken(report, now)
+        sent += report.routes
+    assert sent == list(routes[:0:-1])

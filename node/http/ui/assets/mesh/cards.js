@@ -38,5 +38,5 @@ function card(problem, { Pairs }, select) {
 }
 
 /** Return a remedy's text with its commands marked. */
-const withCommands = (text) =>
+export const withCommands = (text) =>
   text.split(COMMAND).map((part, n) => (n % 2 ? h("code", {}, part.trim()) : n ? part : part.charAt(0).toUpperCase() + part.slice(1)));

@@ -1,22 +1,25 @@
 // Draws the service graph. Services are cards, and calls are left-to-right lines whose width shows their volume.
+// On a phone, the lines run from top to bottom if that fits better.
 //
 // Elements are reused between updates, so focus, hover and line animations are preserved. The graph is a single tab
 // stop: the arrow keys move between cards, and Enter selects one.
 import { fill, h, s, set } from "../dom.js";
 import { icon } from "../parts/icon.js";
 import { rate } from "../parts/format.js";
+import { EXTERNAL, isGateway, KIND_NAMES } from "../parts/kinds.js";
 import { fit } from "./fit.js";
-import { arrange, LARGE, SMALL } from "./layout.js";
+import { arrange, LARGE, NARROW, NARROW_VERTICAL, SMALL } from "./layout.js";
 import { line } from "./line.js";
 import { isGroup } from "./compose.js";
 
-const MARGIN = 28;
+const PHONE = matchMedia("(max-width: 46rem)");
+const TRANSPOSE = "matrix(0 1 1 0 0 0)";
 const [LABEL_WIDTH, LABEL_HEIGHT] = [54, 13];
 /** Cards become small when their number exceeds the second value, and large again when it falls to the first. */
 const SMALL_FROM = [20, 26];
-const ZOOM_MIN = 0.35;
+const ZOOM_MIN = 0.15;
 const ZOOM_MAX = 1.6;
-const FIT_MIN = 0.7;
+const FIT_MIN = 0.62;
 const STEP = 1.25;
 const MARKS = {
   passing: "M-4 0a4 4 0 1 0 8 0a4 4 0 1 0 -8 0",
@@ -25,8 +28,18 @@ const MARKS = {
   none: "M-4 0H4",
 };
 
+const margin = (card) => (card.narrow ? 12 : 28);
+const cardSize = ({ width, height, vertical }) => (vertical ? { width: height, height: width } : { width, height });
+
+/** Return a layout's bounds on the screen, including the margin. */
+function bounds({ width, top, bottom }, card) {
+  const [along, across] = [[0, width], [top, bottom - top]].map(([start, length]) => [start - margin(card), length + 2 * margin(card)]);
+  const [[left, fullWidth], [upper, fullHeight]] = card.vertical ? [across, along] : [along, across];
+  return { left, top: upper, width: fullWidth, height: fullHeight };
+}
+
 /** Return a graph. `select` is called with the ID of a node or edge, or "" for the background. */
-export function graph({ select }) {
+export function graph({ select, signal }) {
   const nodes = new Map();
   const edges = new Map();
   const lines = s("g", {});
@@ -44,17 +57,21 @@ export function graph({ select }) {
   const element = h("div", { class: "graph" }, scroller, tools);
   let card = LARGE;
   let places = null;
-  let size = { width: 0, top: 0, bottom: 0 };
+  let size = { left: 0, top: 0, width: 0, height: 0 };
+  let latest = null;
+  /** On a phone: the nodes and edges for which the orientation was chosen. */
+  let orientedFor = "";
   let scale = 1;
   let own = false;
   let dragged = false;
   let seen = "";
   new ResizeObserver(() => adapt()).observe(scroller);
+  PHONE.addEventListener("change", () => latest && update(...latest), { signal });
 
   function adapt() {
     // Measure the outer container, so that the graph keeps its scale when the details panel opens next to it.
     const room = element.closest("[data-room]")?.clientWidth;
-    if (!own && room) scale = Math.min(1, Math.max(FIT_MIN, (room - 2) / (size.width + 2 * MARGIN)));
+    if (!own && room) scale = Math.min(1, Math.max(card.narrow ? ZOOM_MIN : FIT_MIN, (room - 3) / size.width));
     measure();
   }
 
@@ -68,24 +85,41 @@ export function graph({ select }) {
   }
 
   function measure() {
-    const [width, height] = [size.width + 2 * MARGIN, size.bottom - size.top + 2 * MARGIN];
-    set(picture, { viewBox: `${-MARGIN} ${size.top - MARGIN} ${width} ${height}`, width: width * scale, height: height * scale });
+    const { left, top, width, height } = size;
+    set(picture, { viewBox: `${left} ${top} ${width} ${height}`, width: width * scale, height: height * scale });
+  }
+
+  /** Return the centre of a card on the screen. */
+  function centre(id) {
+    const { x, y } = places.get(id);
+    return card.vertical ? { x: y, y: x } : { x, y };
+  }
+
+  function chooseCard(names, links) {
+    if (!PHONE.matches) return names.length > SMALL_FROM[card === SMALL ? 0 : 1] ? SMALL : LARGE;
+    const shape = JSON.stringify([names, links]);
+    if (card.narrow && shape === orientedFor) return card;
+    orientedFor = shape;
+    const [horizontal, vertical] = [NARROW, NARROW_VERTICAL].map((one) => bounds(arrange(names, links, null, one), one).width);
+    return horizontal <= Math.max(vertical, scroller.clientWidth) ? NARROW : NARROW_VERTICAL;
   }
 
   /** Draw these nodes and edges. `all` also includes the hidden edges, which still affect the layout. */
   function update(next, marked) {
     const { nodes: wanted, edges: links, all } = next;
     const names = wanted.map((node) => node.id);
-    resize(names.length > SMALL_FROM[card === SMALL ? 0 : 1] ? SMALL : LARGE);
-    const made = arrange(names, all.map((edge) => [edge.from, edge.to]), places, card);
+    const ends = all.map((edge) => [edge.from, edge.to]);
+    latest = [next, marked];
+    resize(chooseCard(names, ends));
+    const made = arrange(names, ends, places, card);
     places = made.places;
-    if (JSON.stringify(size) !== JSON.stringify([made.width, made.top, made.bottom])) {
-      size = { width: made.width, top: made.top, bottom: made.bottom };
+    if (JSON.stringify(size) !== JSON.stringify(bounds(made, card))) {
+      size = bounds(made, card);
       adapt();
     }
     const labelled = card === LARGE ? readable(links, made.lines) : new Set();
     const ill = [...wanted, ...links].some((one) => ["bad", "warn"].includes(one.tone));
-    picture.setAttribute("class", `${card === SMALL ? "dense" : ""} ${ill ? "ill" : ""}`);
+    picture.setAttribute("class", `${card === SMALL ? "dense" : ""} ${card.narrow ? "narrow" : ""} ${ill ? "ill" : ""}`);
     keep(edges, links, lines, draftEdge, (held, edge) => drawEdge(held, edge, made.lines.get(edge.id) ?? [], labelled.has(edge.id)));
     keep(nodes, wanted, cards, draftNode, drawNode);
     const current = nodes.get(marked.selected) ?? nodes.get(cards.querySelector('[tabindex="0"]')?.dataset.id) ?? nodes.get(names[0]);
@@ -100,6 +134,7 @@ export function graph({ select }) {
     if (next === card) return;
     card = next;
     places = null;
+    set(lines, { transform: card.vertical ? TRANSPOSE : null });
     fill(lines);
     fill(cards);
     nodes.clear();
@@ -113,13 +148,13 @@ export function graph({ select }) {
   }
 
   function bringToView(id) {
-    const ends = id.split("\n").map((one) => places.get(one)).filter(Boolean);
+    const ends = id.split("\n").filter((one) => places.has(one)).map(centre);
     if (!ends.length) return;
     const middle = ends.reduce((sum, end) => sum + end.x / ends.length, 0);
-    const left = (middle + MARGIN) * scale - scroller.clientWidth / 2;
+    const left = (middle - size.left) * scale - scroller.clientWidth / 2;
     const hidden = ends.some(({ x }) => {
-      const at = (x + MARGIN) * scale - scroller.scrollLeft;
-      return at < (card.width / 2) * scale || at > scroller.clientWidth - (card.width / 2) * scale;
+      const at = (x - size.left) * scale - scroller.scrollLeft;
+      return at < (cardSize(card).width / 2) * scale || at > scroller.clientWidth - (cardSize(card).width / 2) * scale;
     });
     if (hidden) scroller.scrollTo({ left });
   }
@@ -160,32 +195,38 @@ export function graph({ select }) {
   }
 
   function draftNode({ id }) {
-    const { width, height } = card;
+    const { width, height } = cardSize(card);
     const small = card === SMALL;
     const [left, top] = [-width / 2, -height / 2];
-    const [round, depth] = small ? [8, 3] : [12, 5];
+    const [round, depth] = card === LARGE ? [12, 5] : [8, 3];
+    const [markAt, nameAt, lineAt] = small ? [[13, 0], [24, 4.5], [0, 0]] : card.narrow ? [[12, 9], [7, -3], [21, 13]] : [[18, -7], [32, -3], [32, 17]];
     const parts = {
       full: s("title", {}),
       back: s("rect", { class: "back", x: left + depth, y: top + depth, width, height, rx: round }),
       box: s("rect", { class: "box", x: left, y: top, width, height, rx: round }),
-      mark: s("path", { transform: `translate(${left + (small ? 13 : 18)} ${small ? 0 : -7})` }),
-      name: s("text", { class: "name", x: left + (small ? 24 : 32), y: small ? 4.5 : -3 }),
-      line: s("text", { class: "more", x: left + 32, y: 17 }),
+      mark: s("path", { transform: `translate(${left + markAt[0]} ${markAt[1]})` }),
+      name: s("text", { class: "name", x: left + nameAt[0], y: nameAt[1] }),
+      line: s("text", { class: "more", x: left + lineAt[0], y: lineAt[1] }),
+      kind: s("text", { class: "kind", x: left + (card === LARGE ? 14 : 7), y: card.vertical ? -top + 3 : top + (card === LARGE ? 4 : 2) }),
     };
     return { ...parts, element: s("g", { class: "node", role: "button", data: { id } }, Object.values(parts)) };
   }
 
   function drawNode(held, node) {
-    const { x, y } = places.get(node.id);
+    const { x, y } = centre(node.id);
     const group = isGroup(node.id);
     held.element.style.transform = `translate(${x}px, ${y}px)`;
     held.element.setAttribute("aria-label", node.spoken);
     for (const one of ["bad", "warn"]) held.element.classList.toggle(one, node.tone === one);
     held.back.toggleAttribute("hidden", !group);
     set(held.mark, { d: MARKS[node.status] ?? MARKS.none, class: `mark ${node.status}` });
-    write(held.name, card === SMALL ? fit(node.title, card.width - 32, 12.5) : fit(node.title, card.width - 44));
-    write(held.full, card === SMALL ? `${node.title}: ${node.line}` : node.title);
-    write(held.line, card === SMALL ? "" : node.line);
+    held.element.classList.toggle("gateway", isGateway(node.kind));
+    held.element.classList.toggle(EXTERNAL, node.kind === EXTERNAL);
+    const { width } = cardSize(card);
+    write(held.name, card === LARGE ? fit(node.title, width - 44) : fit(node.title, width - (card.narrow ? 12 : 32), 12.5));
+    write(held.full, card === LARGE ? node.title : `${node.title}: ${node.line}`);
+    write(held.line, card === LARGE ? node.line : card.narrow ? fit(node.shortLine, width - 24, 11) : "");
+    write(held.kind, !node.kind ? "" : card.narrow ? (isGateway(node.kind) ? "Gateway" : "External") : KIND_NAMES[node.kind]);
   }
 
   /** Return the edges whose labels do not overlap a busier edge's label. The others show theirs on hover. */
@@ -224,7 +265,7 @@ export function graph({ select }) {
     held.flow.style.setProperty("--pace", `${figures.calls > 100 ? 0.7 : figures.calls > 5 ? 1.2 : 2.2}s`);
     const [x, y, way] = end;
     set(held.tip, { d: figures.refused ? `M${x - 7 * way} ${y - 8}v16` : `M${x - 7 * way} ${y - 4.5}L${x} ${y}L${x - 7 * way} ${y + 4.5}` });
-    set(held.label, { x: middle[0], y: middle[1] + 4 });
+    set(held.label, card.vertical ? { x: middle[1], y: middle[0] + 4, transform: TRANSPOSE } : { x: middle[0], y: middle[1] + 4 });
     write(held.label, figures.refused ? "rejected" : figures.calls ? `${rate(figures.calls)}/s` : "");
   }
 
@@ -240,13 +281,13 @@ export function graph({ select }) {
     const way = { ArrowLeft: [-1, 0], ArrowRight: [1, 0], ArrowUp: [0, -1], ArrowDown: [0, 1] }[event.key];
     if (event.key === "Enter" || event.key === " ") select(from);
     else if (way) {
-      const at = places.get(from);
+      const at = centre(from);
       const far = ({ x, y }) => {
         const [dx, dy] = [x - at.x, y - at.y];
         const ahead = dx * way[0] + dy * way[1];
         return ahead > 1 ? ahead + 3 * Math.abs(dx * way[1] + dy * way[0]) : Infinity;
       };
-      const next = [...nodes.keys()].reduce((best, id) => (far(places.get(id)) < far(places.get(best)) ? id : best), from);
+      const next = [...nodes.keys()].reduce((best, id) => (far(centre(id)) < far(centre(best)) ? id : best), from);
       if (next === from) return event.preventDefault();
       for (const held of nodes.values()) set(held.element, { tabindex: held === nodes.get(next) ? 0 : -1 });
       nodes.get(next).element.focus();

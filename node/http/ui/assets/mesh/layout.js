@@ -12,6 +12,9 @@
  */
 export const LARGE = { width: 172, height: 58, gapX: 100, gapY: 22, lane: 26 };
 export const SMALL = { width: 142, height: 30, gapX: 70, gapY: 10, lane: 12, packed: true };
+/** For phones. `vertical`: the drawing is transposed, so that columns become rows and `width` is a card's height. */
+export const NARROW = { width: 112, height: 42, gapX: 48, gapY: 12, lane: 10, packed: true, narrow: true };
+export const NARROW_VERTICAL = { width: 46, height: 96, gapX: 44, gapY: 6, lane: 10, packed: true, narrow: true, vertical: true };
 export const { width: WIDTH, height: HEIGHT } = LARGE;
 const SWEEPS = 12;
 const HELD = 1000;

@@ -4,6 +4,7 @@ import { h, s } from "../dom.js";
 import { badge, health } from "../parts/badge.js";
 import { ago, count, ms, plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
+import { isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { allowButton } from "./allow.js";
 import { isGroup } from "./compose.js";
 import { errorsOf, isAudited, isRefused, tone, total } from "./figures.js";
@@ -71,8 +72,8 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
   const button = h("button", { class: "button small", type: "button", onclick: () => focus(focused ? "" : node.id) }, icon("focus"), focused ? "Show all services" : isGroup(node.id) ? "Expand group" : "Show only its neighbours");
   return [
     h("h2", { dir: "auto" }, node.name || "Others"),
-    isGroup(node.id) ? h("p", { class: "faint" }, node.name ? `${plural(node.members.length, "service")} whose names begin with “${node.name}”` : plural(node.members.length, "service with few neighbours", "services with few neighbours")) : h("p", {}, health(status)),
-    h("p", { class: "actions" }, button, !isGroup(node.id) && h("a", { class: "button small", href: path`/ui/services/${node.name}` }, "Open the service")),
+    isGroup(node.id) ? h("p", { class: "faint" }, node.name ? `${plural(node.members.length, "service")} whose names begin with “${node.name}”` : plural(node.members.length, "service with few neighbours", "services with few neighbours")) : h("p", {}, health(status), " ", kindLabel(node.kind)),
+    h("p", { class: "actions" }, button, !isGroup(node.id) && h("a", { class: "button small", href: serviceLink(node.name, node.kind) }, isGateway(node.kind) ? "Open the gateway" : "Open the service")),
     side("Called by", callers, "Source"),
     side("Calls", called, "Destination"),
   ];

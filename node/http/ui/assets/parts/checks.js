@@ -2,7 +2,7 @@
 import { path } from "../api.js";
 import { h } from "../dom.js";
 import { badge, health, tag, worst } from "./badge.js";
-import { ago, plural } from "./format.js";
+import { address, ago, plural } from "./format.js";
 
 const RANK = { critical: 0, warning: 1, passing: 2 };
 
@@ -43,10 +43,10 @@ export function instanceDetails({ Node, Service, Checks }, sidecar) {
     h(
       "dl",
       { class: "terms" },
-      h("dt", {}, "Address"), h("dd", {}, h("code", {}, `${Service.Address || Node.Address}:${Service.Port}`)),
+      h("dt", {}, "Address"), h("dd", {}, h("code", {}, address(Service.Address || Node.Address, Service.Port))),
       h("dt", {}, "Node"), h("dd", {}, h("a", { href: path`/ui/nodes/${Node.Node}`, dir: "auto" }, Node.Node)),
       h("dt", {}, "Sidecar"), h("dd", {}, sidecarBadge(sidecar), sidecar?.Trouble && h("p", {}, sidecar.Trouble)),
-      sidecar?.CertificateExpires && [h("dt", {}, "Certificate"), h("dd", {}, "expires ", ago(sidecar.CertificateExpires))],
+      sidecar?.CertificateExpires && [h("dt", {}, "Mesh certificate"), h("dd", {}, "expires ", ago(sidecar.CertificateExpires))],
       metadata(Service.Meta),
     ),
     h("h3", {}, plural(Checks.length, "check")),

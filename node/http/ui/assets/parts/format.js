@@ -30,22 +30,25 @@ export const share = (value) => (value > 0 && value < 0.001 ? "< 0.1 %" : `${Num
 /** Bytes: 1 → 1 byte; 2048 → 2 KB */
 export const size = (bytes) => (bytes < 1000 ? plural(bytes, "byte") : bytes < 1e6 ? `${rate(bytes / 1000)} KB` : `${rate(bytes / 1e6)} MB`);
 
-/** A time as "5 minutes ago" or "in 3 days"; the exact one shows on hover. It keeps itself up to date. */
-export function ago(time) {
+/** "10.0.0.1:80". Gateways are registered without a port, so 0 is omitted. */
+export const address = (host, port) => (port ? `${host.includes(":") ? `[${host}]` : host}:${port}` : host);
+
+/** A time as "5 minutes ago" or "in 3 days"; the exact one shows on hover. It keeps itself up to date. `largest`: the largest unit. */
+export function ago(time, largest = "year") {
   const when = new Date(time);
   if (Number.isNaN(when.getTime()) || when.getFullYear() < 1971) return h("span", { class: "faint" }, "–");
-  return h("time", { datetime: when.toISOString(), title: EXACT.format(when), data: { ago: "" } }, relative(when));
+  return h("time", { datetime: when.toISOString(), title: EXACT.format(when), data: { ago: largest } }, relative(when, largest));
 }
 
-function relative(when) {
+function relative(when, largest) {
   const seconds = (when - Date.now()) / 1000;
-  const [unit, length] = UNITS.find(([, one]) => Math.abs(seconds) >= one) ?? UNITS.at(-1);
+  const [unit, length] = UNITS.slice(UNITS.findIndex(([name]) => name === largest)).find(([, one]) => Math.abs(seconds) >= one) ?? UNITS.at(-1);
   return Math.abs(seconds) < 5 ? "just now" : RELATIVE.format(Math.trunc(seconds / length), unit);
 }
 
 setInterval(() => {
   for (const one of document.querySelectorAll("time[data-ago]")) {
-    const text = relative(new Date(one.dateTime));
+    const text = relative(new Date(one.dateTime), one.dataset.ago);
     if (one.textContent !== text) one.textContent = text;
   }
 }, 5000);

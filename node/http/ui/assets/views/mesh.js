@@ -9,6 +9,7 @@ import { edgePanel, nodePanel, pairName, pairPanel } from "../mesh/panel.js";
 import { start } from "../mesh/start.js";
 import { count, ms, plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
+import { followKinds, KIND_NAMES, kindLabel } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { onBeat } from "../pulse.js";
@@ -23,10 +24,11 @@ export async function show(page) {
   let past = new Map();
   let traffic = null;
   let services = null;
+  let kinds = new Map();
   let problems = [];
   let shown = null;
 
-  const picture = graph({ select });
+  const picture = graph({ select, signal: page.signal });
   const panel = h("aside", { class: "card beside", "aria-label": "Details", "aria-live": "off" });
   const alerts = h("section", { class: "attention", "aria-label": "Needs attention" });
   const sums = h("dl", { class: "figures wide-figures" });
@@ -45,7 +47,7 @@ export async function show(page) {
   const pairs = table({
     label: "Calls",
     columns: [
-      { title: "From and to", cell: pairName, sort: (row) => row.Source },
+      { title: "From and to", cell: (row) => [pairName(row), row.kinds.map(kindLabel)], sort: (row) => row.Source },
       { title: "Calls/s", cell: (row) => rate(row.CallsPerSecond), sort: (row) => -row.CallsPerSecond, end: true },
       { title: "Errors", cell: (row) => errorsOf(total([row])), sort: (row) => -total([row]).errorShare, end: true },
       { title: "Rejected/s", cell: (row) => h("span", { class: isRefused(row) ? "bad-text" : null }, rate(row.RefusalsPerSecond)), sort: (row) => -row.RefusalsPerSecond, end: true },
@@ -119,7 +121,7 @@ export async function show(page) {
     picture.element.hidden = !shown.nodes.length;
     idle.open ||= !shown.nodes.length;
     pairs.element.hidden = !state.list;
-    if (state.list) pairs.update(traffic.Pairs);
+    if (state.list) pairs.update(traffic.Pairs.map((pair) => ({ ...pair, kinds: [kinds.get(pair.Source), kinds.get(pair.Destination)] })));
     else picture.update({ nodes: shown.nodes, edges: drawn, all: shown.edges }, { selected: state.selected, found: found() });
     few.hidden = drawn.length === shown.edges.length;
     fill(few, `The ${count(drawn.length)} busiest of ${count(shown.edges.length)} lines are drawn. Select a service to see all its lines, or a group to expand it.`);
@@ -139,14 +141,16 @@ export async function show(page) {
     // Calls reveal more than checks: an app without a check may be down.
     const status = worst([...node.members.map((name) => services.get(name) ?? "none"), { 0: "critical", 2: "warning" }[level] ?? "none"]);
     const name = group ? node.name || "others" : node.name;
-    const kind = group ? plural(node.members.length, "service") : "";
+    const size = group ? plural(node.members.length, "service") : "";
+    const kind = group ? undefined : kinds.get(node.name);
     const calling = made.refused && !made.calls ? "rejected" : `makes ${rate(made.calls)}/s`;
     const speed = into.length ? `${rate(served.calls)}/s` : outOf.length ? calling : "no calls";
-    const line = group ? `${kind}, ${speed}` : served.p99 ? `${speed}, p99 ${ms(served.p99 >= 10 ? Math.round(served.p99) : served.p99)}` : speed;
+    const line = group ? `${size}, ${speed}` : served.p99 ? `${speed}, p99 ${ms(served.p99 >= 10 ? Math.round(served.p99) : served.p99)}` : speed;
     return {
-      ...node, status, line, title: name,
+      ...node, status, line, kind, title: name,
+      shortLine: size || speed.replace("makes ", ""),
       tone: level === 0 ? "bad" : level < 3 ? "warn" : tone({ ...served, refused: false, audited: false, calls: 0, active: 0 }),
-      spoken: `${name}, ${kind || status}; serves ${spoken(served)}`,
+      spoken: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; serves ${spoken(served)}`,
     };
   }
 
@@ -171,13 +175,13 @@ export async function show(page) {
     }
     idle.hidden = !shown.idle.length || Boolean(state.focus);
     const failing = new Set(problems.filter((one) => one.Level === 0 && shown.idle.includes(one.Service)).map((one) => one.Service));
-    const mark = [...failing, "", ...shown.idle].join("\n");
+    const mark = [...failing, "", ...shown.idle, ...kinds].join("\n");
     if (idle.dataset.names === mark) return;
     idle.dataset.names = mark;
     fill(
       idle,
       h("summary", {}, plural(shown.idle.length, "service"), " without calls", failing.size > 0 && h("span", { class: "bad-text" }, `, ${count(failing.size)} failing`)),
-      h("p", {}, [...new Set([...failing, ...shown.idle])].slice(0, 200).map((name) => h("a", { class: failing.has(name) ? "tag bad-text" : "tag", href: `/ui/services/${encodeURIComponent(name)}`, dir: "auto" }, name))),
+      h("p", {}, [...new Set([...failing, ...shown.idle])].slice(0, 200).map((name) => h("a", { class: failing.has(name) ? "tag bad-text" : "tag", href: `/ui/services/${encodeURIComponent(name)}`, dir: "auto" }, name, kinds.has(name) && ` (${KIND_NAMES[kinds.get(name)]})`))),
     );
   }
 
@@ -211,6 +215,7 @@ export async function show(page) {
     draw();
   }, page.signal);
   await Promise.all([
+    followKinds(page, (latest) => ((kinds = latest), draw())),
     page.follow("/v1/mesh/traffic", (data) => {
       traffic = data;
       remember();

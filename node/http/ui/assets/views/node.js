@@ -3,6 +3,7 @@ import { path } from "../api.js";
 import { fill, h } from "../dom.js";
 import { badge, health, tag, worst } from "../parts/badge.js";
 import { checkList, metadata, sidecarBadge } from "../parts/checks.js";
+import { kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 
@@ -16,7 +17,7 @@ export async function show(page) {
   const list = table({
     label: "Instances",
     columns: [
-      { title: "Instance", cell: (row) => row.ID, sort: (row) => row.ID },
+      { title: "Instance", cell: (row) => [row.ID, kindLabel(row.Kind)], sort: (row) => row.ID },
       { title: "Service", cell: (row) => row.Service, sort: (row) => row.Service, wide: true },
       { title: "Health", cell: (row) => health(row.status), sort: (row) => row.status },
       { title: "Port", cell: (row) => row.Port || "–", sort: (row) => row.Port, end: true, wide: true },
@@ -25,7 +26,7 @@ export async function show(page) {
     ],
     key: (row) => row.ID,
     text: (row) => [row.ID, row.Service, ...(row.Tags ?? [])].join(" "),
-    open: (row) => path`/ui/services/${row.Service}`,
+    open: (row) => serviceLink(row.Service, row.Kind),
     filters: [["Not healthy", (row) => row.status !== "passing"]],
     empty: () => empty("Nothing runs here", "No service is registered on this node."),
   });

@@ -1,8 +1,8 @@
 // The service list, with instance counts and health.
-import { path } from "../api.js";
 import { h } from "../dom.js";
 import { health, tag } from "../parts/badge.js";
 import { count, plural } from "../parts/format.js";
+import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
 import { onBeat } from "../pulse.js";
@@ -16,12 +16,12 @@ function status(row) {
   return row.InstanceCount ? "passing" : "none";
 }
 
-function words(row) {
+function statusText(row) {
   if (row.ChecksCritical) return `${count(row.ChecksCritical)} of ${count(row.InstanceCount)} failing`;
   if (row.Unreachable) return `${count(row.Unreachable)} of ${count(row.InstanceCount)} without a sidecar`;
   if (row.CallsFail) return "Calls failing";
   if (row.ChecksWarning) return `${count(row.ChecksWarning)} of ${count(row.InstanceCount)} with warnings`;
-  return undefined;
+  return row.Kind === EXTERNAL && !row.InstanceCount ? "No health checks" : undefined;
 }
 
 export async function show(page) {
@@ -29,22 +29,30 @@ export async function show(page) {
   const services = table({
     label: "Services",
     columns: [
-      { title: "Service", cell: (row) => row.Name, sort: (row) => row.Name },
-      { title: "Health", cell: (row) => health(status(row), words(row)), sort: (row) => RANK[status(row)] },
+      { title: "Service", cell: (row) => [row.Name, kindLabel(row.Kind)], sort: (row) => row.Name },
+      { title: "Health", cell: (row) => health(status(row), statusText(row)), sort: (row) => RANK[status(row)] },
       { title: "Instances", cell: (row) => count(row.InstanceCount), sort: (row) => row.InstanceCount, end: true, wide: true },
       { title: "Nodes", cell: (row) => plural(row.Nodes.length, "node"), sort: (row) => row.Nodes.length, wide: true, short: true },
       { title: "Tags", cell: (row) => row.Tags.slice(0, 6).map(tag), wide: true },
     ],
     key: (row) => row.Name,
-    text: (row) => [row.Name, ...row.Tags, ...row.Nodes].join(" "),
-    open: (row) => path`/ui/services/${row.Name}`,
-    filters: [["Failing", (row) => status(row) === "critical"], ["Warning", (row) => row.ChecksWarning > 0]],
+    text: (row) => [row.Name, row.Kind, ...row.Tags, ...row.Nodes].join(" "),
+    open: (row) => serviceLink(row.Name, row.Kind),
+    filters: [["Failing", (row) => status(row) === "critical"], ["Warning", (row) => row.ChecksWarning > 0], ["Gateways", (row) => isGateway(row.Kind)], ["External", (row) => row.Kind === EXTERNAL]],
     empty: () => empty("No services yet", "Register one: ", h("code", {}, "lictor services register -name web -port 80")),
   });
   page.root.append(services.element);
   let known = null;
   let failing = new Set();
-  const draw = () => known && services.update(known.map((row) => ({ ...row, CallsFail: failing.has(row.Name) })));
+  let kinds = new Map();
+  const draw = () => {
+    if (!known) return;
+    // Gateways that are not running, and external services that are only a destination, are not in the catalog.
+    const registered = new Set(known.map((row) => row.Name));
+    const declared = [...kinds.keys()].filter((name) => !registered.has(name)).map((Name) => ({ Name, InstanceCount: 0, Nodes: [], Tags: [] }));
+    services.update([...known, ...declared].map((row) => ({ ...row, Kind: kinds.get(row.Name) ?? row.Kind, CallsFail: failing.has(row.Name) })));
+  };
+  followKinds(page, (latest) => ((kinds = latest), draw()));
   onBeat(({ Troubles }) => {
     failing = new Set(Troubles.filter(({ Level }) => Level === 0).map(({ Service }) => Service));
     draw();

@@ -1,0 +1,103 @@
+"""The data behind the web UI's gateway pages, charts and labels (Lictor extension)."""
+
+from __future__ import annotations
+
+import contextlib
+
+import msgspec
+from aiohttp import web
+
+from node.diagnosis.gateway_view import GatewayView, GatewayViews
+from node.errors import BadRequest, NoLeader
+from node.http.context import FILTER, Context, Routes, to_read
+from node.http.endpoints.mesh_status import RESTRICTED, report_of
+from node.http.errors import HttpError
+from node.http.evidence import may_diagnose
+from node.http.options import path_part
+from node.http.respond import filtered_by_acls, json_response
+from node.mesh.history import ServiceHistory
+from node.mesh.reports import HISTORY, ROUTES, RouteTraffic
+from node.queries.gateways import certificate_statuses_of, entries_of
+from raftstate.chain.destination import stored_destination
+from raftstate.chain.gateway_status import Entries
+from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS
+from raftstate.model.catalog import ALL_GATEWAYS, KIND_TERMINATING_GATEWAY
+from raftstate.model.external import GatewayLink
+
+routes = Routes("dashboard", read=FILTER)
+EXTERNAL = "external"
+
+
+@routes.add("GET", "/v1/mesh/history/{service:.*}", access=to_read("service"), response=ServiceHistory)
+async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """Call rate, errors and latency of a service or an ingress gateway over the last hour."""
+    params = {"service": path_part(request, "service", "service name")}
+    try:
+        return json_response(await ctx.unfiltered.operator(HISTORY, params))
+    except BadRequest:  # servers of older releases keep no history
+        return json_response(ServiceHistory())
+
+
+@routes.add("GET", "/v1/mesh/gateways", response=list[GatewayView])
+async def gateways(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """All gateways, with the state and traffic of their listeners, routes and certificates."""
+    return await _gateway_response(ctx, "")
+
+
+@routes.add("GET", "/v1/mesh/gateways/{gateway:.*}", access=to_read("service", "gateway"), response=GatewayView)
+async def gateway(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """One gateway, with the state and traffic of its listeners, routes and certificates."""
+    return await _gateway_response(ctx, path_part(request, "gateway", "gateway name"))
+
+
+@routes.add("GET", "/v1/internal/ui/service-kinds", response=dict[str, str])
+async def service_kinds(ctx: Context, request: web.Request) -> web.StreamResponse:
+    """By name: the kind of each gateway, and ``external`` for each external service."""
+    entries = await entries_of(ctx.backend, mode="stale")
+    kinds = await _gateway_kinds(ctx, entries)
+    external = [
+        name for (kind, name), entry in entries.items() if kind == SERVICE_DEFAULTS.name and stored_destination(entry)
+    ]
+    for name, kind in kinds.items():
+        external += await _external_services(ctx, kind, name)
+    return json_response(dict.fromkeys(sorted(external), EXTERNAL) | kinds)
+
+
+async def _gateway_response(ctx: Context, only: str) -> web.StreamResponse:
+    """Respond with the gateway named ``only``, or with the list of all gateways if it is empty."""
+    entries = await entries_of(ctx.backend, mode="stale")
+    kinds = {name: kind for name, kind in (await _gateway_kinds(ctx, entries)).items() if only in ("", name)}
+    if only and not kinds:
+        raise HttpError(404, f"there is no gateway named {only[:80]!r}: it has no entry and is not registered")
+    views = await _views(ctx, entries, only) if kinds else GatewayViews(entries)
+    found = [views.view(kind, name, await _external_services(ctx, kind, name)) for name, kind in kinds.items()]
+    return json_response(found[0] if only else found, headers=filtered_by_acls(not may_diagnose(ctx)))
+
+
+async def _gateway_kinds(ctx: Context, entries: Entries) -> dict[str, str]:
+    """Return the kind of each gateway that has an entry or is registered, sorted by name."""
+    proxies = (await ctx.mesh.read())[1]["Sidecars"]
+    registered = {row["Service"]: row["Kind"] for row in proxies if row.get("Kind") in ALL_GATEWAYS}
+    return dict(sorted((registered | {name: kind for kind, name in entries if kind in ALL_GATEWAYS}).items()))
+
+
+async def _external_services(ctx: Context, kind: str, gateway: str) -> list[str]:
+    if kind != KIND_TERMINATING_GATEWAY:
+        return []
+    links = await ctx.unfiltered.query("gateway.services", {"gateway": gateway}, mode="stale")
+    return [link.service for link in links.decode(list[GatewayLink]) if ctx.may_read("service", link.service)]
+
+
+async def _views(ctx: Context, entries: Entries, gateway: str) -> GatewayViews:
+    """Collect the states and the traffic of one gateway, or of all."""
+    services = sorted((await ctx.backend.query("catalog.services", {}, mode="stale")).raw)
+    traffic: dict[str, list[RouteTraffic]] = {}
+    with contextlib.suppress(BadRequest):  # servers of older releases do not collect it
+        reply = await ctx.unfiltered.operator(ROUTES, {"gateway": gateway})
+        traffic = msgspec.convert(reply, dict[str, list[RouteTraffic]])
+    if ctx.backend.contact().known_leader:
+        with contextlib.suppress(NoLeader):
+            objects = (await report_of(ctx, probe=False)).objects
+            acme = await certificate_statuses_of(ctx.unfiltered, entries)
+            return GatewayViews(entries, services, objects, "" if may_diagnose(ctx) else RESTRICTED, acme, traffic)
+    return GatewayViews(entries, services, unverified="there is no leader", traffic=traffic)

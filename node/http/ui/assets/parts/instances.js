@@ -1,0 +1,62 @@
+// The instances of a service or gateway, with a details panel for each.
+import { path } from "../api.js";
+import { fill, h } from "../dom.js";
+import { health, tag, worst } from "./badge.js";
+import { instanceDetails, sidecarBadge } from "./checks.js";
+import { dialog } from "./dialog.js";
+import { address, ago } from "./format.js";
+import { table } from "./table.js";
+
+const RANK = { critical: 0, warning: 1, maintenance: 2, passing: 3 };
+
+/**
+ * Return `{ element, follow }`. `follow(onChange)` keeps the table current, and calls `onChange` with the instances
+ * and the mesh traffic. `gateway`: the instances are their own proxies.
+ */
+export function instanceTable(page, service, { empty, gateway = false }) {
+  let rows = [];
+  let traffic = { Pairs: [], Sidecars: [] };
+  let opened = null;
+  const key = (row) => `${row.Node.Node} ${row.Service.ID}`;
+  const instances = table({
+    label: "Instances",
+    columns: [
+      { title: "Instance", cell: (row) => row.Service.ID, sort: (row) => row.Service.ID },
+      { title: "Health", cell: (row) => health(worst(row.Checks)), sort: (row) => RANK[worst(row.Checks)] },
+      { title: "Node", cell: (row) => row.Node.Node, sort: (row) => row.Node.Node, wide: true },
+      { title: "Address", cell: (row) => h("code", {}, address(row.Service.Address || row.Node.Address, row.Service.Port)), wide: true },
+      { title: gateway ? "Proxy" : "Sidecar", cell: (row) => sidecarBadge(row.sidecar), sort: (row) => row.sidecar?.Ready ?? "" },
+      { title: gateway ? "Mesh certificate expires" : "Certificate expires", cell: (row) => (row.sidecar?.CertificateExpires ? ago(row.sidecar.CertificateExpires) : "–"), wide: true },
+      !gateway && { title: "Tags", cell: (row) => (row.Service.Tags ?? []).map(tag), wide: true },
+    ].filter(Boolean),
+    key,
+    text: (row) => [row.Service.ID, row.Node.Node, row.Service.Address, ...(row.Service.Tags ?? [])].join(" "),
+    open: (row) => () => openDetails(row),
+    filters: gateway ? [] : [["Not healthy", (row) => worst(row.Checks) !== "passing"]],
+    search: !gateway,
+    empty,
+  });
+
+  function openDetails(row) {
+    const content = h("div", { class: "view" }, instanceDetails(row, row.sidecar));
+    opened = { content, key: key(row) };
+    dialog(row.Service.ID, () => content, { side: true }).then(() => (opened = null));
+  }
+
+  function draw(onChange) {
+    const all = rows.map((row) => ({ ...row, sidecar: traffic.Sidecars.find((one) => one.Node === row.Node.Node && one.Instance === row.Service.ID) }));
+    instances.update(all);
+    const current = opened && all.find((row) => key(row) === opened.key);
+    if (current) fill(opened.content, instanceDetails(current, current.sidecar));
+    onChange(all, traffic);
+  }
+
+  return {
+    element: instances.element,
+    follow: (onChange) =>
+      Promise.all([
+        page.follow(path`/v1/health/service/${service}`, (data) => ((rows = data), draw(onChange))),
+        page.follow("/v1/mesh/traffic", (data) => ((traffic = data), draw(onChange))),
+      ]),
+  };
+}

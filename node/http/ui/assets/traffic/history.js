@@ -1,0 +1,124 @@
+// Charts of a service's last hour: rate, errors and latency. Pointing at one chart, or the arrow keys, select a time
+// in all three.
+import { path } from "../api.js";
+import { fill, h, s, set } from "../dom.js";
+import { ms, rate, share } from "../parts/format.js";
+
+const HOUR_MS = 3600 * 1000;
+const [WIDTH, HEIGHT] = [600, 100];
+const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
+const perSecond = (value) => `${rate(value)}/s`;
+const errorShare = (point) => (point.CallsPerSecond ? Math.min(1, point.ErrorsPerSecond / point.CallsPerSecond) : null);
+
+/** A series is its label, its CSS class, and a function that returns a point's value, or null if it has none. */
+const charts = (gateway) => [
+  {
+    title: gateway ? "Requests" : "Calls", format: perSecond, scaleMin: 1,
+    series: [["", "served", (point) => point.CallsPerSecond], !gateway && ["rejected", "rejected", (point) => point.RefusalsPerSecond || null]].filter(Boolean),
+  },
+  { title: "Errors", format: share, scaleMin: 0.01, series: [["", "errors", errorShare]] },
+  { title: "Latency", format: ms, scaleMin: 1, series: [["p50", "served", (point) => point.P50Ms || null], ["p99", "tail", (point) => point.P99Ms || null]] },
+];
+
+/** Return `{ element, follow }`; `follow()` keeps the charts current. */
+export function historyCharts(page, service, { gateway = false } = {}) {
+  let points = [];
+  let stepMs = 0;
+  let end = 0;
+  let selectedTime = null;
+  const note = h("p", { class: "faint" });
+  const panels = charts(gateway).map(chart);
+  const grid = h(
+    "div",
+    { class: "charts", tabindex: 0, role: "group", "aria-label": "Charts. Use the arrow keys to select a time.", onkeydown: step, onblur: () => select(null) },
+    panels.map((panel) => panel.element),
+  );
+  const element = h("section", { class: "card history", "aria-label": "Last hour" }, h("header", {}, h("h2", {}, "Last hour"), note), grid);
+  let remark = "";
+
+  /** A point's horizontal position, from 0 to 1. */
+  const position = (point) => 1 - (end - point.at) / (HOUR_MS - stepMs);
+
+  function chart({ title, format, scaleMin, series }) {
+    const values = h("span", { class: "values" });
+    const scale = h("span", { class: "scale" });
+    const plot = s("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img" });
+    const cursor = h("div", { class: "cursor", hidden: true });
+    const area = h("div", { class: "plot", onpointermove: point, onpointerdown: point, onpointerleave: () => select(null) }, plot, scale, cursor);
+    const axis = h("div", { class: "axis", "aria-hidden": "true" }, ["1 h ago", "30 min", "now"].map((text) => h("span", {}, text)));
+
+    function point({ clientX }) {
+      const { left, width } = area.getBoundingClientRect();
+      const distance = (one) => Math.abs(position(one) - (clientX - left) / width);
+      select(points.reduce((best, one) => (distance(one) < distance(best) ? one : best), points[0])?.at ?? null);
+    }
+
+    return {
+      element: h("figure", {}, h("figcaption", {}, h("b", {}, title), values), area, axis),
+      draw() {
+        const peak = Math.max(0, ...series.flatMap(([, , value]) => points.map(value)));
+        const top = roundUp(Math.max(scaleMin, peak));
+        const lines = series.map(([, name, value]) => [name, runs(points, value).map((run) => run.map((one) => [position(one) * WIDTH, HEIGHT * (1 - value(one) / top)]))]);
+        fill(plot, lines.toReversed().map(([name, found]) => s("g", { class: name }, s("path", { class: "area", d: found.map(areaPath).join("") }), s("path", { class: "line", d: found.map(linePath).join("") }))));
+        set(plot, { "aria-label": `${title} in the last hour; peak ${format(peak)}` });
+        fill(scale, format(top));
+      },
+      show(shown, isSelected) {
+        const known = series.filter(([, , value]) => shown && value(shown) !== null);
+        fill(values, known.length ? known.map(([label, name, value]) => h("span", { class: name }, label && h("small", {}, `${label} `), format(value(shown)))) : "–");
+        set(cursor, { hidden: !isSelected, style: { "--at": isSelected ? position(shown) : 0 } });
+      },
+    };
+  }
+
+  function select(time) {
+    selectedTime = time;
+    const selected = points.find((one) => one.at === time);
+    for (const panel of panels) panel.show(selected ?? points.at(-1), Boolean(selected));
+    fill(note, selected ? CLOCK.format(selected.at) : remark);
+  }
+
+  function step(event) {
+    const by = { ArrowLeft: -1, ArrowRight: 1 }[event.key];
+    if (!by || !points.length) return;
+    event.preventDefault();
+    const index = selectedTime === null ? points.length - 1 : points.findIndex((one) => one.at === selectedTime);
+    select((points[index + by] ?? points[index] ?? points[0]).at);
+  }
+
+  function update({ Points, StepSeconds, CompleteSince }) {
+    points = Points.map((one) => ({ ...one, at: Date.parse(one.Time) }));
+    stepMs = StepSeconds * 1000;
+    end = points.at(-1)?.at ?? 0;
+    const since = Date.parse(CompleteSince);
+    grid.hidden = !points.some((one) => one.CallsPerSecond || one.RefusalsPerSecond);
+    if (!CompleteSince) remark = "The servers run an older release, which keeps no history.";
+    else if (grid.hidden) remark = `No incoming ${gateway ? "requests" : "calls"} were recorded.`;
+    else remark = since > points[0].at + 2 * stepMs ? `A server restarted at ${CLOCK.format(since)}, so earlier values may be too low.` : "";
+    for (const panel of panels) panel.draw();
+    select(selectedTime);
+  }
+
+  grid.hidden = true;
+  return { element, follow: () => page.follow(path`/v1/mesh/history/${service}`, update, { block: false, everyS: 5 }) };
+}
+
+/** Return the smallest of 1, 2, 5, 10, 20, … that is at least `value`. */
+function roundUp(value) {
+  const magnitude = 10 ** Math.floor(Math.log10(value));
+  return magnitude * [1, 2, 5, 10].find((factor) => factor * magnitude >= value * 0.9999);
+}
+
+/** Split the points into runs that have a value, so that gaps stay visible. */
+function runs(points, value) {
+  const found = [[]];
+  for (const point of points) {
+    if (value(point) === null) found.push([]);
+    else found.at(-1).push(point);
+  }
+  return found.filter((run) => run.length);
+}
+
+/** The line starts slightly before its first point, so that a single point is visible. */
+const linePath = (run) => `M${run[0][0] - 2} ${run[0][1]}${run.map(([x, y]) => `L${x.toFixed(1)} ${y.toFixed(1)}`).join("")}`;
+const areaPath = (run) => `${linePath(run)}V${HEIGHT}H${run[0][0] - 2}z`;

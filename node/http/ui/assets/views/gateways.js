@@ -1,0 +1,49 @@
+// The gateway list, with each gateway's listeners, routes and traffic.
+import { path } from "../api.js";
+import { h } from "../dom.js";
+import { listenerAddress } from "../gateways/branches.js";
+import { needsAttention } from "../gateways/certificates.js";
+import { errorShare, isFailing, stateBadge } from "../gateways/state.js";
+import { health, tag } from "../parts/badge.js";
+import { plural, rate, share } from "../parts/format.js";
+import { icon } from "../parts/icon.js";
+import { KIND_NAMES } from "../parts/kinds.js";
+import { empty } from "../parts/states.js";
+import { table } from "../parts/table.js";
+
+const LISTENERS_MAX = 4;
+
+/** Reduce a gateway to what its row shows. */
+function summarize({ Kind, Name, Health, Traffic, Listeners, UnattachedRoutes, Certificates, ExternalServices }) {
+  const routes = [...new Map([...Listeners.flatMap((one) => one.Routes), ...UnattachedRoutes].map((route) => [`${route.Kind}/${route.Name}`, route])).values()];
+  const problems = [...[...Listeners, ...routes, ...ExternalServices].filter(isFailing), ...Certificates.filter(needsAttention)];
+  return {
+    Kind, Name, Health, Traffic,
+    listeners: Listeners.map(listenerAddress),
+    serves: Kind === "terminating-gateway" ? plural(ExternalServices.length, "external service") : plural(routes.length, "route"),
+    problems: new Set(problems.map((part) => part.Health.Text)).size,
+    hosts: [...routes.flatMap((route) => route.Hostnames), ...ExternalServices.map((service) => service.Name)].join(" "),
+  };
+}
+
+export async function show(page) {
+  page.title("Gateways", h("a", { class: "button primary", href: "/ui/configuration?new=api-gateway" }, icon("add"), "New gateway"));
+  const gateways = table({
+    label: "Gateways",
+    columns: [
+      { title: "Gateway", cell: (row) => row.Name, sort: (row) => row.Name },
+      { title: "State", cell: (row) => (row.problems && !isFailing(row) ? health("warning", plural(row.problems, "problem")) : stateBadge(row.Health)), sort: (row) => (isFailing(row) ? -Infinity : -row.problems) },
+      { title: "Kind", cell: (row) => KIND_NAMES[row.Kind], sort: (row) => row.Kind, wide: true },
+      { title: "Listeners", cell: (row) => [row.listeners.slice(0, LISTENERS_MAX).map(tag), row.listeners.length > LISTENERS_MAX && "…"], wide: true },
+      { title: "Serves", cell: (row) => row.serves, wide: true, short: true },
+      { title: "Requests", cell: (row) => (row.Traffic ? `${rate(row.Traffic.RequestsPerSecond)}/s` : "–"), sort: (row) => -(row.Traffic?.RequestsPerSecond ?? 0), end: true },
+      { title: "Errors", cell: (row) => (row.Traffic?.RequestsPerSecond ? share(errorShare(row.Traffic)) : "–"), sort: (row) => -errorShare(row.Traffic), end: true, wide: true },
+    ],
+    key: (row) => row.Name,
+    text: (row) => [row.Name, row.Kind, ...row.listeners, row.hosts].join(" "),
+    open: (row) => path`/ui/gateways/${row.Name}`,
+    empty: () => empty("No gateways yet", "An API gateway routes requests from outside into the mesh. A terminating gateway forwards calls to external services."),
+  });
+  page.root.append(gateways.element);
+  await page.follow("/v1/mesh/gateways", (rows) => gateways.update(rows.map(summarize)), { block: false, everyS: 4 });
+}

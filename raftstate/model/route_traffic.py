@@ -1,0 +1,62 @@
+"""The requests that an ingress gateway counts for each of its routes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import zip_longest
+
+from raftstate.model.wire import Wire
+
+NO_ROUTE = ""
+"""The route name for requests that matched no route, and for the connections of a TCP listener."""
+
+
+class RouteCounts(Wire, frozen=True, omit_defaults=True):
+    """The requests to one route at one listener, since the gateway started."""
+
+    listener: str
+    route: str = NO_ROUTE
+    """The name of an ``http-route``, or of a service of an ``ingress-gateway``."""
+    requests: int = 0
+    errors: int = 0
+    """Requests with a 5xx status, a failing gRPC status, or no complete response."""
+    client_errors: int = 0
+    """Requests with a 4xx status."""
+    latency: tuple[int, ...] = ()
+    """Request counts per latency bucket; empty for TCP."""
+
+    def plus(self, other: RouteCounts) -> RouteCounts:
+        """Return the sum of both counts."""
+        return RouteCounts(
+            self.listener,
+            self.route,
+            self.requests + other.requests,
+            self.errors + other.errors,
+            self.client_errors + other.client_errors,
+            histogram_sum((self.latency, other.latency)),
+        )
+
+    def since(self, earlier: RouteCounts) -> RouteCounts:
+        """Return the increase since an earlier report. A counter that was reset has not increased."""
+        return RouteCounts(
+            self.listener,
+            self.route,
+            max(0, self.requests - earlier.requests),
+            max(0, self.errors - earlier.errors),
+            max(0, self.client_errors - earlier.client_errors),
+            tuple(max(0, new - old) for new, old in zip_longest(self.latency, earlier.latency, fillvalue=0)),
+        )
+
+
+def histogram_sum(histograms: Iterable[Sequence[int]]) -> tuple[int, ...]:
+    """Add histograms bucket by bucket."""
+    return tuple(map(sum, zip_longest(*histograms, fillvalue=0)))
+
+
+def merged_route_counts(parts: Iterable[RouteCounts]) -> tuple[RouteCounts, ...]:
+    """Return one sum for each listener and route."""
+    found: dict[tuple[str, str], RouteCounts] = {}
+    for counts in parts:
+        key = (counts.listener, counts.route)
+        found[key] = found[key].plus(counts) if key in found else counts
+    return tuple(found.values())

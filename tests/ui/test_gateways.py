@@ -1,0 +1,157 @@
+"""Gateway pages, labels, charts and the live tap in the web UI."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import Browser, Locator, Page, expect
+
+from node.mesh.reports import CALLS
+from raftstate.model.traffic import TappedCall
+from raftstate.model.wire import to_msgpack
+from tests.support.acl import ROOT, ask, guarded, token_with
+from tests.support.http_api import Node
+from tests.ui.gateways import RATE_LIMITED, add_gateways, add_routes, requests, route, rule
+from tests.ui.site import backend_of
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+MARKUP = "/<img/src=x>"
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def gateways(shop: Node) -> Node:
+    """The shop with a gateway of each kind."""
+    await add_gateways(shop)
+    return shop
+
+
+def route_named(page: Page, name: str) -> Locator:
+    return page.locator(".route").filter(has=page.get_by_role("heading", name=name, exact=True))
+
+
+def figure(within: Locator, label: str) -> Locator:
+    return within.locator(f"dt:text-is('{label}') + dd")
+
+
+async def test_a_gateway_shows_its_routes_certificates_and_instances(gateways: Node, page: Page) -> None:
+    await page.goto("/ui/services/edge")
+    await expect(page).to_have_url(re.compile("/ui/gateways/edge$"))
+    routes = page.get_by_role("region", name="Listener https").get_by_role("heading", level=4)
+    await expect(routes).to_have_text(["partners", "api", "shop"])  # problems first
+    await expect(route_named(page, "partners")).to_contain_text("Did you mean catalog?")
+    api = route_named(page, "api")
+    await expect(api.locator("dd")).to_have_text(["133/s", "3.2 %", "1.2 %", "17.9 ms", "90 ms"])
+    await expect(api.locator(".target")).to_have_text(["mobile-api90 %", "catalog10 %"])
+    await expect(figure(route_named(page, "stock"), "Connections")).to_have_text("0.4/s")
+    certificates = page.get_by_role("table", name="Certificates").locator("tbody tr")
+    await expect(certificates).to_contain_text([RATE_LIMITED[1:], "in 9 daysExpires soon", "Issuedin 70 days"])
+    await expect(page.get_by_role("table", name="Instances").locator("code")).to_have_text("10.0.1.1")
+
+    link = api.get_by_role("link", name="api", exact=True)
+    await link.focus()
+    backend_of(gateways).routes["edge"] = [requests("https", "api", 7.0)]
+    await expect(figure(api, "Requests")).to_have_text("7/s")
+    await expect(link).to_be_focused()
+    await link.click()
+    await expect(page).to_have_url(re.compile(r"/ui/configuration\?kind=http-route&name=api$"))
+
+
+async def test_gateways_and_external_services_are_listed_and_labelled(gateways: Node, page: Page) -> None:
+    await page.goto("/ui/services?only=3")
+    services = page.get_by_role("table", name="Services").get_by_role("link")
+    await expect(services).to_have_text(["edgeAPI gateway", "egressTerminating gateway", "legacyIngress gateway"])
+    await services.last.click()
+    await expect(route_named(page, "cart")).to_contain_text("cart.ingress.*")
+    await expect(figure(route_named(page, "cart"), "Requests")).to_have_text("3.5/s")
+    await page.get_by_role("navigation").get_by_role("link", name="Gateways").click()
+    await expect(page.get_by_role("row", name="edge")).to_contain_text("5 routes")
+    await page.get_by_role("link", name="egress").click()
+    await expect(route_named(page, "stripe")).to_contain_text("api.stripe.example:443")
+    await page.get_by_role("link", name="stripe").click()
+    await expect(page.locator(".summary")).to_have_text("External service")
+
+    await page.get_by_role("navigation").get_by_role("link", name="Mesh").click()
+    await expect(page.get_by_role("button", name="edge, API gateway")).to_contain_text("API gateway")
+    await page.set_viewport_size({"width": 360, "height": 740})
+    await expect(page.get_by_role("button", name="stripe, External service").locator(".kind")).to_have_text(
+        "External"
+    )
+    boxes = await page.locator(".node .box").evaluate_all("all => all.map((one) => one.getBoundingClientRect())")
+    assert all(box["left"] >= 0 and box["right"] <= 360 and box["width"] > 70 for box in boxes), boxes
+
+
+async def test_two_hundred_routes_can_be_searched_sorted_and_listed(gateways: Node, page: Page) -> None:
+    await add_routes(gateways, 200)
+    await page.goto("/ui/gateways/edge")
+    listener = page.get_by_role("region", name="Listener http", exact=True)
+    names = listener.get_by_role("heading", level=4)
+    await expect(names).to_have_count(10)
+    await expect(names.first).to_have_text("tenant-5")  # it has errors
+    await page.get_by_label("Sort by").select_option("Most requests")
+    counted = [row for row in backend_of(gateways).routes["edge"] if row.listener == "http"]
+    await expect(names.first).to_have_text(max(counted, key=lambda row: row.calls_per_s).route)
+    for shown in (110, 201):
+        await listener.get_by_role("button", name="Show more").click()
+        await expect(names).to_have_count(shown)
+    await page.get_by_role("searchbox", name="Search routes").fill("tenant-177.shop")
+    await expect(page.get_by_role("heading", level=4)).to_have_text(["tenant-177"])
+
+
+async def test_a_service_has_charts_and_a_live_tap(shop: Node, page: Page) -> None:
+    await page.goto("/ui/services/cart")
+    history = page.get_by_role("region", name="Last hour")
+    await expect(history.locator(".values").first).to_have_text("70.6/s")
+    await expect(history.get_by_role("img", name="Errors")).to_have_accessible_name(re.compile("peak 8.2 %"))
+    await history.get_by_role("group").press("ArrowLeft")
+    await expect(history.locator("header")).to_contain_text(re.compile(r"\d\d:\d\d:\d\d"))
+
+    tap = page.get_by_role("region", name="Live tap")
+    await tap.get_by_label("Status").fill("bad")
+    await tap.get_by_role("button", name="Start tap").click()
+    await expect(tap.get_by_role("alert")).to_contain_text("status must be")
+    await tap.get_by_label("Status").fill("5xx")
+    await tap.get_by_label("Status").press("Enter")
+    await expect(tap.get_by_role("status")).to_have_text("Waiting for calls…")
+    calls = [
+        TappedCall(
+            "2026-11-02T08:14:00Z",
+            "web",
+            "web-1",
+            "cart",
+            "cart-1",
+            "http",
+            "GET",
+            f"{MARKUP}{n}",
+            status,
+            "app",
+            2.0,
+        )
+        for n in range(150)
+        for status in (200, 503)
+    ]
+    await shop.backend.operator(CALLS, {"calls": to_msgpack(calls)})
+    await expect(tap).to_contain_text("150 calls")
+    await expect(tap.locator("tbody tr")).to_have_count(100)
+    await expect(tap.locator("tbody tr").first).to_contain_text(f"503GET {MARKUP}149")
+    await tap.get_by_role("button", name="Stop tap").click()
+    await expect(tap.get_by_role("status")).to_have_text("Stopped.")
+
+
+async def test_a_narrow_token_sees_the_listeners_but_no_routes(browser: Browser, tmp_path: Path) -> None:
+    async with guarded(tmp_path) as node, await browser.new_context(base_url=node.url) as context:
+        edge = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "https", "Port": 8443}]}
+        for entry in (edge, route("payroll", "", rule("/", {"payroll": 1}))):
+            assert (await ask(node, "PUT", "/v1/config", ROOT, json=entry))[0] == 200
+        token = await token_with(node.backend, 'service "edge" { policy = "read" }')
+        await context.add_init_script(f"sessionStorage.setItem('lictor-token', '{token}')")
+        page = await context.new_page()
+        await page.goto("/ui/gateways/edge")
+        await expect(page.get_by_role("region", name="Listener https")).to_contain_text("No visible routes")
+        await expect(page.get_by_role("main")).to_contain_text("States are unknown, because access control")
+        await expect(page.get_by_role("main")).not_to_contain_text("payroll")
+        await page.get_by_role("button", name="Start tap").click()
+        await expect(page.get_by_role("region", name="Live tap")).to_contain_text("Permission denied")
