@@ -78,7 +78,7 @@ async def serve(config: ClusterConfig, name: str) -> None:
     watch = Watch()
     tasks = [asyncio.create_task(watch.run())]
     await server.start()
-    configure_garbage_collection(whole=False)  # as a server does
+    configure_garbage_collection(full=False)  # as a server does
     loop = asyncio.get_running_loop()
     lines: asyncio.Queue[str] = asyncio.Queue()
 

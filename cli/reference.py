@@ -117,19 +117,23 @@ def metrics_page() -> str:
     """Return the text of the page on metrics."""
     import node.host_services
     import node.server.node  # noqa: F401 - importing a node's modules registers their metrics
-    from node.http.endpoints.exposition import flat
-    from node.http.endpoints.metrics import HELPS
+    from node.http.endpoints.exposition import prometheus_name
+    from node.http.endpoints.metrics import HELP_TEXTS
     from node.http.endpoints.table import all_routes
     from proxy.telemetry.metric_names import HELP
     from raftstate.metrics import COUNTERS, TIMINGS, Metric
 
     all_routes()
-    rows = {flat(name): ("gauge", "", help, "") for name, help in HELPS.items() if not name.startswith("consul.")}
+    rows = {
+        prometheus_name(name): ("gauge", "", help, "")
+        for name, help in HELP_TEXTS.items()
+        if not name.startswith("consul.")
+    }
     declared: tuple[tuple[str, dict[str, Metric[Any]]], ...] = (("counter", COUNTERS), ("histogram", TIMINGS))
     for kind, metrics in declared:
         for name, metric in metrics.items():
             names = {metric.consul} if isinstance(metric.consul, str) else set(metric.consul.values())
-            consul = ", ".join(f"`{flat(item)}`" for item in sorted(names) if item)
+            consul = ", ".join(f"`{prometheus_name(item)}`" for item in sorted(names) if item)
             rows[name] = (kind, ", ".join(metric.label_names), metric.help, consul)
     table = ["| metric | type | labels | meaning | in Consul |", "|---|---|---|---|---|"]
     table += [f"| `{name}` | {' | '.join(map(_escaped, row))} |" for name, row in sorted(rows.items())]

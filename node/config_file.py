@@ -66,9 +66,11 @@ def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, s
     top = TableReader("", document, [], path.absolute().parent)
     parts = {"raft": _raft(top), "limits": top.table("limits").read(Limits), "liveness": _liveness(top)}
     nodes: dict[str, NodeConfig] = {}
-    known = {"path": path.absolute(), **parts, "dns": _dns(top), "nodes": nodes, "renamed": dict(renamed)}
-    known["workloads"] = Workloads()
-    config = top.table("cluster").read(ClusterConfig, known, {"tls_dir": lambda cluster: cluster["data_dir"] / "tls"})
+    preset = {"path": path.absolute(), **parts, "dns": _dns(top), "nodes": nodes, "renamed": dict(renamed)}
+    preset["workloads"] = Workloads()
+    config = top.table("cluster").read(
+        ClusterConfig, preset, {"tls_dir": lambda cluster: cluster["data_dir"] / "tls"}
+    )
     sections = dict(_sections(top))
     for section, table in sections.items():
         name = renamed.get(section, section)
@@ -86,14 +88,14 @@ def _raft(top: TableReader) -> RaftTimings:
     timings = (table := top.table("raft")).read(RaftTimings)
     if timings.heartbeat_s * 2 < timings.election_timeout_min_s < timings.election_timeout_max_s:
         return timings
-    table.fault("", "must satisfy 2 x heartbeat < election_timeout_min < election_timeout_max")
+    table.add_error("", "must satisfy 2 x heartbeat < election_timeout_min < election_timeout_max")
     return RaftTimings()
 
 
 def _liveness(top: TableReader) -> Liveness:
     liveness = (table := top.table("liveness")).read(Liveness)
     if liveness.node_ttl_s < 2 * liveness.heartbeat_s:
-        table.fault(
+        table.add_error(
             "node_ttl", "must be at least twice the heartbeat, or one lost message marks a healthy node as failed"
         )
     return liveness
@@ -103,7 +105,7 @@ def _dns(top: TableReader) -> DnsSettings:
     settings = (table := top.table("dns")).read(DnsSettings)
     for recursor in settings.recursors:
         if not _IP_AND_PORT.fullmatch(recursor):
-            table.fault(
+            table.add_error(
                 "recursors", f"{recursor!r} is not an IP address, with or without a port: 10.0.0.2, [fd00::2]:53"
             )
     return settings
@@ -114,7 +116,7 @@ def _sections(top: TableReader) -> Iterator[tuple[str, TableReader]]:
     for name, table in _by_full_name(top.get("nodes", {}, dict, "tables, like [nodes.server-1]")):
         reader = TableReader(f"nodes.{name}", table, top.problems, top.directory)
         if problem := name_problem(name):
-            reader.fault("", f"a node's name {problem}")
+            reader.add_error("", f"a node's name {problem}")
         yield name, reader
 
 
@@ -147,29 +149,29 @@ _NODE_DEFAULTS: Mapping[str, Callable[[Mapping[str, Any]], Any]] = {
 
 def _node(name: str, table: TableReader, cluster: ClusterConfig) -> NodeConfig:
     if "role" not in table.values:
-        table.fault("role", 'is missing: write role = "server" or role = "client"')
+        table.add_error("role", 'is missing: write role = "server" or role = "client"')
     node = table.read(NodeConfig, {"name": name}, {**_NODE_DEFAULTS, "data_dir": lambda _: cluster.data_dir / name})
     if node.advertise_address in ("0.0.0.0", "::"):
-        table.fault("advertise_address", f"must be an address that others can dial, not {node.advertise_address}")
-    _check_node(node, table, guarded=cluster.acl_enabled and cluster.acl_default_policy == "deny")
+        table.add_error("advertise_address", f"must be an address that others can dial, not {node.advertise_address}")
+    _check_node(node, table, has_acls=cluster.acl_enabled and cluster.acl_default_policy == "deny")
     return node
 
 
-def _check_node(node: NodeConfig, table: TableReader, *, guarded: bool) -> None:
+def _check_node(node: NodeConfig, table: TableReader, *, has_acls: bool) -> None:
     if node.role == CLIENT and "rpc_port" in table.values:
-        table.fault("rpc_port", "a client does not listen for RPC: remove the key")
+        table.add_error("rpc_port", "a client does not listen for RPC: remove the key")
     if node.role == CLIENT and "join" in table.values:
-        table.fault("join", "applies only to servers: remove the key; a client finds its servers in this file")
+        table.add_error("join", "applies only to servers: remove the key; a client finds its servers in this file")
     if bool(node.https_cert_file) != bool(node.https_key_file):
-        table.fault("https_cert_file", "https_cert_file and https_key_file must be set together")
+        table.add_error("https_cert_file", "https_cert_file and https_key_file must be set together")
     if node.https_port and not node.https_cert_file:
-        table.fault("https_port", "needs https_cert_file and https_key_file")
+        table.add_error("https_port", "needs https_cert_file and https_key_file")
     if node.grpc_tls_port and not (node.grpc_tls_cert_file and node.grpc_tls_key_file):
-        table.fault(
+        table.add_error(
             "grpc_tls_port", "needs grpc_tls_cert_file and grpc_tls_key_file, or https_cert_file and https_key_file"
         )
     if (node.grpc_port or node.grpc_tls_port) and not is_loopback(node.grpc_address):
-        table.fault(
+        table.add_error(
             "grpc_address",
             (
                 f"xDS sends private keys unencrypted, and {node.grpc_address} would expose them to the network: "
@@ -177,23 +179,23 @@ def _check_node(node: NodeConfig, table: TableReader, *, guarded: bool) -> None:
             ),
         )
     if node.https_client_ca_file and not node.https_port:
-        table.fault("https_client_ca_file", "needs an https_port")
+        table.add_error("https_client_ca_file", "needs an https_port")
     if node.container_address:
         _check_container_address(node, table)
     if node.api_open_to_network:
         return
-    more = [("http_more_addresses", address) for address in node.http_more_addresses]
-    for key, address in [("http_address", node.http_address), *more]:
+    extra = [("http_more_addresses", address) for address in node.http_more_addresses]
+    for key, address in [("http_address", node.http_address), *extra]:
         if not node.http_port or is_loopback(address):
             continue
-        table.fault(
+        table.add_error(
             key,
             f"plain HTTP on {address} would let the network control the mesh: keep 127.0.0.1 and set https_address "
             "and https_port for remote clients, or set api_open_to_network",
         )
     network = [address for address in (node.http_address, node.https_address) if not is_loopback(address)]
-    if network and not guarded:
-        table.fault(
+    if network and not has_acls:
+        table.add_error(
             "https_address" if is_loopback(node.http_address) else "http_address",
             f"the API on {network[0]} must be protected by ACLs: set cluster.acl_enabled = true, and leave "
             'acl_default_policy at "deny"',
@@ -204,12 +206,12 @@ def _check_container_address(node: NodeConfig, table: TableReader) -> None:
     try:
         address = ipaddress.ip_address(node.container_address)
     except ValueError:
-        table.fault("container_address", f"must be an IP address, not {node.container_address!r}")
+        table.add_error("container_address", f"must be an IP address, not {node.container_address!r}")
         return
     if address.is_loopback or address.is_unspecified or not address.is_private:
-        table.fault("container_address", f"must be this host's address in the container network, not {address}")
+        table.add_error("container_address", f"must be this host's address in the container network, not {address}")
     if not node.http_port:
-        table.fault("container_address", "needs an http_port, because containers use that port")
+        table.add_error("container_address", "needs an http_port, because containers use that port")
 
 
 def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
@@ -230,11 +232,11 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
             problems.append(
                 f"cluster.fault_injection: is for local clusters only, but {remote[0]} is not on loopback: remove it"
             )
-    taken: dict[tuple[str, str, int], str] = {}
+    in_use: dict[tuple[str, str, int], str] = {}
     for node in config.nodes.values():
         # A peer's section may have only the address to dial. Its default listen addresses then mean nothing.
-        binds_it = node.bind_address == node.advertise_address or node.bind_address in ANY_ADDRESS
-        host = "loopback" if binds_it and is_loopback(node.advertise_address) else node.advertise_address
+        binds_advertised = node.bind_address == node.advertise_address or node.bind_address in ANY_ADDRESS
+        host = "loopback" if binds_advertised and is_loopback(node.advertise_address) else node.advertise_address
         ports = (
             ("rpc_port", node.bind_address, node.rpc_port),
             ("http_port", node.http_address, node.http_port),
@@ -248,7 +250,7 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
         for key, address, port in ports:
             where = f"nodes.{node.name}.{key}"
             # Only nodes on the same host can conflict; different hosts may use the same ports.
-            if port and (other := taken.setdefault((host, address, port), where)) != where:
+            if port and (other := in_use.setdefault((host, address, port), where)) != where:
                 problems.append(
                     f"{where}: {host_port(address, port)} is already used by {other}: choose another port"
                 )

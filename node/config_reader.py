@@ -32,23 +32,23 @@ class TableReader:
         self._path, self.problems, self.directory = path, problems, directory
         self._seen: set[str] = set()
         if not isinstance(table, Mapping):
-            self.fault("", f"must be a table, like [{path}]")
+            self.add_error("", f"must be a table, like [{path}]")
             table = {}
         self.values: Mapping[str, Any] = table
 
-    def fault(self, key: str, text: str) -> None:
+    def add_error(self, key: str, text: str) -> None:
         """Record an error for `key`."""
         name = ".".join(part for part in (self._path, key) if part)
         self.problems.append(f"{name}: {text}")
 
-    def get(self, key: str, default: Any, kind: type, what: str) -> Any:
+    def get(self, key: str, default: Any, kind: type, expected: str) -> Any:
         """Return the value of a key if it has the expected type."""
         self._seen.add(key)
         value = self.values.get(key, default)
         if value is default:
             return default
         if not isinstance(value, kind) or (isinstance(value, bool) and kind is not bool):
-            self.fault(key, f"must be {what}, not {value!r}")
+            self.add_error(key, f"must be {expected}, not {value!r}")
             return default
         return value
 
@@ -59,13 +59,13 @@ class TableReader:
         return TableReader(path, self.values.get(key, {}), self.problems, self.directory)
 
     def read(
-        self, kind: type[S], known: Mapping[str, Any] = {}, defaults: Mapping[str, Callable[[Any], Any]] = {}
+        self, kind: type[S], preset: Mapping[str, Any] = {}, defaults: Mapping[str, Callable[[Any], Any]] = {}
     ) -> S:
-        """Return a struct whose fields are read from this table's keys, except those passed in ``known``.
+        """Return a struct whose fields are read from this table's keys, except those passed in ``preset``.
 
         ``defaults`` computes a field's default from the preceding fields; other defaults come from the struct.
         """
-        values = dict(known)
+        values = dict(preset)
         for field, key, type_, setting in settings_of(kind):
             if (name := field.name) not in values:
                 default = defaults[name](values) if name in defaults else field.default
@@ -79,9 +79,9 @@ class TableReader:
         """Record every unread key as unknown, and suggest the closest match."""
         for key in self.values:
             if key not in self._seen:
-                near = most_similar(key, self._seen)
-                hint = f"did you mean {near!r}?" if near else f"valid keys: {', '.join(sorted(self._seen))}"
-                self.fault(key, f"unknown key; {hint}")
+                closest = most_similar(key, self._seen)
+                hint = f"did you mean {closest!r}?" if closest else f"valid keys: {', '.join(sorted(self._seen))}"
+                self.add_error(key, f"unknown key; {hint}")
 
 
 def text(table: TableReader, key: str, default: str = "") -> str:
@@ -93,7 +93,7 @@ def choice(table: TableReader, key: str, default: str, *allowed: str) -> str:
     """One of the allowed strings."""
     value = text(table, key, default)
     if value not in allowed:
-        table.fault(key, f"must be one of {', '.join(allowed)}, not {value!r}")
+        table.add_error(key, f"must be one of {', '.join(allowed)}, not {value!r}")
         return default
     return value
 
@@ -107,7 +107,7 @@ def integer(table: TableReader, key: str, default: int, low: int = 0, high: int 
     """An integer; the default range is that of a port."""
     value = int(table.get(key, default, int, "a whole number"))
     if not low <= value <= high:
-        table.fault(key, f"must be between {low} and {high}, not {value}")
+        table.add_error(key, f"must be between {low} and {high}, not {value}")
         return default
     return value
 
@@ -120,10 +120,10 @@ def duration_s(table: TableReader, key: str, default: float, low_s: float, high_
     try:
         value = round(parse_duration_s(provided), 9)
     except ValueError as error:
-        table.fault(key, str(error))
+        table.add_error(key, str(error))
         return default
     if not low_s <= value <= high_s:
-        table.fault(key, f"must be between {low_s:g}s and {high_s:g}s, not {provided}")
+        table.add_error(key, f"must be between {low_s:g}s and {high_s:g}s, not {provided}")
         return default
     return value
 
@@ -141,7 +141,7 @@ def address(table: TableReader, key: str, default: str) -> str:
         return str(ipaddress.ip_address(value))
     except ValueError:
         if not _HOST.fullmatch(value):
-            table.fault(key, f"must be an IP address or a host name, not {value!r}")
+            table.add_error(key, f"must be an IP address or a host name, not {value!r}")
             return default
         return value
 
@@ -151,7 +151,7 @@ def addresses(table: TableReader, key: str, default: object = ()) -> tuple[str, 
     try:
         return tuple(str(ipaddress.ip_address(value)) for value in texts(table, key))
     except ValueError as error:
-        table.fault(key, f"must be IP addresses: {error}")
+        table.add_error(key, f"must be IP addresses: {error}")
         return ()
 
 
@@ -159,7 +159,7 @@ def domain(table: TableReader, key: str, default: str) -> str:
     """An optional host name, in lower case and without the trailing dot."""
     value = text(table, key, default).lower().rstrip(".")
     if value and not _HOST.fullmatch(value):
-        table.fault(key, f"must be a name like mesh.example, not {value!r}")
+        table.add_error(key, f"must be a name like mesh.example, not {value!r}")
         return default
     return value
 
@@ -169,7 +169,7 @@ def proxy_url(table: TableReader, key: str, default: str) -> str:
     value = text(table, key, default)
     url = urlsplit(value)
     if value and not (url.scheme in ("http", "https") and url.hostname):
-        table.fault(key, f"must be an address like http://proxy.example:3128, not {without_password(value)!r}")
+        table.add_error(key, f"must be an address like http://proxy.example:3128, not {without_password(value)!r}")
         return default
     return value
 
@@ -195,7 +195,7 @@ def text_map(table: TableReader, key: str, default: object = None) -> dict[str, 
     value = table.get(key, {}, dict, "a table of strings")
     bad = [name for name, item in value.items() if not isinstance(item, str)]
     if bad:
-        table.fault(f"{key}.{bad[0]}", f"must be a string in quotes, not {value[bad[0]]!r}")
+        table.add_error(f"{key}.{bad[0]}", f"must be a string in quotes, not {value[bad[0]]!r}")
     return {name: item for name, item in value.items() if isinstance(item, str)}
 
 
@@ -203,7 +203,7 @@ def texts(table: TableReader, key: str, default: object = ()) -> tuple[str, ...]
     """A list of strings."""
     value = table.get(key, [], list, "a list of strings")
     if any(not isinstance(item, str) for item in value):
-        table.fault(key, "must be a list of strings in quotes")
+        table.add_error(key, "must be a list of strings in quotes")
         return ()
     return tuple(value)
 

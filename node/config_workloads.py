@@ -28,10 +28,10 @@ def command(table: TableReader, key: str, default: object = ()) -> tuple[str, ..
     try:
         words = tuple(lexer)
     except ValueError as error:
-        table.fault(key, f"cannot be split into arguments: {str(error).lower()}")
+        table.add_error(key, f"cannot be split into arguments: {str(error).lower()}")
         return ()
     if "$" in line or any(word and not word.strip(lexer.punctuation_chars) for word in words):
-        table.fault(key, 'runs without a shell: for pipes, redirections or variables write ["sh", "-c", "…"]')
+        table.add_error(key, 'runs without a shell: for pipes, redirections or variables write ["sh", "-c", "…"]')
     return tuple(shlex.split(line))
 
 
@@ -101,7 +101,7 @@ def _sections(top: TableReader, key: str) -> Iterator[tuple[str, TableReader]]:
     for name in tables.values:
         table = tables.table(name)
         if not _NAME.fullmatch(name):
-            table.fault("", "a name must consist of at most 63 letters, digits, inner dashes and underscores")
+            table.add_error("", "a name must consist of at most 63 letters, digits, inner dashes and underscores")
         yield name, table
 
 

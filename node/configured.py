@@ -52,7 +52,7 @@ class ConfiguredAgent:
         self._file = _file(agent.options.data_dir)
         self._registered = registered or Registered()
         self._applied: ConsulAgent | None = None
-        self._checks_of: dict[str, list[ConfiguredCheck]] = {}
+        self._checks_by_service: dict[str, list[ConfiguredCheck]] = {}
         """Checks by the ID of their service, which a program may register, deregister and register again."""
         self._present: set[str] = set()
         """Which of those services were registered when last seen."""
@@ -64,75 +64,77 @@ class ConfiguredAgent:
         self._stop()
         await self._tasks.close()
 
-    async def change(self, wanted: ConsulAgent) -> tuple[str, ...]:
+    async def change(self, configuration: ConsulAgent) -> tuple[str, ...]:
         """Apply a new configuration; return the keys that changed."""
         before = self._applied
-        await self.apply(wanted)
-        return tuple(key for key in APPLIED if before is None or getattr(before, key) != getattr(wanted, key))
+        await self.apply(configuration)
+        return tuple(key for key in APPLIED if before is None or getattr(before, key) != getattr(configuration, key))
 
-    async def apply(self, wanted: ConsulAgent) -> None:
+    async def apply(self, configuration: ConsulAgent) -> None:
         """Set the agent's tokens, register what is in the configuration, and deregister what was removed from it.
 
         Rejected items are logged; the rest is still applied.
         """
-        self._applied, self._checks_of = wanted, {}
+        self._applied, self._checks_by_service = configuration, {}
         if self._tokens is not None:
-            for kind, secret in wanted.tokens.items():
+            for kind, secret in configuration.tokens.items():
                 self._tokens.set(kind, secret)
-        for script in scripts_of(wanted) - self._agent.options.configured_scripts:
+        for script in scripts_of(configuration) - self._agent.options.configured_scripts:
             self._agent.options.configured_scripts |= {script}
         before = self._registered
-        services = {item.definition.service_id(): item for item in wanted.services}
-        checks = {item.check_id(): item for item in wanted.checks}
+        services = {item.definition.service_id(): item for item in configuration.services}
+        checks = {item.check_id(): item for item in configuration.checks}
         for check_id in set(before.checks) - checks.keys():
-            await self._try(f"check {check_id}", self._agent.registrations.deregister_check(check_id))
+            await self._run_or_log(f"check {check_id}", self._agent.registrations.deregister_check(check_id))
         for service_id in set(before.services) - services.keys():
-            await self._try(f"service {service_id}", self._agent.registrations.deregister_service(service_id))
+            await self._run_or_log(f"service {service_id}", self._agent.registrations.deregister_service(service_id))
         self._registered = Registered(tuple(services), tuple(checks))
         await asyncio.to_thread(update_private, self._file, msgspec.json.encode(self._registered))
         for service_id, service in services.items():
             with using_token(service.token):
                 work = self._agent.registrations.register_service(service.definition, replace_checks=True)
-                await self._try(f"service {service_id}", work)
-        own = [check for check in checks.values() if not check.definition.service_id]
+                await self._run_or_log(f"service {service_id}", work)
+        node_checks = [check for check in checks.values() if not check.definition.service_id]
         for check in checks.values():
             if service_id := check.definition.service_id:
-                self._checks_of.setdefault(service_id, []).append(check)
-        await self._register_checks(own)
-        self._present = {service_id for service_id in self._checks_of if service_id in self._agent.local.services}
-        for service_id, its_checks in self._checks_of.items():
+                self._checks_by_service.setdefault(service_id, []).append(check)
+        await self._register_checks(node_checks)
+        self._present = {
+            service_id for service_id in self._checks_by_service if service_id in self._agent.local.services
+        }
+        for service_id, service_checks in self._checks_by_service.items():
             if service_id in self._present:
-                await self._register_checks(its_checks)
+                await self._register_checks(service_checks)
             else:
-                names = ", ".join(check.check_id() for check in its_checks)
+                names = ", ".join(check.check_id() for check in service_checks)
                 log.info("configured check %s is waiting for its service %s to be registered", names, service_id)
 
     def _changed(self, item: Item) -> None:
         """Register the checks of each newly registered service."""
         kind, name = item
-        if kind != "service" or name not in self._checks_of:
+        if kind != "service" or name not in self._checks_by_service:
             return
         if name not in self._agent.local.services:
             self._present.discard(name)
         elif name not in self._present:
             self._present.add(name)
-            self._tasks.spawn(self._register_checks(self._checks_of[name]))
+            self._tasks.spawn(self._register_checks(self._checks_by_service[name]))
 
     async def _register_checks(self, checks: Iterable[ConfiguredCheck]) -> None:
         for check in checks:
             with using_token(check.token):
-                await self._try(
+                await self._run_or_log(
                     f"check {check.check_id()}", self._agent.registrations.register_check(check.definition)
                 )
 
-    async def initialize_cluster(self, wanted: ConsulAgent) -> None:
+    async def initialize_cluster(self, configuration: ConsulAgent) -> None:
         """Write the initial entries and settings of a new cluster, without overwriting existing ones."""
-        with using_token(wanted.initial_token or wanted.tokens.get("default", "")):
-            for entry in wanted.entries:
-                await self._try("config_entries.bootstrap", self._write_entry(dict(entry)))
-            if wanted.autopilot:
-                config = msgspec.convert(wanted.autopilot, AutopilotConfig)
-                await self._try("autopilot", self._backend.apply(SetAutopilot(config, 0)))
+        with using_token(configuration.initial_token or configuration.tokens.get("default", "")):
+            for entry in configuration.entries:
+                await self._run_or_log("config_entries.bootstrap", self._write_entry(dict(entry)))
+            if configuration.autopilot:
+                config = msgspec.convert(configuration.autopilot, AutopilotConfig)
+                await self._run_or_log("autopilot", self._backend.apply(SetAutopilot(config, 0)))
 
     async def _write_entry(self, entry: dict[str, Any]) -> None:
         kind, name, checked = checked_entry(entry)
@@ -140,7 +142,7 @@ class ConfiguredAgent:
         (await self._backend.apply(await with_sealed_keys(self._backend, command))).unwrap()
 
     @staticmethod
-    async def _try(what: str, work: Awaitable[Any]) -> None:
+    async def _run_or_log(what: str, work: Awaitable[Any]) -> None:
         try:
             with lenient(), WarningsTo(log.debug):  # the warnings were logged when the files were read
                 await work
@@ -159,10 +161,10 @@ def _file(data_dir: Path) -> Path:
     return data_dir / "agent" / "configured.json"
 
 
-def scripts_of(wanted: ConsulAgent) -> frozenset[tuple[str, ...]]:
+def scripts_of(configuration: ConsulAgent) -> frozenset[tuple[str, ...]]:
     """Return the commands that configured checks may run."""
-    if not wanted.local_scripts:
+    if not configuration.local_scripts:
         return frozenset()
-    checks = [item.definition for item in wanted.checks]
-    checks += [check for service in wanted.services for check in service.definition.all_checks()]
+    checks = [item.definition for item in configuration.checks]
+    checks += [check for service in configuration.services for check in service.definition.all_checks()]
     return frozenset(check.args for check in checks if check.args)

@@ -21,16 +21,16 @@ from node.errors import ConfigErrors, NodeError
 from node.host.files import update_private, write_private
 from node.host.logs import set_up_logging
 from node.host.service_manager import notify_ready
-from node.join_port.discovery import Card, Found
+from node.join_port.discovery import AgentInfo, DiscoveredCluster
 from node.join_port.port import JoinPort
 from node.join_port.secret import SharedSecret
-from node.state_ownership import certified_name, reject_foreign_data, take_over
+from node.state_ownership import adopt_state, certified_name, reject_foreign_data
 from node.tls.contexts import TlsFiles
 from node.toml_text import toml_of
 
 log = logging.getLogger("lictor.join")
 
-TOKEN_LIFE_S = 600
+TOKEN_TTL_S = 600
 RETRY_S = 1.0
 
 
@@ -53,15 +53,22 @@ class ConsulStart:
         set_up_logging(str(self._agent.tables["cluster"]["log_level"]))
         if self._agent.server and not self._agent.dev and not self.file.exists():
             reject_foreign_data(self._directory, node)
-        take_over(states, node, server=self._agent.server, others=self._others())
+        adopt_state(states, node, server=self._agent.server, others=self._other_nodes())
         config = self.write(self._agent)
         joining = self._agent.joining
         if joining.secret and joining.port:
-            own = config.node(self._agent.node)
-            card = Card(own.name, own.advertise_address, own.is_server, own.rpc_port, joining.port, joining.founders,
-                        config.datacenter)  # fmt: skip
-            bind = own.bind_address if own.is_server else str(self._agent.tables["node"]["bind_address"])
-            self.join_port = JoinPort(card, SharedSecret(joining.secret), bind)
+            local = config.node(self._agent.node)
+            info = AgentInfo(
+                local.name,
+                local.advertise_address,
+                local.is_server,
+                local.rpc_port,
+                joining.port,
+                joining.founders,
+                config.datacenter,
+            )
+            bind = local.bind_address if local.is_server else str(self._agent.tables["node"]["bind_address"])
+            self.join_port = JoinPort(info, SharedSecret(joining.secret), bind)
         if self._tls.cert(certified_name(states / node) or node).exists():
             pass  # it has already joined
         elif not joining.secret:
@@ -74,11 +81,11 @@ class ConsulStart:
         self._update_known_servers(config)
         return self._with_https(config)
 
-    def _others(self) -> set[str]:
+    def _other_nodes(self) -> set[str]:
         """Return the nodes that the cluster reported."""
-        return set(self._shared().get("nodes", ()))
+        return set(self._cluster_tables().get("nodes", ()))
 
-    def _shared(self) -> dict[str, Any]:
+    def _cluster_tables(self) -> dict[str, Any]:
         """Return the tables that this agent received from the cluster."""
         return tomllib.loads(self._servers.read_text()) if self._servers.exists() else {}
 
@@ -90,19 +97,19 @@ class ConsulStart:
                 f"{self.file} was not generated from a Consul configuration: choose another data_dir, or start this "
                 "node as before"
             )
-        shared = self._shared()
-        if not agent.server and not shared:
+        cluster_tables = self._cluster_tables()
+        if not agent.server and not cluster_tables:
             # A client's file must list a server. This placeholder is used until the real servers are known.
-            shared["nodes"] = {"unknown": {"role": SERVER, "http_port": 0, "dns_port": 0}}
-        if shared.pop("joined", None) and agent.server:
-            shared.setdefault("nodes", {})[agent.node] = {"join": True}
+            cluster_tables["nodes"] = {"unknown": {"role": SERVER, "http_port": 0, "dns_port": 0}}
+        if cluster_tables.pop("joined", None) and agent.server:
+            cluster_tables.setdefault("nodes", {})[agent.node] = {"join": True}
         if agent.node_id:
             update_private(self._directory / "data" / agent.node / "agent" / "node-id", agent.node_id.encode())
         directories = {"data_dir": "data", "tls_dir": "tls"}
         if agent.initial_token:
             directories["acl_token_file"] = "token"  # noqa: S105 - a file's name
             update_private(self._directory / "token", agent.initial_token.encode())
-        tables = agent.cluster_toml(shared, **directories)
+        tables = agent.cluster_toml(cluster_tables, **directories)
         update_private(self.file, f"{HEADER}\n\n{toml_of(tables)}".encode())
         try:
             return read_tables(tables, self.file)
@@ -114,7 +121,7 @@ class ConsulStart:
     def _update_known_servers(self, config: ClusterConfig) -> None:
         if self.join_port is not None:
             self.join_port.servers = tuple(
-                Card(server.name, server.advertise_address, True, server.rpc_port, datacenter=config.datacenter)
+                AgentInfo(server.name, server.advertise_address, True, server.rpc_port, datacenter=config.datacenter)
                 for server in config.servers()
             )
 
@@ -131,14 +138,14 @@ class ConsulStart:
         log.warning(
             "HTTPS is disabled because this host cannot issue a certificate: set tls.https.cert_file and key_file"
         )
-        own = {key: value for key, value in agent.tables["node"].items() if not key.startswith("https_")}
-        return self.write(replace(agent, tables={**agent.tables, "node": own}, own_https_certificate=False))
+        node_table = {key: value for key, value in agent.tables["node"].items() if not key.startswith("https_")}
+        return self.write(replace(agent, tables={**agent.tables, "node": node_table}, own_https_certificate=False))
 
     async def _join_or_bootstrap(self, config: ClusterConfig) -> None:
         """Discover the cluster, then bootstrap or join it."""
         joining, port = self._agent.joining, self.join_port
         if joining.founders == 1 or port is None:
-            self._found((), config)
+            self._bootstrap((), config)
             return
         await port.start()
         notify_ready()  # otherwise a service manager would time out while the hosts are set up one by one
@@ -147,57 +154,57 @@ class ConsulStart:
                 log.info(
                     "join: %s is looking for its cluster at %s", self._agent.node, ", ".join(joining.addresses) or "…"
                 )
-                found = await port.gather(joining.addresses, joining.attempts_max, joining.interval_s)
+                found = await port.discover(joining.addresses, joining.attempts_max, joining.interval_s)
             else:
                 found = await self._wait_for_join(config, port)
-            if found.founder:
-                self._found(found.servers, config)
+            if found.is_initial_server:
+                self._bootstrap(found.servers, config)
             else:
                 await self._join(found)
         finally:
             await port.stop()
 
-    async def _wait_for_join(self, config: ClusterConfig, port: JoinPort) -> Found:
+    async def _wait_for_join(self, config: ClusterConfig, port: JoinPort) -> DiscoveredCluster:
         """Wait for an ``agent/join`` request, and return the cluster that it points to."""
         from node.join_port.waiting import WaitingApi
 
         api = WaitingApi(config.node(self._agent.node), port)
         try:
             await api.start()
-            return await port.gather(api.addresses, 0, RETRY_S)
+            return await port.discover(api.addresses, 0, RETRY_S)
         finally:
             await api.stop()
 
-    def _found(self, servers: tuple[Card, ...], config: ClusterConfig) -> None:
+    def _bootstrap(self, servers: tuple[AgentInfo, ...], config: ClusterConfig) -> None:
         from node.tls.shared_ca import install_shared_ca
 
         secret = SharedSecret(self._agent.joining.secret)
         nodes = {
-            card.node: {
+            info.node: {
                 "role": SERVER,
-                "advertise_address": card.address,
-                "rpc_port": card.rpc_port,
+                "advertise_address": info.address,
+                "rpc_port": info.rpc_port,
                 "http_port": 0,
                 "dns_port": 0,
             }
-            for card in servers
-            if card.node != self._agent.node
+            for info in servers
+            if info.node != self._agent.node
         }
         write_private(self._servers, toml_of({"nodes": nodes}).encode())
         seed, key = secret.derive("node authority"), secret.cluster_key
         install_shared_ca(self._tls.directory, seed, key, self._agent.node, config.datacenter)
 
-    async def _join(self, found: Found) -> None:
+    async def _join(self, found: DiscoveredCluster) -> None:
         """Get a certificate and the cluster's settings from a server. The servers may still be bootstrapping."""
         from node.rpc.join import join
         from node.tls.certificates import install
-        from node.tls.join_tokens import make_token
+        from node.tls.join_tokens import create_token
 
         key = SharedSecret(self._agent.joining.secret).join_key
         role = SERVER if self._agent.server else CLIENT
         while True:
             for server in found.servers:
-                token = make_token(key, role, int(time.time()) + TOKEN_LIFE_S, shared=True)
+                token = create_token(key, role, int(time.time()) + TOKEN_TTL_S, shared=True)
                 try:
                     joined = await join((server.address, server.rpc_port), token, self._agent.node)
                 except NodeError as error:
@@ -206,9 +213,11 @@ class ConsulStart:
                 install(self._tls, self._agent.node, joined.key, joined.reply.certificate, joined.reply.trusted)
                 if joined.reply.cluster_key:
                     write_private(self._tls.cluster_key, joined.reply.cluster_key)
-                shared = tomllib.loads(joined.reply.settings)
-                shared.get("nodes", {}).pop(self._agent.node, None)
-                write_private(self._servers, toml_of(shared | {"joined": {"node": self._agent.node}}).encode())
+                cluster_tables = tomllib.loads(joined.reply.settings)
+                cluster_tables.get("nodes", {}).pop(self._agent.node, None)
+                write_private(
+                    self._servers, toml_of(cluster_tables | {"joined": {"node": self._agent.node}}).encode()
+                )
                 log.info("join: %s has joined the cluster of %s", self._agent.node, server.node)
                 return
             await asyncio.sleep(RETRY_S)

@@ -25,7 +25,7 @@ from node.backend import Backend
 from node.config import ClusterConfig, DnsSettings, NodeConfig
 from node.dns.server import DnsServer
 from node.errors import NodeError
-from node.http.app import create_app, make_runner
+from node.http.app import create_app, create_runner
 from node.http.context import LOCAL_NAMES, HttpOptions
 from node.http.front.guards import FrontOptions
 from node.http.listen_addresses import serve_containers, start_sites
@@ -162,7 +162,7 @@ class HostServices:
             head_timeout_s=limits.http_head_timeout_s,
             body_timeout_s=limits.http_body_timeout_s,
         )
-        runner = make_runner(app, front)
+        runner = create_runner(app, front)
         await runner.setup()
         self._undo.append(runner.cleanup)
         self._https = await asyncio.to_thread(https_context, node) if node.https_port else None

@@ -28,16 +28,16 @@ def needed_by_encoded(command: bytes | msgspec.Raw) -> Needed:
         return NOTHING  # the state machine reports the error
 
 
-def check_leader(needed: Needed, known: int | None) -> None:
-    """Raise Refused if the leader is too old. ``known`` is its response to `node.verbs.ReachLevel`.
+def check_leader(needed: Needed, leader_level: int | None) -> None:
+    """Raise Refused if the leader is too old. ``leader_level`` is its response to `node.verbs.ReachLevel`.
 
     A leader checks only the other servers. Release 0.3.0 supports level 1, and responds with None.
     """
-    if needed.level > (known or 1):
-        raise too_new(needed.by, ["the leader runs an older release"])
+    if needed.level > (leader_level or 1):
+        raise level_error(needed.by, ["the leader runs an older release"])
 
 
-def too_new(what: str, older: Iterable[str]) -> Refused:
+def level_error(what: str, older: Iterable[str]) -> Refused:
     """Return the error for a rejected write; ``older`` describes the servers that block it."""
     return Refused(
         f"{what} cannot be stored yet, because not all servers are known to support it: {'; '.join(older)}. Upgrade "

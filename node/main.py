@@ -20,7 +20,7 @@ from node.errors import NodeError, NoLeader
 from node.host.inherited_listeners import LISTENERS
 from node.host.logs import set_log_level, set_up_logging
 from node.host.service_manager import notify_ready
-from node.join_port.discovery import Card
+from node.join_port.discovery import AgentInfo
 from node.reload import Changes, reloaded
 from node.state_ownership import open_data_dir
 from node.tasks import Tasks
@@ -51,7 +51,7 @@ class ConsulFiles:
     """The Consul configuration that a node was started with."""
 
     agent: ConsulAgent
-    read_again: Callable[[], ConsulAgent]
+    reread: Callable[[], ConsulAgent]
     """Rereads the files and regenerates ``cluster.toml``. Raises NodeError."""
     ready_line: str = ""
     """Logged when the node is ready, for programs that wait for it."""
@@ -59,7 +59,7 @@ class ConsulFiles:
     """The port on which other hosts discover the cluster's servers."""
 
 
-async def servers_of(backend: Backend) -> tuple[Card, ...]:
+async def servers_of(backend: Backend) -> tuple[AgentInfo, ...]:
     """Return the cluster's current servers. Raises NodeError."""
     try:
         async with asyncio.timeout(MEMBERS_TIMEOUT_S):
@@ -67,7 +67,7 @@ async def servers_of(backend: Backend) -> tuple[Card, ...]:
     except TimeoutError:
         raise NoLeader from None
     addresses = {row["Node"]: row["Address"].rpartition(":") for row in members["Servers"]}
-    return tuple(Card(node, host.strip("[]"), True, int(port)) for node, (host, _, port) in addresses.items())
+    return tuple(AgentInfo(node, host.strip("[]"), True, int(port)) for node, (host, _, port) in addresses.items())
 
 
 def _log_warnings(agent: ConsulAgent) -> None:
@@ -92,7 +92,7 @@ class NodeProcess:
         self._on_stop, self._silent_since = on_stop, silent_since
         self._consul, self._tasks = consul, Tasks("node")
         self._configured: ConfiguredAgent | None = None
-        self._undo: list[Callable[[], Any]] = [self._tasks.close]
+        self._cleanups: list[Callable[[], Any]] = [self._tasks.close]
         self.member: ServerNode | ClientNode | None = None
         self._services: HostServices | None = None
         self._hand_over: Callable[[float], Awaitable[Any]] | None = None
@@ -128,13 +128,13 @@ class NodeProcess:
 
             client = ClientNode(config, node)
             self.member, self._reload_client = client, client.reload
-        self._undo.append(self.member.stop)
+        self._cleanups.append(self.member.stop)
         await self.member.start()
         backend: Backend = self.member.backend
         if self._consul is not None and (port := self._consul.join_port) is not None:
-            port.ask_servers = partial(servers_of, backend)
+            port.fetch_servers = partial(servers_of, backend)
             await port.start()
-            self._undo.append(port.stop)
+            self._cleanups.append(port.stop)
 
         # Imported late: the other servers are waiting for this server's Raft, while only local programs wait for
         # these services.
@@ -149,7 +149,7 @@ class NodeProcess:
             certificate=client.certificate if not node.is_server else None,
             configured_scripts=await self._configured_scripts(),
         )
-        self._undo.append(services.stop)
+        self._cleanups.append(services.stop)
         await services.start()
         self._services = services
         self.member.on_assigned_checks = services.agent.external.announce
@@ -157,7 +157,7 @@ class NodeProcess:
             client.link.sends_tokens = lambda: not access.agent_tokens.without_secret()
         if self._consul is not None:
             self._configured = await self._configured_agent(services, backend)
-            self._undo.append(self._configured.close)
+            self._cleanups.append(self._configured.close)
             self._tasks.spawn(self._configure(self._configured, self._consul.agent))
 
     def _raft_failed(self, error: BaseException) -> None:
@@ -179,17 +179,17 @@ class NodeProcess:
         return ConfiguredAgent(services.agent, backend, tokens, registered)
 
     @staticmethod
-    async def _configure(configured: ConfiguredAgent, wanted: ConsulAgent) -> None:
+    async def _configure(configured: ConfiguredAgent, consul_agent: ConsulAgent) -> None:
         """Apply the Consul configuration's registrations and settings to the running agent."""
-        await configured.apply(wanted)
-        if wanted.server:
-            await configured.initialize_cluster(wanted)
+        await configured.apply(consul_agent)
+        if consul_agent.server:
+            await configured.initialize_cluster(consul_agent)
 
     async def reload(self) -> Changes:
         """Reread the configuration, and apply what needs no restart. Raises NodeError, without changing anything."""
-        wanted = await asyncio.to_thread(self._consul.read_again) if self._consul is not None else None
-        read = await asyncio.to_thread(load_config, self.config.path, self.config.renamed)
-        config, changes = reloaded(self.config, read, self.node.name)
+        consul_agent = await asyncio.to_thread(self._consul.reread) if self._consul is not None else None
+        loaded = await asyncio.to_thread(load_config, self.config.path, self.config.renamed)
+        config, changes = reloaded(self.config, loaded, self.node.name)
         node = config.node(self.node.name)
         if self._services is not None:
             await self._services.reload(node, config.dns)
@@ -197,9 +197,9 @@ class NodeProcess:
             self._reload_client(config)
         set_log_level(config.log_level)
         self.config, self.node = config, node
-        if wanted is not None and self._configured is not None:
-            _log_warnings(wanted)
-            applied = (*changes.applied, *await self._configured.change(wanted))
+        if consul_agent is not None and self._configured is not None:
+            _log_warnings(consul_agent)
+            applied = (*changes.applied, *await self._configured.change(consul_agent))
             changes = Changes(applied, changes.need_restart)
         log.info("configuration reloaded: changed %s", ", ".join(changes.applied) or "nothing")
         if changes.need_restart:
@@ -222,8 +222,8 @@ class NodeProcess:
         """Transfer leadership while the API is still up, then stop all parts in reverse order."""
         if self._hand_over is not None:
             await self._hand_over(HAND_OVER_TIMEOUT_S)
-        while self._undo:
-            await self._undo.pop()()
+        while self._cleanups:
+            await self._cleanups.pop()()
 
 
 _REMEDIES = {
@@ -241,11 +241,11 @@ def remedy(error: OSError) -> str:
 
 async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, consul: ConsulFiles | None) -> int:
     loop = asyncio.get_running_loop()
-    ending: asyncio.Future[str] = loop.create_future()
+    stop_reason: asyncio.Future[str] = loop.create_future()
 
     def end(reason: str) -> None:
-        if not ending.done():
-            ending.set_result(reason)
+        if not stop_reason.done():
+            stop_reason.set_result(reason)
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, end, f"{number.name} received")
@@ -257,7 +257,7 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
     except OSError as error:
         log.critical("cannot start: %s%s", error, remedy(error))
         return 1
-    configure_garbage_collection(whole=not node.is_server)
+    configure_garbage_collection(full=not node.is_server)
     log.info(
         "ready: node=%s role=%s http=%s dns=%s%s",
         node.name,
@@ -270,7 +270,7 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
         log.info("%s", consul.ready_line)
     LISTENERS.begin()
     notify_ready()
-    reason = await ending
+    reason = await stop_reason
     failed = process.failed
     log.info("stopping: %s", reason)
     await tasks.close()
@@ -284,15 +284,15 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
     return 1 if failed else 0
 
 
-def configure_garbage_collection(*, whole: bool) -> None:
+def configure_garbage_collection(*, full: bool) -> None:
     """Avoid long garbage collection pauses. The state's rows are long-lived and form no cycles.
 
     A middle-generation collection visits the objects created since the last one: 50,000 take about 20 ms. With a
-    million, a leader would miss its heartbeats. ``whole``: also collect the oldest generation occasionally.
+    million, a leader would miss its heartbeats. ``full``: also collect the oldest generation occasionally.
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(5_000, 10, 100 if whole else 1_000_000)
+    gc.set_threshold(5_000, 10, 100 if full else 1_000_000)
     gc.enable()
     release_freed_memory()
 

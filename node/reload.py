@@ -24,21 +24,23 @@ class Changes(msgspec.Struct, frozen=True, rename="pascal"):
     need_restart: tuple[str, ...]
 
 
-def reloaded(running: ClusterConfig, read: ClusterConfig, name: str) -> tuple[ClusterConfig, Changes]:
+def reloaded(running: ClusterConfig, loaded: ClusterConfig, name: str) -> tuple[ClusterConfig, Changes]:
     """Return the configuration that the node `name` has after a reload of the file, and what has changed.
 
     Raises ConfigErrors if the node is no longer in the file.
     """
-    own, wanted = running.node(name), read.node(name)
-    live = LIVE_KEYS if own.is_server else LIVE_KEYS + LIVE_CLIENT_KEYS
-    others = running.nodes if own.is_server else read.nodes  # a client looks for the servers at these addresses
-    own = msgspec.structs.replace(own, **{key: getattr(wanted, key) for key in live})
-    after = msgspec.structs.replace(running, log_level=read.log_level, dns=read.dns, nodes={**others, name: own})
-    return after, Changes(applied=_differences(running, after, name), need_restart=_differences(after, read, name))
+    local, updated = running.node(name), loaded.node(name)
+    live = LIVE_KEYS if local.is_server else LIVE_KEYS + LIVE_CLIENT_KEYS
+    others = running.nodes if local.is_server else loaded.nodes  # a client looks for the servers at these addresses
+    local = msgspec.structs.replace(local, **{key: getattr(updated, key) for key in live})
+    after = msgspec.structs.replace(
+        running, log_level=loaded.log_level, dns=loaded.dns, nodes={**others, name: local}
+    )
+    return after, Changes(applied=_differences(running, after, name), need_restart=_differences(after, loaded, name))
 
 
-def _differences(one: ClusterConfig, other: ClusterConfig, name: str) -> tuple[str, ...]:
-    before, after = _values(one, name), _values(other, name)
+def _differences(old: ClusterConfig, new: ClusterConfig, name: str) -> tuple[str, ...]:
+    before, after = _values(old, name), _values(new, name)
     return tuple(sorted(key for key in before.keys() | after.keys() if before.get(key) != after.get(key)))
 
 

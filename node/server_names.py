@@ -15,5 +15,5 @@ def node_names(members: Iterable[tuple[str, str]], registered: Mapping[str, str]
     ``members``: each server's ID and ``host:port``. ``registered``: the ``host:port`` of the ``consul`` service by
     node.
     """
-    at = {address: node for node, address in registered.items()}
-    return {id: id if id in registered else at.get(address, id) for id, address in members}
+    by_address = {address: node for node, address in registered.items()}
+    return {id: id if id in registered else by_address.get(address, id) for id, address in members}

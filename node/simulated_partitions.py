@@ -38,6 +38,6 @@ class FaultFilter:
                 "fault injection is off: set cluster.fault_injection = true (local clusters only)", http_status=403
             )
         self._blocked, self._one_way = frozenset(nodes), one_way
-        way = "from" if one_way else "to and from"
-        log.warning("faults: messages are dropped %s: %s", way, ", ".join(sorted(self._blocked)) or "none")
+        direction = "from" if one_way else "to and from"
+        log.warning("faults: messages are dropped %s: %s", direction, ", ".join(sorted(self._blocked)) or "none")
         return sorted(self._blocked)

@@ -27,7 +27,7 @@ _LOCK_FILES = ("lock", "agent.pid")
 """The files left by a node that has never started."""
 _CONSUL_FILES = ("serf", "raft/raft.db", "raft/wal", "raft/peers.info")
 """Files that identify a Consul data directory."""
-_HARMLESS = frozenset({"lost+found", "cluster.toml", "servers.toml", "token", "tls", "data", "join.token"})
+_EXPECTED_FILES = frozenset({"lost+found", "cluster.toml", "servers.toml", "token", "tls", "data", "join.token"})
 
 
 class WrongState(NodeError):
@@ -44,9 +44,9 @@ def certified_name(data_dir: Path) -> str:
     return _read(data_dir, _CERTIFIED)
 
 
-def keep_certified_name(data_dir: Path, name: str) -> None:
+def store_certified_name(data_dir: Path, name: str) -> None:
     """Store the name in the certificate, durably. Raises OSError."""
-    _keep(data_dir, _CERTIFIED, name)
+    _store(data_dir, _CERTIFIED, name)
 
 
 def _read(data_dir: Path, file: str) -> str:
@@ -56,7 +56,7 @@ def _read(data_dir: Path, file: str) -> str:
         return ""
 
 
-def _keep(data_dir: Path, file: str, name: str) -> None:
+def _store(data_dir: Path, file: str, name: str) -> None:
     if _read(data_dir, file) != name:
         write_private(data_dir / "agent" / file, f"{name}\n".encode())
 
@@ -88,8 +88,8 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
         others = config.nodes.keys() - {node.name}
         for section in config.renamed:
             if _holds_state(folder := config.data_dir / section):
-                _keep(folder, _SECTION, section)  # before the move: the file may keep using the old name
-        take_over(config.data_dir, node.name, server=node.is_server, others=others)
+                _store(folder, _SECTION, section)  # before the move: the file may keep using the old name
+        adopt_state(config.data_dir, node.name, server=node.is_server, others=others)
     if node.is_server and not _holds_state(node.data_dir):
         _reject_consul_directory(config.data_dir, node.name)
     data_dir = DataDir(node.data_dir)
@@ -113,14 +113,14 @@ def load_config_of(path: str | Path, name: str) -> ClusterConfig:
     return config
 
 
-def take_over(directory: Path, name: str, *, server: bool, others: Collection[str] = ()) -> None:
+def adopt_state(directory: Path, name: str, *, server: bool, others: Collection[str] = ()) -> None:
     """Ensure that ``directory/name`` holds the state of the node that starts under this name.
 
     ``others``: other nodes whose state may be in the directory. Raises WrongState if it is unclear which state
     belongs to the node, or if a server would bootstrap a cluster on top of Consul data; DataDirBusy; OSError.
     """
-    own = directory / name
-    if _holds_state(own):
+    target = directory / name
+    if _holds_state(target):
         return
     unclaimed = [folder for folder in states_in(directory) if folder.name not in others]
     found = [folder for folder in unclaimed if holds_server(folder) == server]
@@ -130,28 +130,28 @@ def take_over(directory: Path, name: str, *, server: bool, others: Collection[st
             "the node under its old name, or move the other nodes' directories elsewhere"
         )
     if found:
-        _move(found[0], own)
+        _move(found[0], target)
 
 
-def _move(old: Path, own: Path) -> None:
+def _move(old: Path, target: Path) -> None:
     lock = DataDir(old)
     lock.open()  # fails if a running node owns this state
     try:
         if not certified_name(old):
-            keep_certified_name(old, old.name)  # written first, so that a crash cannot lose the name
+            store_certified_name(old, old.name)  # written first, so that a crash cannot lose the name
         for name in _LOCK_FILES:
-            (own / name).unlink(missing_ok=True)
-        if own.exists():
-            own.rmdir()
-        old.rename(own)
-        sync_directory(own.parent)
+            (target / name).unlink(missing_ok=True)
+        if target.exists():
+            target.rmdir()
+        old.rename(target)
+        sync_directory(target.parent)
     except OSError as error:
         raise WrongState(
-            f"cannot move the state of {old.name} to {own.name}: {error.strerror}: {error.filename}"
+            f"cannot move the state of {old.name} to {target.name}: {error.strerror}: {error.filename}"
         ) from None
     finally:
         lock.close()
-    log.warning("node %s: this host was previously named %s; keeping its state", own.name, old.name)
+    log.warning("node %s: this host was previously named %s; keeping its state", target.name, old.name)
 
 
 def _reject_consul_directory(directory: Path, name: str) -> None:
@@ -174,6 +174,6 @@ def reject_foreign_data(directory: Path, name: str) -> None:
             "a cluster.toml: start the node with that file (-config), or choose another data_dir"
         )
     _reject_consul_directory(directory, name)
-    if unexpected := [item for item in _names(directory) if item not in _HARMLESS]:
+    if unexpected := [item for item in _names(directory) if item not in _EXPECTED_FILES]:
         found = ", ".join(unexpected[:8])
         log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, found)

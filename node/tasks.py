@@ -29,7 +29,7 @@ class Tasks(tasks.Tasks):
         await super().close()
 
 
-async def set_in_time(event: asyncio.Event, timeout_s: float | None) -> bool:
+async def wait_for_event(event: asyncio.Event, timeout_s: float | None) -> bool:
     """Wait for an event; return whether it was set before the timeout."""
     try:
         async with asyncio.timeout(timeout_s):

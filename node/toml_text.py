@@ -11,10 +11,10 @@ _BARE = re.compile("[A-Za-z0-9_-]+")
 
 
 def toml_of(tables: Mapping[str, Mapping[str, Any]]) -> str:
-    """Return tables as TOML, where ``nodes`` has a table for each node; empty tables are left out."""
+    """Return tables as TOML, where ``nodes`` has a table for each node; empty tables are omitted."""
     nodes = {f"nodes.{_key(name)}": table for name, table in tables.get("nodes", {}).items()}
-    whole = {name: table for name, table in tables.items() if name != "nodes"} | nodes
-    return "\n".join(f"[{name}]\n{_lines(table)}" for name, table in whole.items() if table)
+    sections = {name: table for name, table in tables.items() if name != "nodes"} | nodes
+    return "\n".join(f"[{name}]\n{_lines(table)}" for name, table in sections.items() if table)
 
 
 def _lines(table: Mapping[str, Any]) -> str:

@@ -8,13 +8,13 @@ CONSUL_VERSION, CONSUL_BUILD_DATE = "1.20.0", "2025-01-01T00:00:00Z"
 """The Consul version whose API and CLI Lictor implements; clients use it to detect features."""
 ENVOY_VERSIONS = ("1.40.2", "1.39.3")
 """The versions of Envoy that agents can configure, the tested one first. Nomad uses the first."""
-ENVOY_LOWEST = (1, 39, 1)
+ENVOY_VERSION_MIN = (1, 39, 1)
 """Older versions allow some requests that permissions deny, and route requests with repeated headers differently."""
 
 
 def unsupported_envoy(version: tuple[int, ...]) -> str:
     """Return a warning for an unsupported Envoy version; empty if the version is supported or unknown."""
-    if not any(version) or version >= ENVOY_LOWEST:
+    if not any(version) or version >= ENVOY_VERSION_MIN:
         return ""
-    found, lowest = (".".join(map(str, item)) for item in (version, ENVOY_LOWEST))
-    return f"Envoy {found} is not supported and may allow calls that intentions deny: run {lowest} or later"
+    found, minimum = (".".join(map(str, item)) for item in (version, ENVOY_VERSION_MIN))
+    return f"Envoy {found} is not supported and may allow calls that intentions deny: run {minimum} or later"

@@ -124,7 +124,7 @@ def _run(agent: ConsulAgent, directory: Path, read: Any) -> int:
         note(remark)
     start, watches = ConsulStart(agent, directory), watches_of(agent)
 
-    def read_again() -> ConsulAgent:
+    def reread() -> ConsulAgent:
         try:
             again: ConsulAgent = read()
             wanted = watches_of(again)
@@ -137,7 +137,7 @@ def _run(agent: ConsulAgent, directory: Path, read: Any) -> int:
     config = start.prepare()
     watchers = Watchers(address_of(config.node(agent.node)))
     watchers.replace(watches)
-    files = ConsulFiles(agent, read_again, READY if called_as_consul() else "", start.join_port)
+    files = ConsulFiles(agent, reread, READY if called_as_consul() else "", start.join_port)
     return run_agent(config, config.node(agent.node), files)
 
 

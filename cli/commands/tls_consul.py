@@ -36,12 +36,12 @@ def create_ca(args: Args) -> None:
     """Create a CA in the current directory."""
     from node.host.files import write_private, write_public
     from node.host.x509_parts import key_pem
-    from node.tls.certificates import certificate_pem, make_ca
+    from node.tls.certificates import certificate_pem, generate_ca
 
     domain = args.text("domain", "consul")
     cert, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
     _new(cert, key)
-    built, secret = make_ca(utc_now(), args.text("common-name", "Consul Agent CA"), args.number("days", CA_DAYS))
+    built, secret = generate_ca(utc_now(), args.text("common-name", "Consul Agent CA"), args.number("days", CA_DAYS))
     write_private(key, key_pem(secret))
     write_public(cert, certificate_pem(built))
     say(f"==> Saved {cert}")

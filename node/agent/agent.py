@@ -30,7 +30,7 @@ from node.agent.views import Views
 from node.backend import Backend
 from node.config import NodeConfig
 from node.errors import NodeError
-from node.external.sharing import OFFER_META
+from node.external.sharing import CAPABILITIES_META
 from node.host.data_dir import node_id
 from node.tasks import Tasks
 from node.verbs import AskHealth, RemovePeer, TransferLeader, ask
@@ -158,7 +158,7 @@ class LocalAgent:
         options = self.options
         meta = {**options.meta, "consul-network-segment": "", VERSION_META: LICTOR_VERSION}
         if capabilities := external_check_capabilities(options):
-            meta[OFFER_META] = capabilities
+            meta[CAPABILITIES_META] = capabilities
         if options.zone:
             meta.setdefault("zone", options.zone)
         address = options.address

@@ -21,7 +21,7 @@ from node.agent.observable import Observable
 from node.agent.oidc_discovery import jwks_url
 from node.errors import Refused
 from node.host.files import file_name, write_public
-from node.login.fetch import TIMEOUT_S, Allowance, checked_url, fetch_json, tls_context_for
+from node.login.fetch import TIMEOUT_S, RefetchLimiter, checked_url, fetch_json, tls_context_for
 from node.tasks import Tasks
 from proxy.authz.jwks import NoSigningKey, read_key_set
 from raftstate.chain.kinds.jwt_provider import KeySource, LocalKeys, RemoteKeys, key_set_text
@@ -61,7 +61,7 @@ class KeySet(Observable):
         """The content of the cache file."""
         self._refetch_requested = asyncio.Event()
         """Set when a JWT is signed by a key that is not in the set."""
-        self._refetch_limit = Allowance()
+        self._refetch_limit = RefetchLimiter()
         self.load_error = ""
         """Why the last attempt to load the keys failed; empty if it succeeded."""
         self._task: asyncio.Task[None] | None = None

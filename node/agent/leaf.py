@@ -25,7 +25,7 @@ from node.agent.views import View, Views, ViewSet
 from node.backend import Backend
 from node.errors import Busy, NodeError, Refused
 from node.host.files import file_name, write_private
-from node.tasks import Tasks, set_in_time
+from node.tasks import Tasks, wait_for_event
 from raftstate.clock import utc_now
 from raftstate.model.certificates import CARoots, Leaf
 from raftstate.model.identity import SpiffeId, is_portable
@@ -168,12 +168,12 @@ class LeafManager:
             entry.due.clear()
             leaf = await self._usable_leaf(entry)
             if leaf is None:
-                await set_in_time(entry.due, delay_s * random.uniform(0.5, 1.0))
+                await wait_for_event(entry.due, delay_s * random.uniform(0.5, 1.0))
                 delay_s = min(delay_s * 2, RETRY_MAX_S)
                 continue
             delay_s = RETRY_MIN_S
             # Check periodically, because the clock may be set back.
-            await set_in_time(entry.due, min(max(self._renew_in_s(leaf), 0.5), CLOCK_CHECK_S))
+            await wait_for_event(entry.due, min(max(self._renew_in_s(leaf), 0.5), CLOCK_CHECK_S))
             if not self._is_current(leaf):
                 await asyncio.sleep(random.uniform(0.0, ROTATION_SPREAD_S))
         del self._entries[entry.service, entry.instance]

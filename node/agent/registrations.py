@@ -173,7 +173,7 @@ class Registrations:
                 raise rejection
 
     async def deregister_service(self, service_id: str) -> None:
-        """Deregister a service, its checks and its sidecar. Raises Unknown."""
+        """Deregister a service, its checks and its sidecar. Raises NotRegistered."""
         if service_id not in self._local.services or (service_id == SERVER_SERVICE and self._options.is_server):
             raise unknown_service(service_id)
         await self._run_shielded(self._deregister(service_id))
@@ -274,7 +274,7 @@ class Registrations:
     # Checks
 
     async def register_check(self, definition: CheckDefinition) -> None:
-        """Register a check on the node or on one of its services. Raises BadDefinition, Unknown, Refused."""
+        """Register a check on the node or on one of its services. Raises BadDefinition, NotRegistered, Refused."""
         if not definition.name and not definition.check_id:
             raise BadDefinition("Missing check name")
         definition = msgspec.structs.replace(definition, check_id=definition.check_id or definition.name)
@@ -296,7 +296,7 @@ class Registrations:
                 raise rejection
 
     async def deregister_check(self, check_id: str) -> None:
-        """Deregister a check. Raises Unknown."""
+        """Deregister a check. Raises NotRegistered."""
         self._check(check_id)
         await self._run_shielded(self._deregister_check(check_id))
 
@@ -317,7 +317,7 @@ class Registrations:
         return service_id or f"check {check_id}"
 
     async def update_ttl(self, check_id: str, status: str, output: str) -> None:
-        """Update a TTL check. Raises Unknown, BadDefinition."""
+        """Update a TTL check. Raises NotRegistered, BadDefinition."""
         check = self._check(check_id)
         if status not in STATUSES:
             raise BadDefinition(f"Invalid check status: '{status}'")
@@ -327,7 +327,7 @@ class Registrations:
         await self._sync.wait_for_push(("check", check_id), self._options.register_wait_s)
 
     async def set_maintenance(self, service_id: str, enable: bool, reason: str) -> None:
-        """Put a service (or with an empty id the node) in or out of maintenance. Raises Unknown."""
+        """Put a service (or with an empty id the node) in or out of maintenance. Raises NotRegistered."""
         if service_id and service_id not in self._local.services:
             raise unknown_service(service_id)
         check_id = f"_service_maintenance:{service_id}" if service_id else "_node_maintenance"

@@ -29,7 +29,7 @@ from node.agent.request_rules import RequestRules
 from node.agent.traffic import default_protocol, exposed_paths, mode_of, normalize_config, protocol_of, sidecar_config
 from node.agent.upstream_feed import UpstreamFeed, UpstreamSet
 from node.agent.views import View, ViewSet
-from node.tasks import set_in_time
+from node.tasks import wait_for_event
 from raftstate.chain.kinds.mesh import normalization_of
 from raftstate.model.address import listen_address
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY, ServiceInstance, Upstream
@@ -321,14 +321,14 @@ class SidecarFeed:
                     self._views.complete()
                 if not self._sent and (not complete or (self._certificates and self._certificates.pending)):
                     if now < deadline:
-                        await set_in_time(self._wake, deadline - now)
+                        await wait_for_event(self._wake, deadline - now)
                         continue
                     if self._takes_over:
                         sections = {}
                 if self._sent and sections.get("intentions") is not None and sections["jwt_providers"] is None:
                     providers_deadline = providers_deadline or now + PROVIDERS_WAIT_S
                     if now < providers_deadline:
-                        await set_in_time(self._wake, providers_deadline - now)
+                        await wait_for_event(self._wake, providers_deadline - now)
                         continue
                 else:
                     providers_deadline = None
@@ -350,7 +350,7 @@ class SidecarFeed:
                     delay_s = min(delay_s, self.watch.every_s)  # reports arrive with the acknowledgements
                     if any(limit.shared for limit in self.limits):
                         delay_s = min(delay_s, DEMAND_REPORT_INTERVAL_S)
-                if not await set_in_time(self._wake, delay_s) and not self._closed:
+                if not await wait_for_event(self._wake, delay_s) and not self._closed:
                     yield self._update({})
             if not self._is_registered:
                 yield self._update({"registered": False, "token_error": self.token_error or None})

@@ -192,7 +192,7 @@ class MeshCa:
     def sign(self, csr_pem: str, *, service: str, instance: str, node: str) -> str:
         """Return the chain for a leaf, PEM: the leaf, then the cross-signed root while an older root is trusted.
 
-        Raises LeafRefused, NoLeader (no root yet).
+        Raises LeafRejected, NoLeader (no root yet).
         """
         signer = self._active_signer()
         roots = self._roots()

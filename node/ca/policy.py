@@ -53,7 +53,7 @@ class LeafPlan:
 
 
 def parse_csr(csr_pem: str) -> x509.CertificateSigningRequest:
-    """Parse a CSR. Raises LeafRefused."""
+    """Parse a CSR. Raises LeafRejected."""
     if len(csr_pem.encode(errors="replace")) > CSR_BYTES_MAX:
         raise LeafRejected(f"the CSR is larger than {CSR_BYTES_MAX} bytes: send one P-256 request")
     try:
@@ -72,7 +72,7 @@ def authorize(
     revocations: Iterable[Revocation],
     local_instances: Iterable[str] = (),
 ) -> LeafPlan:
-    """Authorize a request, and return the leaf's content. Raises LeafRefused, which names the violated rule.
+    """Authorize a request, and return the leaf's content. Raises LeafRejected, which names the violated rule.
 
     `registered_service`: the service of `request.instance` on the requesting node; None if there is no such instance.
     `local_instances`: the service's instances on that node, for a leaf without an instance. Such a request is
@@ -131,7 +131,7 @@ def _check_registered(request: LeafRequest, registered_service: str | None) -> N
 
 
 def verified_public_key(csr: x509.CertificateSigningRequest) -> ec.EllipticCurvePublicKey:
-    """Return the key that signed a CSR. Raises LeafRefused unless it is a P-256 key."""
+    """Return the key that signed a CSR. Raises LeafRejected unless it is a P-256 key."""
     try:
         key = csr.public_key()
         valid = csr.is_signature_valid

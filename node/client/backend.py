@@ -29,7 +29,7 @@ from node.backend import (
 from node.client.query_cache import CachedQuery, QueryCache
 from node.client.server_link import ServerLink
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
-from node.levels import check_leader, needed_by_encoded, too_new
+from node.levels import check_leader, level_error, needed_by_encoded
 from node.mesh.reports import REPORT, TRY
 from node.protocol import (
     TOKEN_QUERIES,
@@ -145,7 +145,7 @@ class RpcBackend:
             try:
                 check_leader(needed, await ask(self, ReachLevel(needed.level, needed.by)))
             except BadRequest:
-                raise too_new(needed.by, [f"{self.link.server} or the leader runs an older release"]) from None
+                raise level_error(needed.by, [f"{self.link.server} or the leader runs an older release"]) from None
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Backend.submit. A client agent never applies writes itself."""

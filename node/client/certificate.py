@@ -11,7 +11,7 @@ from typing import Any
 from node.config import CLIENT, NodeConfig
 from node.errors import PkiError
 from node.protocol import CertificateReply
-from node.state_ownership import certified_name, keep_certified_name
+from node.state_ownership import certified_name, store_certified_name
 from node.tls.contexts import TlsFiles
 
 log = logging.getLogger("lictor.certificates")
@@ -35,7 +35,7 @@ class ClientCertificate:
         self.name = before if before and files.cert(before).exists() else node.name
         """The node's name in the certificate that it uses."""
         if not before:
-            keep_certified_name(node.data_dir, self.name)
+            store_certified_name(node.data_dir, self.name)
 
     @property
     def has_old_name(self) -> bool:
@@ -48,9 +48,9 @@ class ClientCertificate:
         if self._files.cert(name).exists():
             return
         certificates: Any = await asyncio.to_thread(importlib.import_module, "node.tls.certificates")
-        key, csr = await asyncio.to_thread(certificates.make_request, name)
+        key, csr = await asyncio.to_thread(certificates.create_csr, name)
         reply = await self._send_request(csr, name)
-        if not certificates.names_node(reply.certificate, name, CLIENT, self._datacenter):
+        if not certificates.matches_node(reply.certificate, name, CLIENT, self._datacenter):
             raise PkiError("the servers do not support renaming a node: upgrade them first")
         await asyncio.to_thread(certificates.install, self._files, name, key, reply.certificate, reply.trusted)
 
@@ -58,4 +58,4 @@ class ClientCertificate:
         """Switch to the certificate with the new name. Raises OSError."""
         self.name = self._node.name
         self._on_changed()
-        await asyncio.to_thread(keep_certified_name, self._node.data_dir, self.name)
+        await asyncio.to_thread(store_certified_name, self._node.data_dir, self.name)

@@ -158,7 +158,7 @@ class ServerLink:
             self._connection = None  # new calls wait for the next one
             self._up.clear()
             self._lost.set()
-            connection.leave()
+            connection.drain()
 
     def reconnect(self, why: str) -> None:
         """Replace the connection, if there is one."""

@@ -20,7 +20,7 @@ from node.queries.prepared_queries import (
     backend_for,
     instances,
     location_near,
-    resolved,
+    resolve_query,
     without_ignored_checks,
 )
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
@@ -121,7 +121,7 @@ class ViewDirectory:
         """
         depend_on(never_current)
         try:
-            query = await resolved(self._backend, name, "stale")
+            query = await resolve_query(self._backend, name, "stale")
         except Refused:
             return Instances(()), "", ""
         wanted = query.service

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from raftstate.model.internal_address import internal_address_kind
 
-OFFER_META = "lictor-external-checks"
+CAPABILITIES_META = "lictor-external-checks"
 """The node metadata key that lists an agent's capabilities: any of `CHECKS`, `PING` and `INTERNAL_ADDRESSES`."""
 CHECKS, PING, INTERNAL_ADDRESSES = "checks", "ping", "local"
 """Capabilities: checking external nodes, sending ICMP, and checking loopback and link-local addresses."""
@@ -30,13 +30,13 @@ class Checker(NamedTuple):
     """A live agent and its capabilities."""
 
     node: str
-    offers: frozenset[str]
+    capabilities: frozenset[str]
     is_server: bool = False
 
 
-def offers_of(meta: Mapping[str, str]) -> frozenset[str]:
+def capabilities_of(meta: Mapping[str, str]) -> frozenset[str]:
     """Return the capabilities of a node's agent."""
-    return _offers(meta.get(OFFER_META, ""))
+    return _parse_capabilities(meta.get(CAPABILITIES_META, ""))
 
 
 def is_set(meta: Mapping[str, str], key: str) -> bool:
@@ -45,31 +45,31 @@ def is_set(meta: Mapping[str, str], key: str) -> bool:
 
 
 @lru_cache(maxsize=64)
-def _offers(text: str) -> frozenset[str]:
+def _parse_capabilities(text: str) -> frozenset[str]:
     return frozenset(text.split(",")) - {""}
 
 
-class Sharing:
+class CheckAssigner:
     """Assigns external checks to agents. Servers get a check only if no client agent can run it."""
 
     def __init__(self, checkers: Iterable[Checker]) -> None:
-        self.checkers = tuple(checker for checker in checkers if CHECKS in checker.offers)
+        self.checkers = tuple(checker for checker in checkers if CHECKS in checker.capabilities)
         self._eligible: dict[frozenset[str], list[tuple[int, str]]] = {}
         """By required capabilities: the eligible agents, each with its hash."""
-        self._chosen: dict[tuple[str, frozenset[str]], str] = {}
+        self._assigned: dict[tuple[str, frozenset[str]], str] = {}
 
-    def checker_of(self, node: str, needs: frozenset[str] = frozenset()) -> str:
+    def checker_of(self, node: str, required: frozenset[str] = frozenset()) -> str:
         """Return the agent that checks a node; empty if none has the required capabilities."""
-        if (node, needs) not in self._chosen:
-            if needs not in self._eligible:
-                self._eligible[needs] = self._eligible_agents(needs)
+        if (node, required) not in self._assigned:
+            if required not in self._eligible:
+                self._eligible[required] = self._eligible_agents(required)
             node_hash = _hash(node)
-            ranked = ((_mixed(node_hash ^ agent_hash), agent) for agent_hash, agent in self._eligible[needs])
-            self._chosen[node, needs] = max(ranked, default=(0, ""))[1]
-        return self._chosen[node, needs]
+            ranked = ((_mixed(node_hash ^ agent_hash), agent) for agent_hash, agent in self._eligible[required])
+            self._assigned[node, required] = max(ranked, default=(0, ""))[1]
+        return self._assigned[node, required]
 
-    def _eligible_agents(self, needs: frozenset[str]) -> list[tuple[int, str]]:
-        eligible = [checker for checker in self.checkers if needs <= checker.offers]
+    def _eligible_agents(self, required: frozenset[str]) -> list[tuple[int, str]]:
+        eligible = [checker for checker in self.checkers if required <= checker.capabilities]
         chosen = [item.node for item in eligible if not item.is_server] or [item.node for item in eligible]
         return sorted((_hash(agent), agent) for agent in chosen)[:CHECKERS_MAX]
 
@@ -89,21 +89,21 @@ def is_runnable(definition: Mapping[str, Any]) -> bool:
     return any(definition.get(name) for name in _TYPE_FIELDS)
 
 
-def needs_of(definition: Mapping[str, Any]) -> frozenset[str]:
+def required_capabilities(definition: Mapping[str, Any]) -> frozenset[str]:
     """Return the capabilities that a check needs besides `CHECKS`, which depend on its target."""
-    return _needs_of_target(str(next((definition[name] for name in _TYPE_FIELDS if definition.get(name)), "")))
+    return _target_capabilities(str(next((definition[name] for name in _TYPE_FIELDS if definition.get(name)), "")))
 
 
 @lru_cache(maxsize=16384)
-def _needs_of_target(target: str) -> frozenset[str]:
+def _target_capabilities(target: str) -> frozenset[str]:
     _, slashes, rest = target.partition("://")
     authority = (rest if slashes else target).partition("/")[0].rpartition("@")[2]
     host = authority.rpartition(":")[0] if authority.count(":") == 1 or "]:" in authority else authority
-    return needs_of_host(host)
+    return host_capabilities(host)
 
 
 @lru_cache(maxsize=16384)
-def needs_of_host(host: str) -> frozenset[str]:
+def host_capabilities(host: str) -> frozenset[str]:
     """Return `INTERNAL_ADDRESSES` if the host is a literal internal address."""
     host = host.strip("[] ")
     try:

@@ -9,7 +9,7 @@ from aiohttp import web
 from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.backend import Backend
-from node.http.acl.middleware import make_enforcer
+from node.http.acl.middleware import create_acl_middleware
 from node.http.context import CONTEXT, REQUEST_CONTEXT, Context, Handler, HttpOptions
 from node.http.endpoints.plain_writes import PLAIN_WRITES
 from node.http.endpoints.table import all_routes, routes_by_name
@@ -40,24 +40,24 @@ def create_app(
     app.on_shutdown.append(end_streams)
     for route in all_routes():
         for method in route.methods:
-            app.router.add_route(method, route.path, _bound(app[CONTEXT], route.handler))
+            app.router.add_route(method, route.path, _bind_context(app[CONTEXT], route.handler))
     if access is not None:
-        app[CONTEXT].enforcer = make_enforcer(app[CONTEXT], access, routes_by_name())
+        app[CONTEXT].enforcer = create_acl_middleware(app[CONTEXT], access, routes_by_name())
         app.middlewares.append(app[CONTEXT].enforcer)
     return app
 
 
-def _bound(ctx: Context, handler: Handler) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
+def _bind_context(ctx: Context, handler: Handler) -> Callable[[web.Request], Awaitable[web.StreamResponse]]:
     async def handle(request: web.Request) -> web.StreamResponse:
         return await handler(ctx, request)
 
-    async def handle_given(request: web.Request) -> web.StreamResponse:
+    async def handle_filtered(request: web.Request) -> web.StreamResponse:
         return await handler(request.get(REQUEST_CONTEXT, ctx), request)
 
-    return handle if ctx.access is None else handle_given
+    return handle if ctx.access is None else handle_filtered
 
 
-def make_runner(app: web.Application, options: FrontOptions | None = None) -> FrontRunner:
+def create_runner(app: web.Application, options: FrontOptions | None = None) -> FrontRunner:
     """Return the runner to serve the API with; see `node.http.front`."""
     streams = tuple(sorted({route.path.partition("{")[0] for route in all_routes() if route.streams}))
     return FrontRunner(app, options or FrontOptions(), streams, PLAIN_WRITES)

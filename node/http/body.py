@@ -13,11 +13,11 @@ from raftstate.model.wire import Wire
 class Body:
     """A buffered request body, with the read methods that handlers use and the query that they record."""
 
-    __slots__ = ("_data", "recorded_query", "still_authorized", "waits")
+    __slots__ = ("_data", "may_block", "recorded_query", "still_authorized")
 
-    def __init__(self, data: bytes, *, waits: bool = True) -> None:
+    def __init__(self, data: bytes, *, may_block: bool = True) -> None:
         self._data = data
-        self.waits = waits
+        self.may_block = may_block
         """False if a blocking query has timed out, so the handler must respond with the current data."""
         self.recorded_query: tuple[str, Mapping[str, Any], Any] | None = None
         self.still_authorized: Callable[[], bool] | None = None
@@ -26,16 +26,16 @@ class Body:
     def is_eof(self) -> bool:
         return not self._data
 
-    def whole(self) -> bytes:
+    def read_all(self) -> bytes:
         data, self._data = self._data, b""
         return data
 
     async def iter_any(self) -> AsyncIterator[bytes]:
         if self._data:
-            yield self.whole()
+            yield self.read_all()
 
     async def readany(self) -> bytes:
-        return self.whole()
+        return self.read_all()
 
 
 class ReadBack(Wire, frozen=True):
@@ -55,7 +55,7 @@ class Parked(Exception):
         """Whether it is a `?stale` read, for which this node's own data determines whether to wait."""
 
 
-def note(request: web.Request, name: str, params: Mapping[str, Any], raw: Any) -> None:
+def record_query(request: web.Request, name: str, params: Mapping[str, Any], raw: Any) -> None:
     """Record the query behind a stale read's response, and the query's result."""
     content: Any = request.content
     if isinstance(content, Body):

@@ -44,7 +44,7 @@ class HttpOptions:
     """Reloads the configuration file."""
 
 
-class Rendered:
+class RenderCache:
     """LRU cache of JSON bodies, each valid while the rows it was rendered from are unchanged."""
 
     def __init__(self, entries_max: int = 512, bytes_max: int = 1 << 20) -> None:
@@ -93,7 +93,7 @@ class Context:
     """The unfiltered backend, for validating and performing permitted writes."""
     agent: LocalAgent
     options: HttpOptions
-    rendered: Rendered = field(default_factory=Rendered)
+    rendered: RenderCache = field(default_factory=RenderCache)
     request_log: RequestLog = field(default_factory=RequestLog)
     access: AccessControl | None = None
     """Set if access control is on."""
@@ -141,7 +141,7 @@ OPEN_UNFILTERED = Access("open", unfiltered=True)
 COMMAND = Access("command")
 """The permissions required by the command being written (`node.access.commands`)."""
 BODY = Access("body")
-"""The permissions depend on the body, so the handler checks them with `node.http.permit.permit`."""
+"""The permissions depend on the body, so the handler checks them with `node.http.permit.require_permissions`."""
 FILTER = Access("filter")
 """No permission is required, but results are filtered to what the token may read."""
 
@@ -151,29 +151,29 @@ def by_path(needs: Callable[[Context, web.Request], Iterable[Need]], *, unfilter
     return Access("path", needs, unfiltered)
 
 
-def to_read(resource: str, parameter: str = "") -> Access:
+def requires_read(resource: str, parameter: str = "") -> Access:
     """Return the rule that requires read access to what a path parameter names. ``parameter`` defaults to
     ``resource``.
     """
     return by_path(lambda ctx, request: (Need(resource, READ, request.match_info[parameter or resource]),))
 
 
-def to_write(resource: str, parameter: str = "") -> Access:
-    """Like `to_read`, but for write access."""
+def requires_write(resource: str, parameter: str = "") -> Access:
+    """Like `requires_read`, but for write access."""
     return by_path(lambda ctx, request: (Need(resource, WRITE, request.match_info[parameter or resource]),))
 
 
-def _fixed(resource: str, access: int) -> Access:
+def _requires(resource: str, access: int) -> Access:
     return by_path(lambda ctx, request: (Need(resource, access),), unfiltered=True)
 
 
-def _own_agent(access: int) -> Access:
+def _requires_on_agent(access: int) -> Access:
     return by_path(lambda ctx, request: (Need("agent", access, ctx.agent.options.node),), unfiltered=True)
 
 
-AGENT_READ, AGENT_WRITE = _own_agent(READ), _own_agent(WRITE)
-OPERATOR_READ, OPERATOR_WRITE = _fixed("operator", READ), _fixed("operator", WRITE)
-ACL_READ, ACL_WRITE = _fixed("acl", READ), _fixed("acl", WRITE)
+AGENT_READ, AGENT_WRITE = _requires_on_agent(READ), _requires_on_agent(WRITE)
+OPERATOR_READ, OPERATOR_WRITE = _requires("operator", READ), _requires("operator", WRITE)
+ACL_READ, ACL_WRITE = _requires("acl", READ), _requires("acl", WRITE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,8 +245,8 @@ class Routes:
             operation = name or getattr(handler, "__name__", "")
             title = summary or (handler.__doc__ or "").strip().partition("\n")[0].rstrip(".")
             default_access = self._read if methods.startswith("GET") else self._write
-            described = operation, title, access or default_access, body, response, statuses, text, streams
-            self.table.append(Route(tuple(methods.split()), path, self._wrap(handler), self.family, *described))
+            fields = operation, title, access or default_access, body, response, statuses, text, streams
+            self.table.append(Route(tuple(methods.split()), path, self._wrap(handler), self.family, *fields))
             return handler
 
         return register

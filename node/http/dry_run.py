@@ -21,7 +21,7 @@ from raftstate.state.scratch import scratch_store
 from raftstate.state.step import Step
 
 
-async def require_acceptable(ctx: Context, command: c.Batch, policies: Mapping[str, str]) -> None:
+async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, str]) -> None:
     """Raise the error that writing the batch would raise, ignoring check-and-set conflicts.
 
     ``policies`` maps the IDs of the stored ACL policies to their names.

@@ -28,5 +28,5 @@ class NotFound(HttpError):
 class NotSupported(HttpError):
     """501: a Consul feature that Lictor does not support."""
 
-    def __init__(self, what: str, instead: str = "") -> None:
-        super().__init__(501, f"{what} is not supported by Lictor" + (f"; {instead}" if instead else ""))
+    def __init__(self, what: str, alternative: str = "") -> None:
+        super().__init__(501, f"{what} is not supported by Lictor" + (f"; {alternative}" if alternative else ""))

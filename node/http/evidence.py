@@ -20,8 +20,8 @@ from raftstate.model.intention import Intention
 from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import to_msgpack
 
-READS_AT_ONCE = 20
-PROBES_S = 4.0
+CONCURRENT_READS = 20
+PROBE_TIMEOUT_S = 4.0
 
 
 def may_diagnose(ctx: Context) -> bool:
@@ -34,7 +34,7 @@ def may_diagnose(ctx: Context) -> bool:
     )
 
 
-async def evidence_of(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
+async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
     """Return the evidence. ``probe``: have the gateways' agents connect to the listeners. Raises NodeError."""
     proxies = proxies_of(mesh.traffic)
     gateways = gateway_names(mesh.entries, proxies)
@@ -53,12 +53,12 @@ async def evidence_of(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
 
 async def _health(ctx: Context, query: str, names: Sequence[str]) -> dict[str, list[InstanceHealth]]:
     found: dict[str, list[InstanceHealth]] = {}
-    for start in range(0, len(names), READS_AT_ONCE):
-        part = names[start : start + READS_AT_ONCE]
+    for start in range(0, len(names), CONCURRENT_READS):
+        batch = names[start : start + CONCURRENT_READS]
         results = await asyncio.gather(
-            *(ctx.unfiltered.query(query, {"service": name}, mode="stale") for name in part)
+            *(ctx.unfiltered.query(query, {"service": name}, mode="stale") for name in batch)
         )
-        found |= {name: item.decode(list[InstanceHealth]) for name, item in zip(part, results, strict=True)}
+        found |= {name: item.decode(list[InstanceHealth]) for name, item in zip(batch, results, strict=True)}
     return found
 
 
@@ -77,7 +77,7 @@ async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeRe
 async def probe_listeners(ctx: Context, request: TrialRequest) -> tuple[ProbeResult, ...]:
     """Have a gateway's agent probe its listeners. There are no results if the agent cannot be asked."""
     try:
-        async with asyncio.timeout(PROBES_S):
+        async with asyncio.timeout(PROBE_TIMEOUT_S):
             if request.node == ctx.agent.options.node:
                 return await ctx.agent.mesh_reports.run_probes(request)
             reply = await ctx.unfiltered.operator(TRY, {"request": to_msgpack(request)})

@@ -27,7 +27,7 @@ from node.http.redaction import without_private_keys
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import count_response, path_of
 from node.http.respond import empty, json_response, query_headers
-from node.http.response_forms import finish
+from node.http.response_forms import apply_format
 from node.http.writing import REQUEST_ID_HEADER
 from raftstate.model.filter import load_parser
 from raftstate.model.input_warnings import WARNING_HEADER, WarningsTo
@@ -57,11 +57,11 @@ def plain_text(status: int, text: str, headers: dict[str, str] | None = None) ->
 @web.middleware
 async def guard(request: web.Request, handler: Next) -> web.StreamResponse:
     """Reject requests that a web page may have forged, turn exceptions into responses, and count and log them."""
-    began_s = time.monotonic()
+    started_at = time.monotonic()
     warnings: list[str] = []
     with WarningsTo(partial(_collect, warnings)):
-        response = await _guarded(request, handler)
-    count_response(request, response, began_s)
+        response = await _handle(request, handler)
+    count_response(request, response, started_at)
     if warnings and not response.prepared:
         for warning in warnings:
             response.headers.add(WARNING_HEADER, _header_value(warning))
@@ -87,17 +87,17 @@ def _log(request: web.Request, response: web.StreamResponse, warnings: list[str]
     request.app[CONTEXT].request_log.record(exchange, reason or "", warnings)
 
 
-async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:
+async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
     ctx = request.app[CONTEXT]
     try:
         # With access control on, a forged request has no token; the other middleware checks requests without one.
-        refusal = (
+        rejection = (
             ""
             if ctx.access is not None
             else cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)
         )
-        if refusal:
-            return plain_text(403, refusal)
+        if rejection:
+            return plain_text(403, rejection)
         if _CONTROLS.search(request.path):
             return plain_text(400, "the path contains a control character")
         if request.query:
@@ -108,7 +108,7 @@ async def _guarded(request: web.Request, handler: Next) -> web.StreamResponse:
                 if not _lists_services(request):
                     raise HttpError(400, 'Invalid query parameter: "peer" - cluster peering is not supported')
                 return json_response([], headers=query_headers(1, True, 0, "leader"))
-        return await finish(request, await handler(request))
+        return await apply_format(request, await handler(request))
     except Parked:
         raise
     except HttpError as error:
@@ -158,8 +158,8 @@ def node_error(error: NodeError) -> web.Response:
     """Return the response for a backend error."""
     text = str(error)
     if isinstance(error, UnknownOutcome):
-        again = f"A retry with the same {REQUEST_ID_HEADER} header is safe"
-        return plain_text(500, f"{text}. {again}", {"X-Lictor-Outcome": "unknown"})
+        advice = f"A retry with the same {REQUEST_ID_HEADER} header is safe"
+        return plain_text(500, f"{text}. {advice}", {"X-Lictor-Outcome": "unknown"})
     if isinstance(error, NoLeader):
         return plain_text(500, text if text.startswith("No cluster leader") else f"No cluster leader: {text}")
     if isinstance(error, Busy):
@@ -175,41 +175,41 @@ def cross_site_error(method: str, headers: Mapping[str, str], allowed: frozenset
     A cross-origin page can make a browser send requests to loopback; the Origin header reveals that. A name that the
     page's owner controls may resolve to 127.0.0.1 (DNS rebinding); the Host header reveals that.
     """
-    host = _name(headers.get("Host", ""))
-    if host and not _trusted(host, allowed):
+    host = _hostname(headers.get("Host", ""))
+    if host and not _is_trusted_host(host, allowed):
         return (
             f"Host {host!r} is not an allowed hostname for this API; use its IP address, or add the name to "
             "cluster.http_allowed_hosts"
         )
     origin = headers.get("Origin", "")
-    writes = method not in ("GET", "HEAD", "OPTIONS")
-    if origin and writes and not _own_origin(urlsplit(origin).hostname or "", host, allowed):
+    is_write = method not in ("GET", "HEAD", "OPTIONS")
+    if origin and is_write and not _is_same_origin(urlsplit(origin).hostname or "", host, allowed):
         return f"writes from the web origin {origin!r} are not accepted"
-    if headers.get("Sec-Fetch-Site", "") == "cross-site" and writes:
+    if headers.get("Sec-Fetch-Site", "") == "cross-site" and is_write:
         return "cross-site writes are not accepted"
     return ""
 
 
-def _name(host: str) -> str:
+def _hostname(host: str) -> str:
     if host.startswith("["):
         return host[1:].partition("]")[0]
     return host.partition(":")[0] if host.count(":") <= 1 else host
 
 
 @lru_cache(maxsize=256)
-def _trusted(host: str, allowed: frozenset[str]) -> bool:
+def _is_trusted_host(host: str, allowed: frozenset[str]) -> bool:
     """Whether a Host is accepted. An IP address cannot be rebound, and a name without a dot is a local one."""
-    own = LOCAL_NAMES in allowed and "." not in host.rstrip(".")
-    return own or _known(host, allowed) or _address(host) is not None
+    is_local_name = LOCAL_NAMES in allowed and "." not in host.rstrip(".")
+    return is_local_name or _is_allowed_name(host, allowed) or _address(host) is not None
 
 
-def _own_origin(origin: str, host: str, allowed: frozenset[str]) -> bool:
+def _is_same_origin(origin: str, host: str, allowed: frozenset[str]) -> bool:
     """Whether a page of this origin is one of ours: served by this host under the name in ``Host``."""
     address = _address(origin)
-    return _known(origin, allowed) or (address is not None and (address.is_loopback or origin == host))
+    return _is_allowed_name(origin, allowed) or (address is not None and (address.is_loopback or origin == host))
 
 
-def _known(host: str, allowed: frozenset[str]) -> bool:
+def _is_allowed_name(host: str, allowed: frozenset[str]) -> bool:
     host = host.rstrip(".").lower()
     return host in _LOOPBACK_NAMES or host in allowed
 

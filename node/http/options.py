@@ -118,8 +118,8 @@ _ALL = {"segment": ("_all",)}
 
 def check_scope(query: MultiMapping[str], datacenter: str) -> None:
     """Reject a request for another datacenter (with Consul's error) or another namespace. Raises HttpError."""
-    wanted = query.get("dc", "")
-    if wanted and wanted.lower() != datacenter.lower():
+    requested = query.get("dc", "")
+    if requested and requested.lower() != datacenter.lower():
         raise HttpError(500, "No path to datacenter")
     for name, reason in _SCOPES.items():
         if query.get(name, "") not in (*_NEUTRAL, *_ALL.get(name, ())):

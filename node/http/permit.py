@@ -1,4 +1,5 @@
-"""A request's token and required permissions, and `permit`, which rejects requests that lack a permission."""
+"""A request's token and required permissions, and `require_permissions`, which rejects requests that lack a
+permission."""
 
 from __future__ import annotations
 
@@ -13,9 +14,9 @@ BEARER = web.RequestKey("lictor.acl.bearer", Bearer)
 """The request's token; not set if access control is off or the endpoint is open."""
 NEEDS = web.RequestKey("lictor.acl.needs", tuple[Need, ...])
 """The permissions that were checked for the request."""
-COVERED = web.RequestKey("lictor.acl.covered", bool)
+COMMAND_AUTHORIZED = web.RequestKey("lictor.acl.covered", bool)
 """Whether the endpoint's permission check covers the command that it writes, so that it is not checked again."""
-WATCHED = web.RequestKey("lictor.acl.watched", bool)
+TOKEN_WATCHED = web.RequestKey("lictor.acl.watched", bool)
 """Whether a streaming handler watches the token itself, and ends the stream when it is no longer valid."""
 
 
@@ -38,7 +39,7 @@ def require_any_read(request: web.Request, *resources: str) -> None:
         raise Refused(lacks(bearer, unmet[0]), http_status=403)
 
 
-def permit(request: web.Request, *needs: Need) -> None:
+def require_permissions(request: web.Request, *needs: Need) -> None:
     """Raise Refused (403) unless the request's token has all these permissions. Does nothing if ACLs are disabled.
 
     A streamed response ends when the token loses one of them.

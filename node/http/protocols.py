@@ -24,7 +24,7 @@ from raftstate.model.intention import WILDCARD, Intention
 from raftstate.model.plan import HTTP_PROTOCOLS
 from raftstate.state import commands as c
 
-DEFAULTS, GLOBAL, ROUTER = "service-defaults", "proxy-defaults", "service-router"
+SERVICE_DEFAULTS, PROXY_DEFAULTS, ROUTER = "service-defaults", "proxy-defaults", "service-router"
 GATEWAYS = {API_GATEWAY.name: "http", INGRESS_GATEWAY.name: "tcp"}
 """The ingress gateway kinds, each with its default listener protocol."""
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
@@ -74,12 +74,12 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
     found = set()
     for kind, name in entries:
         reason = KINDS[kind].needs_http if kind in KINDS else ""
-        if kind == DEFAULTS and rate_limits(entries[kind, name]):
+        if kind == SERVICE_DEFAULTS and rate_limits(entries[kind, name]):
             reason = "RateLimits apply only to HTTP requests"
         if not reason or (ROUTER, name) in entries:  # with a router, the state machine rejects it
             continue
-        if (listens := _listens(entries, name)) is not None:
-            if listens == {"tcp"}:
+        if (protocols := _listener_protocols(entries, name)) is not None:
+            if protocols == {"tcp"}:
                 text = f"{name!r} has only 'tcp' listeners, and {reason}"
                 found.add(f"{kind} {name!r}: {text}: set Protocol http on a listener first")
             continue
@@ -103,7 +103,7 @@ def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, An
     kind, mirror_targets = REQUEST_TESTS.name, list(REQUEST_TESTS.references(entry))
     if name in mirror_targets:
         return {f"{kind} {name!r}: Mirrors: {name!r} cannot mirror requests to itself; specify another service"}
-    is_gateway = _listens(entries, name) is not None
+    is_gateway = _listener_protocols(entries, name) is not None
     parts = (*(entry.get("Faults") or ()), *(entry.get("Mirrors") or ()))
     if is_gateway and any(part.get("Callers") for part in parts):
         return {f"{kind} {name!r}: Callers: the clients of a gateway are not services: use Match instead"}
@@ -130,8 +130,8 @@ def _can_violate(change: Any) -> bool:
     if isinstance(change, c.SetConfigEntry):
         if change.kind in KINDS and KINDS[change.kind].needs_http:
             return True
-        return change.kind in (DEFAULTS, GLOBAL, *GATEWAYS) or _has_l7_rules(change)
-    return isinstance(change, c.DeleteConfigEntry) and change.kind in (DEFAULTS, GLOBAL)
+        return change.kind in (SERVICE_DEFAULTS, PROXY_DEFAULTS, *GATEWAYS) or _has_l7_rules(change)
+    return isinstance(change, c.DeleteConfigEntry) and change.kind in (SERVICE_DEFAULTS, PROXY_DEFAULTS)
 
 
 def _is_l7(row: Intention) -> bool:
@@ -149,16 +149,16 @@ def _has_l7_rules(change: Any) -> bool:
 
 def _protocol(entries: Entries, service: str) -> str:
     """Return the protocol from the service's defaults or else the global defaults; empty if neither declares one."""
-    own = _field(entries.get((DEFAULTS, service)), "protocol")
-    declared = own or _field(_field(entries.get((GLOBAL, "global")), "config"), "protocol")
+    service_protocol = _field(entries.get((SERVICE_DEFAULTS, service)), "protocol")
+    declared = service_protocol or _field(_field(entries.get((PROXY_DEFAULTS, "global")), "config"), "protocol")
     return declared.lower() if isinstance(declared, str) else ""
 
 
-def _listens(entries: Entries, name: str) -> set[str] | None:
+def _listener_protocols(entries: Entries, name: str) -> set[str] | None:
     """Return the protocols of a gateway's listeners; None if the service is not a gateway."""
-    for kind, usual in GATEWAYS.items():
+    for kind, default in GATEWAYS.items():
         if (entry := entries.get((kind, name))) is not None:
-            return {(_field(item, "protocol") or usual).lower() for item in _field(entry, "listeners") or ()}
+            return {(_field(item, "protocol") or default).lower() for item in _field(entry, "listeners") or ()}
     return None
 
 

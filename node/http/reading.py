@@ -11,7 +11,7 @@ from aiohttp import web
 
 from node.backend import QueryResult, ReadMode
 from node.errors import NodeError
-from node.http.body import Body, Parked, note
+from node.http.body import Body, Parked, record_query
 from node.http.context import Context
 from node.http.errors import BadRequest
 from node.http.options import ReadOptions, read_options
@@ -27,7 +27,7 @@ CACHED_WAIT_S = 5.0
 
 
 @dataclass(slots=True)
-class Reading:
+class ReadResult:
     """A query's result with its response headers. ``raw`` holds model values or builtins."""
 
     raw: Any
@@ -53,7 +53,7 @@ class Reading:
 
 async def read(
     ctx: Context, request: web.Request, name: str, params: dict[str, Any] | None = None, *, rows: bool = True
-) -> Reading:
+) -> ReadResult:
     """Run a query with the request's read options. ``rows``: the value is a list that a view can cache.
 
     A blocking query that has to wait raises :class:`Parked` if the listener can hold the request without a task. The
@@ -61,18 +61,23 @@ async def read(
     """
     options = read_options(request.query, request.headers)
     # Whether results are reported as filtered by ACLs must not depend on the requested tags.
-    by_tags = ctx.reader is not None and "tags" in (params or ())
-    if options.cached and rows and not by_tags and not (ctx.access is not None and name.startswith(TOKEN_QUERIES)):
+    has_tag_filter = ctx.reader is not None and "tags" in (params or ())
+    if (
+        options.cached
+        and rows
+        and not has_tag_filter
+        and not (ctx.access is not None and name.startswith(TOKEN_QUERIES))
+    ):
         return await _read_view(ctx, name, params, options)
     body = cast(Any, request.content)
-    parks = (
+    can_park = (
         isinstance(body, Body) and request.method == "GET" and options.min_index > 0 and options.max_stale_s is None
     )
-    wait_s = 0.0 if parks else options.wait_s
+    wait_s = 0.0 if can_park else options.wait_s
     result = await ctx.backend.query(
         name, params, mode=cast(ReadMode, options.mode), min_index=options.min_index, wait_s=wait_s
     )
-    if parks and body.waits and not result.ends_wait(options.min_index):
+    if can_park and body.may_block and not result.ends_wait(options.min_index):
         stale = options.mode == "stale"
         raise Parked(name, params or {}, options.min_index, options.wait_s, stale=stale)
     if options.max_stale_s is not None and result.last_contact_ms > options.max_stale_s * 1000:
@@ -80,36 +85,40 @@ async def read(
             name, params, mode="default", min_index=options.min_index, wait_s=options.wait_s
         )
     headers = headers_of(result)
-    plain = options.mode == "stale" and options.max_stale_s is None and not (options.min_index or by_tags)
+    is_cacheable = (
+        options.mode == "stale" and options.max_stale_s is None and not (options.min_index or has_tag_filter)
+    )
     found = result.raw if result.unfiltered is msgspec.UNSET else result.unfiltered
-    return Reading(result.raw, result.index, headers, options, (name, params or {}, found) if plain else None)
+    return ReadResult(
+        result.raw, result.index, headers, options, (name, params or {}, found) if is_cacheable else None
+    )
 
 
-async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> Reading:
+async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> ReadResult:
     """Read from this node's local view, which lags the servers only by the propagation delay."""
-    known_before = False
+    was_cached = False
     view = ctx.agent.views.acquire(name, params)
     try:
-        known_before = view.known
+        was_cached = view.known
         if not await view.ready(CACHED_WAIT_S):
             raise NodeError("No cluster leader: this agent has no cached result yet; retry in a moment")
         if options.min_index and view.index == options.min_index:
             await view.wait(options.min_index, options.wait_s)
         contact = ctx.backend.contact()
         age_s = contact.last_contact_ms / 1000
-        if known_before and _too_old(age_s, options):
+        if was_cached and _too_old(age_s, options):
             try:
                 return await _read_uncached(ctx, name, params, options)
             except NodeError:
                 if options.stale_if_error_s is None or age_s > options.stale_if_error_s:
                     raise
         headers = query_headers(view.index, contact.known_leader, contact.last_contact_ms, "stale")
-        headers |= {"X-Cache": "HIT" if known_before else "MISS", "Age": str(int(age_s))}
+        headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(int(age_s))}
         rows, hidden = list(view.rows.values()), False
         if ctx.reader is not None:
             await ctx.reader.renew()  # the token may have changed during a wait
             rows, hidden = await ctx.reader.cut(name, params or {}, rows)
-        return Reading(rows, view.index, headers | filtered_by_acls(hidden), options)
+        return ReadResult(rows, view.index, headers | filtered_by_acls(hidden), options)
     finally:
         ctx.agent.views.release(view)
 
@@ -119,10 +128,10 @@ def _too_old(age_s: float, options: ReadOptions) -> bool:
     return options.max_age_s is not None and (options.max_age_s == 0 or age_s > options.max_age_s)
 
 
-async def _read_uncached(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> Reading:
+async def _read_uncached(ctx: Context, name: str, params: dict[str, Any] | None, options: ReadOptions) -> ReadResult:
     result = await ctx.backend.query(name, params)
     headers = headers_of(result) | {"X-Cache": "MISS", "Age": "0"}
-    return Reading(result.raw, result.index, headers, options)
+    return ReadResult(result.raw, result.index, headers, options)
 
 
 def headers_of(result: QueryResult) -> dict[str, str]:
@@ -149,8 +158,8 @@ def filter_of(options: ReadOptions, row: Any) -> Callable[[Any], bool] | None:
 
 def filtered(rows: list[Any], options: ReadOptions, row: Any) -> list[Any]:
     """Apply ``?filter=``. ``row``: the rows' type. Raises BadRequest."""
-    keep = filter_of(options, row)
-    return rows if keep is None else [item for item in rows if keep(item)]
+    matches = filter_of(options, row)
+    return rows if matches is None else [item for item in rows if matches(item)]
 
 
 async def near_location(ctx: Context, options: ReadOptions) -> Location | None:
@@ -158,9 +167,9 @@ async def near_location(ctx: Context, options: ReadOptions) -> Location | None:
     return await location_near(ctx.backend, options.near, ctx.agent.node_row(), "") if options.near else None
 
 
-def nearest(rows: list[T], here: Location | None, locate: Callable[[T], Location]) -> list[T]:
+def nearest(rows: list[T], origin: Location | None, locate: Callable[[T], Location]) -> list[T]:
     """Apply ``?near=`` as a stable sort: that node's rows first, then its zone, its region, and the rest."""
-    return rows if here is None else sorted(rows, key=lambda row: distance(here, locate(row)))
+    return rows if origin is None else sorted(rows, key=lambda row: distance(origin, locate(row)))
 
 
 def with_meta(rows: list[Any], options: ReadOptions, meta_of: Callable[[Any], dict[str, str]]) -> list[Any]:
@@ -173,35 +182,35 @@ def has_meta(meta: Mapping[str, str], options: ReadOptions) -> bool:
     return all(meta.get(key) == value for key, value in options.node_meta.items())
 
 
-def query_response(reading: Reading, value: Any) -> web.Response:
+def query_response(result: ReadResult, value: Any) -> web.Response:
     """Return a JSON response with the query result's headers."""
-    return json_response(value, headers=reading.headers)
+    return json_response(value, headers=result.headers)
 
 
 async def rows_response(
     ctx: Context,
     request: web.Request,
-    reading: Reading,
+    result: ReadResult,
     rows: Callable[[], Sequence[T]],
     shape: Callable[[T], Any],
     row: Any,
-    change: Callable[[T], T] | None = None,
+    transform: Callable[[T], T] | None = None,
 ) -> web.Response:
     """Return the rows as a JSON response, which is cached until the rows change.
 
-    ``row`` is the type that ``shape`` returns. ``change`` is applied to each row first. It disables caching, because
-    what it adds may change independently of the rows.
+    ``row`` is the type that ``shape`` returns. ``transform`` is applied to each row first. It disables caching,
+    because what it adds may change independently of the rows.
     """
-    keep = filter_of(reading.options, row)
-    if change is not None:
-        return query_response(reading, await json_list([change(item) for item in rows()], shape, keep))
+    matches = filter_of(result.options, row)
+    if transform is not None:
+        return query_response(result, await json_list([transform(item) for item in rows()], shape, matches))
     # Sorting by distance from another node also depends on that node's row, so it is not cached.
-    cached = reading.options.near in ("", "_agent")
-    if cached and reading.query is not None:
-        note(request, *reading.query)
-    body = ctx.rendered.get(request.path_qs, reading.raw) if cached else None
+    cached = result.options.near in ("", "_agent")
+    if cached and result.query is not None:
+        record_query(request, *result.query)
+    body = ctx.rendered.get(request.path_qs, result.raw) if cached else None
     if body is None:
-        body = await json_list(rows(), shape, keep)
+        body = await json_list(rows(), shape, matches)
         if cached:
-            ctx.rendered.put(request.path_qs, reading.raw, body)
-    return json_response(body, headers=reading.headers)
+            ctx.rendered.put(request.path_qs, result.raw, body)
+    return json_response(body, headers=result.headers)

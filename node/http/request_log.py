@@ -58,7 +58,7 @@ class Exchange(NamedTuple):
 class _Window:
     """What was logged for one route in `WINDOW_S`."""
 
-    ends_at: float
+    expires_at: float
     lines: set[str] = field(default_factory=set)
     suppressed: int = 0
 
@@ -79,16 +79,16 @@ class RequestLog:
         """Log a request. ``reason`` is the text of an error response."""
         request = _describe(exchange)
         for warning in warnings:
-            self._warn(exchange.route, f"{request}: {_safe(exchange.path, warning)}")
+            self._warn(exchange.route, f"{request}: {_sanitize(exchange.path, warning)}")
         if exchange.failed:
             outcome = f"{request} failed with status {exchange.status}"
-            self._warn(exchange.route, f"{outcome}: {_safe(exchange.path, reason)}" if reason else outcome)
+            self._warn(exchange.route, f"{outcome}: {_sanitize(exchange.path, reason)}" if reason else outcome)
         else:
             log.debug("%s: status %d", request, exchange.status)
 
     def record_rejected_connection(self, peer: str, status: int, reason: str) -> None:
         """Log a connection that was closed with an error before a whole request was read."""
-        self._warn("", f"connection from {peer} rejected with status {status}: {_safe('', reason)}")
+        self._warn("", f"connection from {peer} rejected with status {status}: {_sanitize('', reason)}")
 
     def _warn(self, route: str, line: str) -> None:
         window = self._window(route)
@@ -99,18 +99,20 @@ class RequestLog:
         window.lines.add(line)
         log.warning("%s", line)
         if len(window.lines) == LINES_PER_WINDOW:
-            log.warning("too many warnings for %s: more are logged at level debug for up to a minute", _named(route))
+            log.warning(
+                "too many warnings for %s: more are logged at level debug for up to a minute", _route_label(route)
+            )
 
     def _window(self, route: str) -> _Window:
         window, now = self._windows.get(route), self._clock()
-        if window is None or window.ends_at <= now:
+        if window is None or window.expires_at <= now:
             if window is not None and window.suppressed:
-                log.warning("%d earlier warnings for %s were suppressed", window.suppressed, _named(route))
+                log.warning("%d earlier warnings for %s were suppressed", window.suppressed, _route_label(route))
             window = self._windows[route] = _Window(now + WINDOW_S)
         return window
 
 
-def _named(route: str) -> str:
+def _route_label(route: str) -> str:
     return route or "connections"
 
 
@@ -123,7 +125,7 @@ def _describe(exchange: Exchange) -> str:
     return on_one_line(f"{exchange.method[:20]} {path[:TEXT_CHARS_MAX]}{subject} from {exchange.peer}")
 
 
-def _safe(path: str, text: str) -> str:
+def _sanitize(path: str, text: str) -> str:
     """Return a message on one line, shortened, and without the parts that may be secret."""
     text = _URL_CREDENTIALS.sub(HIDDEN, without_private_keys(text.strip()[: 4 * TEXT_CHARS_MAX]))
     if path.startswith(_TOKEN_PATHS):

@@ -42,12 +42,13 @@ def count_path(method: str, path: str, status: str) -> None:
     _REQUESTS.labels(method, path, status).add()
 
 
-def count_response(request: web.Request, response: web.StreamResponse, began_s: float) -> None:
-    """Count a response, and record the time since ``began_s`` (monotonic) unless it is a blocking query or stream."""
+def count_response(request: web.Request, response: web.StreamResponse, started_at: float) -> None:
+    """Count a response, and record the time since ``started_at`` (monotonic) unless it is a blocking query or
+    stream."""
     count(request.method, request.match_info, str(response.status))
     query = request.query_string
     if isinstance(response, web.Response) and not ("index=" in query or "hash=" in query or "wait=" in query):
-        _SECONDS.labels(request.method, path_of(request.match_info)).observe(time.monotonic() - began_s)
+        _SECONDS.labels(request.method, path_of(request.match_info)).observe(time.monotonic() - started_at)
 
 
 def status_of(response: bytes) -> str:

@@ -68,7 +68,7 @@ def query_headers(index: int, known_leader: bool, last_contact_ms: int, consiste
     }
 
 
-async def in_parts(rows: Sequence[T]) -> AsyncIterator[Sequence[T]]:
+async def in_slices(rows: Sequence[T]) -> AsyncIterator[Sequence[T]]:
     """Yield the rows in slices, letting other tasks run in between."""
     for start in range(0, len(rows), SLICE_ROWS):
         if start:
@@ -76,13 +76,15 @@ async def in_parts(rows: Sequence[T]) -> AsyncIterator[Sequence[T]]:
         yield rows[start : start + SLICE_ROWS]
 
 
-async def json_list(rows: Sequence[T], shape: Callable[[T], Any], keep: Callable[[Any], bool] | None = None) -> bytes:
-    """Return the rows as a JSON list. ``shape`` converts each row, and ``keep`` filters the converted rows."""
+async def json_list(
+    rows: Sequence[T], shape: Callable[[T], Any], matches: Callable[[Any], bool] | None = None
+) -> bytes:
+    """Return the rows as a JSON list. ``shape`` converts each row, and ``matches`` filters the converted rows."""
     parts = []
-    async for part in in_parts(rows):
+    async for part in in_slices(rows):
         shapes = [shape(row) for row in part]
-        if keep is not None:
-            shapes = [item for item in shapes if keep(item)]
+        if matches is not None:
+            shapes = [item for item in shapes if matches(item)]
         if shapes:
             parts.append(to_json(shapes)[1:-1])
     return b"[" + b",".join(parts) + b"]"

@@ -16,7 +16,7 @@ THREAD_BYTES_MIN = 64 * 1024
 """Larger bodies are processed in a thread, so that they do not delay Raft heartbeats."""
 
 
-async def finish(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
+async def apply_format(request: web.Request, response: web.StreamResponse) -> web.StreamResponse:
     """Return the response in the form that the request asks for."""
     if not isinstance(response, web.Response) or response.content_type != "application/json":
         return response
@@ -40,8 +40,8 @@ def _accepts_gzip(accepted: str) -> bool:
     return False
 
 
-async def _run(change: Callable[[bytes], bytes], body: bytes) -> bytes:
-    return await asyncio.to_thread(change, body) if len(body) >= THREAD_BYTES_MIN else change(body)
+async def _run(transform: Callable[[bytes], bytes], body: bytes) -> bytes:
+    return await asyncio.to_thread(transform, body) if len(body) >= THREAD_BYTES_MIN else transform(body)
 
 
 def _indent(body: bytes) -> bytes:

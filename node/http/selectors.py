@@ -14,7 +14,7 @@ from msgspec import Struct, to_builtins
 from raftstate.model.filter import BadFilter, Comparison, Predicate, comparisons, compile_filter
 
 _BOOLEANS = frozenset({"true", "false", "1", "0", "t", "f"})
-_ANYTHING = (Any, object)
+_UNTYPED = (Any, object)
 
 _UNFILTERED = frozenset({"Definition"})
 """Fields that Consul's filters do not support either, because their content varies from row to row."""
@@ -26,27 +26,27 @@ def row_filter(expression: str, row: Any) -> Predicate:
 
     Raises BadFilter unless each comparison fits the type.
     """
-    keep = compile_filter(
-        expression, tuple(filter(None, [_checked(comparison, row) for comparison in comparisons(expression)]))
+    matches = compile_filter(
+        expression, tuple(filter(None, [_validate(comparison, row) for comparison in comparisons(expression)]))
     )
-    return lambda item: keep(to_builtins(item))
+    return lambda item: matches(to_builtins(item))
 
 
-def _checked(comparison: Comparison, row: Any) -> tuple[tuple[str, ...], str] | None:
+def _validate(comparison: Comparison, row: Any) -> tuple[tuple[str, ...], str] | None:
     """Validate a comparison. Return its path and type if the field is omitted when zero. Raises BadFilter."""
-    kind, single = row, True
+    kind, is_struct_field = row, True
     for depth, part in enumerate(comparison.path):
-        single = single and _has_fields(kind)
+        is_struct_field = is_struct_field and _has_fields(kind)
         kind = _field(kind, part)
         if kind is None:
             raise BadFilter(f'Selector "{".".join(comparison.path[: depth + 1])}" is not valid')
     _check_value(comparison, kind)
-    return (comparison.path, kind.__name__) if single and kind in (bool, int, float) else None
+    return (comparison.path, kind.__name__) if is_struct_field and kind in (bool, int, float) else None
 
 
 def _field(kind: Any, name: str) -> Any:
     """Return the type of a field, or None if it does not exist. For a list, look in its element type."""
-    if kind in _ANYTHING:
+    if kind in _UNTYPED:
         return Any
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (list, tuple):
@@ -59,14 +59,14 @@ def _field(kind: Any, name: str) -> Any:
         {} if is_typeddict(kind) else dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
     )
     found = get_type_hints(kind).get(fields.get(name, name))
-    return None if found is None else _plain(found)
+    return None if found is None else _unwrap(found)
 
 
 def _has_fields(kind: Any) -> bool:
     return is_typeddict(kind) or (isinstance(kind, type) and issubclass(kind, Struct))
 
 
-def _plain(kind: Any) -> Any:
+def _unwrap(kind: Any) -> Any:
     """Return a type without ``NotRequired`` and ``None``."""
     if get_origin(kind) is NotRequired:
         kind = get_args(kind)[0]
@@ -78,11 +78,11 @@ def _plain(kind: Any) -> Any:
 def _check_value(comparison: Comparison, kind: Any) -> None:
     """Reject a comparison that no value of the type can satisfy."""
     path, operator, text = ".".join(comparison.path), comparison.operator, comparison.text
-    if kind in _ANYTHING or operator == "empty":
+    if kind in _UNTYPED or operator == "empty":
         return
     composite = _has_fields(kind) or get_origin(kind) in (dict, list, tuple)
     if composite and operator in ("equal", "matches"):
-        raise BadFilter(f'Invalid match operator "{_SPELLED[operator]}" for selector "{path}"')
+        raise BadFilter(f'Invalid match operator "{_OPERATOR_NAMES[operator]}" for selector "{path}"')
     if operator != "equal" or kind is str or get_origin(kind) is Literal:
         return
     if kind is bool and text.lower() not in _BOOLEANS:
@@ -96,4 +96,4 @@ def _check_value(comparison: Comparison, kind: Any) -> None:
             ) from None
 
 
-_SPELLED = {"equal": "Equal", "matches": "Matches"}
+_OPERATOR_NAMES = {"equal": "Equal", "matches": "Matches"}

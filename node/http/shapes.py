@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from node.external.sharing import OFFER_META
+from node.external.sharing import CAPABILITIES_META
 from node.http.responses.catalog import (  # fmt: skip
     AgentHealthCheckRow,
     AgentServiceRow,
@@ -35,15 +35,15 @@ from raftstate.model.catalog import (
 )
 from raftstate.model.wire import from_fields_of
 
-_NOTHING: dict[str, Any] = {"mesh_gateway": {}, "expose": ExposeRow()}
-_NO_PROXY = ProxyRow(mode="", **_NOTHING)
+_EMPTY_FIELDS: dict[str, Any] = {"mesh_gateway": {}, "expose": ExposeRow()}
+_NO_PROXY = ProxyRow(mode="", **_EMPTY_FIELDS)
 """What Consul returns for services that are not proxies."""
 _NATIVE, _NOT_NATIVE = ConnectRow(native=True), ConnectRow()
 
 
 def _node_meta(meta: dict[str, str]) -> dict[str, str] | None:
     """Return a node's metadata without the agent's internal keys."""
-    return {name: value for name, value in meta.items() if name not in (VERSION_META, OFFER_META)} or None
+    return {name: value for name, value in meta.items() if name not in (VERSION_META, CAPABILITIES_META)} or None
 
 
 def node_shape(node: Node) -> NodeRow:
@@ -63,7 +63,7 @@ def node_shape(node: Node) -> NodeRow:
 def proxy_shape(proxy: ServiceProxy) -> ProxyRow:
     """The Proxy part of a service."""
     upstreams = tuple([from_fields_of(UpstreamRow, upstream, mesh_gateway={}) for upstream in proxy.upstreams])
-    return from_fields_of(ProxyRow, proxy, upstreams=upstreams, **_NOTHING)
+    return from_fields_of(ProxyRow, proxy, upstreams=upstreams, **_EMPTY_FIELDS)
 
 
 def service_shape(row: ServiceInstance) -> ServiceRow:
@@ -100,9 +100,9 @@ def check_row(row: Check) -> Check:
 
 def agent_health_check_row(row: Check) -> AgentHealthCheckRow:
     """Return a check as ``/v1/agent/health/service/…`` shows it."""
-    left_out = {"type": "", "exposed_port": 0, "create_index": 0, "modify_index": 0}
+    cleared = {"type": "", "exposed_port": 0, "create_index": 0, "modify_index": 0}
     tags = row.service_tags or None
-    return from_fields_of(AgentHealthCheckRow, row, service_tags=tags, definition=CheckDefinitionRow(), **left_out)
+    return from_fields_of(AgentHealthCheckRow, row, service_tags=tags, definition=CheckDefinitionRow(), **cleared)
 
 
 def health_shape(row: InstanceHealth) -> HealthRow:

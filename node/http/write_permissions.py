@@ -11,12 +11,12 @@ from node.access.needs import Need, first_unmet, is_hidden, lacks
 from node.acl_tokens import Bearer
 from node.errors import Refused
 from node.http.context import Context
-from node.http.permit import BEARER, COVERED, permit
+from node.http.permit import BEARER, COMMAND_AUTHORIZED, require_permissions
 from node.reads.views import canonical
 from raftstate.state import commands as c
 
 
-async def permit_command(ctx: Context, request: web.Request, command: Any) -> None:
+async def authorize_command(ctx: Context, request: web.Request, command: Any) -> None:
     """Check the token's permissions for a command, unless the endpoint's own check covers it.
 
     Raises Refused (403), and the backend's errors.
@@ -24,9 +24,9 @@ async def permit_command(ctx: Context, request: web.Request, command: Any) -> No
     bearer = request.get(BEARER)
     if bearer is None:  # an open endpoint must not write
         raise Refused("Permission denied: an open endpoint tried to write; please report this bug", http_status=403)
-    if bearer.authorizer.allows_everything or request.get(COVERED):
+    if bearer.authorizer.allows_everything or request.get(COMMAND_AUTHORIZED):
         return
-    permit(request, *await needs_of(command, _cached_queries(ctx)))
+    require_permissions(request, *await needs_of(command, _cached_queries(ctx)))
 
 
 async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.TxnOp, ...]) -> list[dict[str, Any]]:
@@ -34,11 +34,11 @@ async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.Txn
     bearer = request.get(BEARER)
     if bearer is None or bearer.authorizer.allows_everything:
         return []
-    ask, errors = _cached_queries(ctx), []
+    run_query, errors = _cached_queries(ctx), []
     for number, op in enumerate(ops):
-        if unmet := first_unmet(bearer, await txn_needs(op, ask)):
+        if unmet := first_unmet(bearer, await txn_needs(op, run_query)):
             errors.append({"OpIndex": number, "What": _denial(bearer, op, unmet)})
-    request[COVERED] = not errors
+    request[COMMAND_AUTHORIZED] = not errors
     return errors
 
 
@@ -54,10 +54,10 @@ def _cached_queries(ctx: Context) -> RunQuery:
     """Return a function that runs queries, and caches their results for this request."""
     results: dict[str, Any] = {}
 
-    async def ask(query: str, params: dict[str, Any]) -> Any:
+    async def run_query(query: str, params: dict[str, Any]) -> Any:
         key = canonical(query, params)
         if key not in results:
             results[key] = (await ctx.unfiltered.query(query, params)).value
         return results[key]
 
-    return ask
+    return run_query

@@ -15,7 +15,7 @@ from node.http.context import CONTEXT, REQUEST_BODY, Context
 from node.http.entry_limits import require_within_limits
 from node.http.errors import BadRequest, HttpError
 from node.http.protocols import require_http
-from node.http.write_permissions import permit_command
+from node.http.write_permissions import authorize_command
 from node.input.consul_json import BadJson, loads
 from raftstate.model.input_warnings import warn
 
@@ -40,7 +40,7 @@ def request_id(request: web.Request) -> str | None:
 async def write(ctx: Context, request: web.Request, command: Any) -> Any:
     """Apply a command and return its value. Raises Refused (403 without permission), or the backend's errors."""
     if ctx.access is not None:
-        await permit_command(ctx, request, command)
+        await authorize_command(ctx, request, command)
     await require_within_limits(ctx, command)
     await require_http(ctx, command)
     command = await with_sealed_keys(ctx.backend, command)
@@ -57,7 +57,7 @@ async def read_body(request: web.Request, limit: int) -> bytes:
         raise _too_large(limit)
     content: Any = request.content
     if isinstance(content, Body):
-        return content.whole()
+        return content.read_all()
     data = bytearray()
     try:
         async with asyncio.timeout(request.app[CONTEXT].options.body_timeout_s):
@@ -67,7 +67,7 @@ async def read_body(request: web.Request, limit: int) -> bytes:
                     raise _too_large(limit)
     except TimeoutError:
         raise body_timeout() from None
-    return decoded(bytes(data), request.headers.get("Content-Encoding", ""), limit)
+    return decode_content(bytes(data), request.headers.get("Content-Encoding", ""), limit)
 
 
 def body_timeout() -> HttpError:
@@ -79,7 +79,7 @@ def _too_large(limit: int) -> HttpError:
     return HttpError(413, f"Request body too large, max allowed is {limit} bytes.", {"Connection": "close"})
 
 
-def _in_unicode(data: bytes, request: web.Request) -> bytes:
+def _to_utf8(data: bytes, request: web.Request) -> bytes:
     """Return a JSON body as UTF-8. Raises BadRequest.
 
     The charset in ``Content-Type`` is used only if the body is not valid UTF-8: many clients send a default label.
@@ -112,18 +112,18 @@ async def body_as(ctx: Context, request: web.Request, kind: type[T], *, optional
     """
     data = request[REQUEST_BODY] = await read_body(request, ctx.options.body_bytes_max)
     try:
-        return loads(_in_unicode(data, request), kind, optional=optional)
+        return loads(_to_utf8(data, request), kind, optional=optional)
     except BadJson as error:
         raise BadRequest(str(error)) from error
 
 
-_DECODED = frozenset({"gzip", "x-gzip", "deflate"})
+_SUPPORTED = frozenset({"gzip", "x-gzip", "deflate"})
 _UNSUPPORTED = frozenset({"br", "zstd", "compress", "x-compress", "aes128gcm", "dcb", "dcz", "exi", "pack200-gzip"})
 """The other content codings in IANA's registry."""
 _CODINGS_MAX = 4
 
 
-def decoded(data: bytes, header: str, limit: int) -> bytes:
+def decode_content(data: bytes, header: str, limit: int) -> bytes:
     """Return a body as it was before the codings in its ``Content-Encoding`` header were applied (RFC 9110, 8.4).
 
     A name that is not a content coding is ignored with a warning: many Java clients put their charset there.
@@ -133,14 +133,14 @@ def decoded(data: bytes, header: str, limit: int) -> bytes:
     if len(codings) > _CODINGS_MAX or not _UNSUPPORTED.isdisjoint(codings):
         raise HttpError(415, f"Content-Encoding {header[:40]!r} is not supported: send gzip, deflate, or none")
     for coding in reversed(codings):
-        if coding in _DECODED:
-            data = _decompressed(data, coding, limit)
+        if coding in _SUPPORTED:
+            data = _decompress(data, coding, limit)
         elif coding not in ("", "identity"):
             warn(f"Content-Encoding {coding[:40]!r} is not a known compression format, and is ignored")
     return data
 
 
-def _decompressed(data: bytes, coding: str, limit: int) -> bytes:
+def _decompress(data: bytes, coding: str, limit: int) -> bytes:
     # Some clients send "deflate" without the zlib header, whose low four bits are 8 (RFC 1950).
     wbits = 31 if coding != "deflate" else 15 if data and data[0] & 0x0F == 8 else -15
     found = b""

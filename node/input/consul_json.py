@@ -6,7 +6,8 @@ The same rules apply to every request body and definition file:
   set". Keys of user-owned maps (``Meta``, ``Config``) are left as they are.
 - Unknown fields are rejected, each by name; so is a key with two different values.
 - Whitespace around a name and brackets around an address are ignored: see `raftstate.model.clean`.
-- A Consul field that Lictor does not implement is rejected, with an alternative (`UNUSED_FIELDS`). Its neutral values
+- A Consul field that Lictor does not implement is rejected, with an alternative (`UNSUPPORTED_FIELDS`). Its neutral
+values
   are accepted, because clients compiled from Consul's types always send them.
 - A value must have the type that Consul's decoder requires: ``"Port": "80"`` is rejected.
 
@@ -46,7 +47,7 @@ Duration = Annotated[float, DURATION]
 """A duration in seconds, which JSON may give as a Go duration string or as a number: see `input_duration_s`."""
 
 _ONE_DATACENTER = "a Lictor mesh has a single datacenter"
-UNUSED_FIELDS: dict[str, str] = {
+UNSUPPORTED_FIELDS: dict[str, str] = {
     "Namespace": "there is one namespace, 'default'",
     "Partition": "there is one partition, 'default'",
     "Datacenter": f"{_ONE_DATACENTER}: remove the field",
@@ -114,22 +115,22 @@ def loads(data: bytes, kind: type[T], *, optional: bool = False) -> T:
     for a struct; for a list it means an empty list, as in Go.
     """
     try:
-        value, blanks = decode_json(data)
+        value, may_need_strip = decode_json(data)
     except BadText as error:
         raise BadJson(f"Request decode failed: {error}") from error
     if value is None:
         if not optional and not (data.strip() and get_origin(kind) in (list, tuple)):
             raise BadJson(f"Request decode failed: the body is {'null' if data.strip() else 'empty'}")
         value = [] if get_origin(kind) in (list, tuple) else {}
-    return convert(value, kind, blanks=blanks)
+    return convert(value, kind, may_need_strip=may_need_strip)
 
 
-def convert(value: Any, kind: type[T], *, blanks: bool = True) -> T:
+def convert(value: Any, kind: type[T], *, may_need_strip: bool = True) -> T:
     """Convert decoded JSON to ``kind``. Raises :class:`BadJson`.
 
-    ``blanks``: whether a string may have leading or trailing whitespace, which is stripped from names.
+    ``may_need_strip``: whether a string may have leading or trailing whitespace, which is stripped from names.
     """
-    exact = None if blanks else _exact_for(cast(Any, kind))
+    exact = None if may_need_strip else _exact_for(cast(Any, kind))
     if exact is not None and exact(value):
         try:
             return msgspec.convert(value, kind)
@@ -160,7 +161,7 @@ def without_blocks(value: Any, hint: Any) -> Any:
     if (origin is dict or _is_struct(hint)) and isinstance(value, list) and len(value) == 1:
         value = value[0]
     if _is_struct(hint) and isinstance(value, dict):
-        hints = {name: known[1] for name, known in _fields(hint).items()}
+        hints = {name: entry[1] for name, entry in _fields(hint).items()}
         return {key: without_blocks(item, hints.get(_fold(str(key)), Any)) for key, item in value.items()}
     if origin is dict and isinstance(value, dict):
         return {key: without_blocks(item, arguments[1]) for key, item in value.items()}
@@ -184,7 +185,7 @@ def _fold(key: str) -> str:
     return key.replace("_", "").replace("-", "").lower()
 
 
-_UNUSED = {_fold(name): (name, instead) for name, instead in UNUSED_FIELDS.items()}
+_UNSUPPORTED = {_fold(name): (name, alternative) for name, alternative in UNSUPPORTED_FIELDS.items()}
 
 
 @lru_cache(maxsize=256)
@@ -225,10 +226,12 @@ def _conform(value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     if _is_struct(hint):
         return _conform_struct(value, hint, depth, problems) if isinstance(value, dict) else value
     if origin in (list, tuple, set, frozenset) and isinstance(value, list):
-        return [_within(f"[{position}]", item, arguments[0], depth, problems) for position, item in enumerate(value)]
+        return [
+            _conform_at(f"[{position}]", item, arguments[0], depth, problems) for position, item in enumerate(value)
+        ]
     if origin is dict and isinstance(value, dict):
         return {
-            key: _within(f"[{str(key)[:80]!r}]", item, arguments[1], depth, problems)
+            key: _conform_at(f"[{str(key)[:80]!r}]", item, arguments[1], depth, problems)
             for key, item in value.items()
             if item is not None or _nullable(arguments[1])
         }
@@ -239,11 +242,11 @@ def _conform(value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     return value
 
 
-def _normalize_value(value: Any, means: tuple[Any, ...]) -> Any:
+def _normalize_value(value: Any, metadata: tuple[Any, ...]) -> Any:
     """Normalize the user's value for an annotated field. Raises ValueError."""
-    if DURATION in means:
+    if DURATION in metadata:
         return input_duration_s(value) if isinstance(value, str | int | float) else value
-    clean = _CLEANERS.get(means[0])
+    clean = _CLEANERS.get(metadata[0])
     return value if clean is None else clean(value)
 
 
@@ -253,20 +256,20 @@ def _conform_struct(
     fields = _fields(kind)
     result: dict[str, Any] = {}
     for key, item in value.items():
-        known = fields.get(_fold(str(key)))
-        if known is None:
+        entry = fields.get(_fold(str(key)))
+        if entry is None:
             if _fold(str(key)) in getattr(kind, "internal", ()) and is_neutral(item):
                 continue  # Lictor's own programs send complete structs
             problem = _field_problem(str(key), item, fields)
-            if problem and (instead := getattr(kind, "misplaced", {}).get(_fold(str(key)))):
-                problem = f"unknown field {str(key)!r}: {instead}"
+            if problem and (alternative := getattr(kind, "misplaced", {}).get(_fold(str(key)))):
+                problem = f"unknown field {str(key)!r}: {alternative}"
             if problem and len(problems) < _PROBLEMS_MAX:
                 problems.append(problem)
             continue
-        name, hint, nullable = known
+        name, hint, nullable = entry
         if item is None and not nullable:
             continue
-        conformed = _within(f".{name}", item, hint, depth, problems)
+        conformed = _conform_at(f".{name}", item, hint, depth, problems)
         earlier = result.get(name, conformed)
         if conformed in _EMPTY:  # clients that know two names of a field may send the unused one empty
             conformed = earlier
@@ -284,7 +287,7 @@ class _BadValue(ValueError):
         self.at, self.text = at, text
 
 
-def _within(at: str, value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
+def _conform_at(at: str, value: Any, hint: Any, depth: int, problems: list[str]) -> Any:
     """Conform a part of a value. Raises _BadValue."""
     try:
         return _conform(value, hint, depth + 1, problems)
@@ -299,17 +302,17 @@ def _within(at: str, value: Any, hint: Any, depth: int, problems: list[str]) -> 
 def _field_problem(key: str, value: Any, fields: dict[str, tuple[str, Any, bool]]) -> str:
     """Return why a field that is not in ``fields`` is rejected; empty for an unimplemented Consul field with a
     neutral value."""
-    name, instead = _UNUSED.get(_fold(key), ("", ""))
+    name, alternative = _UNSUPPORTED.get(_fold(key), ("", ""))
     if not name:
-        near = most_similar(_fold(key[:80]), fields)
-        return f"unknown field {key[:80]!r}" + (f" (did you mean {fields[near][0]!r}?)" if near else "")
+        closest = most_similar(_fold(key[:80]), fields)
+        return f"unknown field {key[:80]!r}" + (f" (did you mean {fields[closest][0]!r}?)" if closest else "")
     if (
         name == "MeshGateway"
         and isinstance(value, dict)
         and all(mode in ("", *GATEWAY_MODES) for mode in value.values())
     ):
         return ""
-    return "" if is_neutral(value) else f"{name} is not supported by Lictor: {instead}"
+    return "" if is_neutral(value) else f"{name} is not supported by Lictor: {alternative}"
 
 
 _Exact = Callable[[Any], bool]
@@ -355,12 +358,12 @@ def _exact(hint: Any, within: tuple[Any, ...]) -> _Exact | None:
 # A value of the wrong type has no keys to check; the conversion rejects it.
 
 
-def _exact_items(fits: _Exact, value: Any) -> bool:
-    return not isinstance(value, list) or all(map(fits, value))
+def _exact_items(is_exact: _Exact, value: Any) -> bool:
+    return not isinstance(value, list) or all(map(is_exact, value))
 
 
-def _exact_values(fits: _Exact, value: Any) -> bool:
-    return not isinstance(value, dict) or all(map(fits, value.values()))
+def _exact_values(is_exact: _Exact, value: Any) -> bool:
+    return not isinstance(value, dict) or all(map(is_exact, value.values()))
 
 
 def _exact_struct(kind: type, within: tuple[Any, ...]) -> _Exact:
@@ -374,8 +377,8 @@ def _exact_struct(kind: type, within: tuple[Any, ...]) -> _Exact:
         if not names.issuperset(value):
             return False
         for name, item in value.items():
-            fits = inner.get(name)
-            if fits is not None and item is not None and not fits(item):
+            is_exact = inner.get(name)
+            if is_exact is not None and item is not None and not is_exact(item):
                 return False
         return True
 

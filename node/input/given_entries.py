@@ -22,7 +22,7 @@ def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
 
     An entry of an unknown kind is returned unchanged.
     """
-    kind, name = _named(body, "kind"), _named(body, "name")
+    kind, name = _string_field(body, "kind"), _string_field(body, "name")
     if not kind:
         raise ValueError("Payload does not contain a Kind key at the top level")
     if not name and kind in KINDS:
@@ -40,7 +40,7 @@ def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
     return kind, name, with_end(checked, time.time()) if kind == REQUEST_TESTS.name else checked
 
 
-def _named(body: Mapping[str, Any], field: str) -> str:
+def _string_field(body: Mapping[str, Any], field: str) -> str:
     """Return the kind or the name, whose key may be spelt in any case."""
     provided = [value for key, value in body.items() if key.lower() == field]
     if not all(isinstance(value, str) for value in provided):

@@ -28,7 +28,7 @@ LAST_WINS = "the last value is used"
 _METADATA = re.compile(r"(?:^|\.)(?:node_?)?meta$", re.IGNORECASE)
 
 _SPACE, _BACKSLASH = b" \\"
-_EDGE = re.compile(rb'"(?: |\\[tnr])|(?: |\\[tnr])"')
+_EDGE_WHITESPACE = re.compile(rb'"(?: |\\[tnr])|(?: |\\[tnr])"')
 """Matches a string with leading or trailing whitespace, in compact JSON."""
 
 
@@ -40,9 +40,9 @@ def parse_json(text: str) -> Any:
     """Return the value of a JSON text. Raises :class:`BadText`."""
     try:
         try:
-            return json.loads(text, object_pairs_hook=_object, parse_constant=_refuse_constant, parse_float=_number)
+            return json.loads(text, object_pairs_hook=_object, parse_constant=_reject_constant, parse_float=_number)
         except _DuplicateKey:
-            pairs = json.loads(text, object_pairs_hook=_Pairs, parse_constant=_refuse_constant, parse_float=_number)
+            pairs = json.loads(text, object_pairs_hook=_Pairs, parse_constant=_reject_constant, parse_float=_number)
         return _without_duplicates(pairs, "")
     except json.JSONDecodeError as error:
         at = _error_position(text, error)
@@ -60,14 +60,14 @@ def decode_json(data: bytes) -> tuple[Any, bool]:
             if not data.strip():
                 return None, False
         value = _decoded(data)
-        plain = msgspec.json.encode(value)
-        if plain != data and plain.replace(b" ", b"") != data.replace(b"\n", b"").replace(b" ", b""):
+        compact = msgspec.json.encode(value)
+        if compact != data and compact.replace(b" ", b"") != data.replace(b"\n", b"").replace(b" ", b""):
             parse_json(data.decode())  # raises for a duplicate key; otherwise only the formatting differs
     except UnicodeDecodeError as error:
         raise BadText(f"byte 0x{error.object[error.start]:02X} is not UTF-8") from error
     except RecursionError:
         raise BadText("it is nested too deeply") from None
-    return value, (_SPACE in plain or _BACKSLASH in plain) and _EDGE.search(plain) is not None
+    return value, (_SPACE in compact or _BACKSLASH in compact) and _EDGE_WHITESPACE.search(compact) is not None
 
 
 def _decoded(data: bytes) -> Any:
@@ -76,8 +76,8 @@ def _decoded(data: bytes) -> Any:
     except msgspec.DecodeError as error:
         try:
             parse_json(data.decode())  # raises with the error's location
-        except BadText as fault:
-            raise BadText(f"JSON is malformed: {fault}") from None
+        except BadText as cause:
+            raise BadText(f"JSON is malformed: {cause}") from None
         raise BadText(str(error)) from None
 
 
@@ -96,7 +96,7 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     return found
 
 
-def _refuse_constant(word: str) -> None:
+def _reject_constant(word: str) -> None:
     raise BadText(f"{word} is not a number")
 
 

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import msgspec
 
 from node.errors import NodeError
-from node.join_port.discovery import Card, Found, Greeting, bootstrap_servers, decide, waiting_reason
+from node.join_port.discovery import AgentInfo, DiscoveredCluster, Greeting, bootstrap_servers, decide, waiting_reason
 from node.join_port.secret import SharedSecret
 from raftstate.model.address import host_port
 
@@ -26,30 +26,30 @@ log = logging.getLogger("lictor.join")
 NONCE_BYTES, MAC_BYTES, GREETING_BYTES_MAX = 32, 32, 256 * 1024
 TIMEOUT_S = 5.0
 CONNECTIONS_MAX = 64
-KNOWN_MAX = 4096
-PAUSE_S = 0.5
-LOG_EVERY_S = 10.0
+KNOWN_AGENTS_MAX = 4096
+POLL_S = 0.5
+LOG_INTERVAL_S = 10.0
 _length = struct.Struct(">I")
 
 
 class JoinPort:
     """One agent's join port. Use on one event loop at a time."""
 
-    def __init__(self, own: Card, secret: SharedSecret, bind_address: str) -> None:
-        self.own, self._key, self._bind = own, secret.derive("join port"), bind_address
+    def __init__(self, local: AgentInfo, secret: SharedSecret, bind_address: str) -> None:
+        self.local, self._key, self._bind = local, secret.derive("join port"), bind_address
         self.join_key = secret.join_key
         """The key from which hosts that share the secret derive their join tokens."""
-        self.known: dict[str, Card] = {}
-        self.servers: tuple[Card, ...] = ()
+        self.known: dict[str, AgentInfo] = {}
+        self.servers: tuple[AgentInfo, ...] = ()
         """The servers of this agent's cluster, once it has one."""
-        self.ask_servers: Callable[[], Awaitable[tuple[Card, ...]]] | None = None
+        self.fetch_servers: Callable[[], Awaitable[tuple[AgentInfo, ...]]] | None = None
         """Returns the cluster's current servers; may raise NodeError."""
         self._server: asyncio.Server | None = None
         self._open = 0
 
     async def start(self) -> None:
         """Listen. Raises OSError."""
-        self._server = await asyncio.start_server(self._respond, self._bind, self.own.join_port)
+        self._server = await asyncio.start_server(self._respond, self._bind, self.local.join_port)
 
     async def stop(self) -> None:
         """Stop listening."""
@@ -58,38 +58,38 @@ class JoinPort:
             await self._server.wait_closed()
             self._server = None
 
-    async def gather(self, addresses: Sequence[str], attempts_max: int, interval_s: float) -> Found:
+    async def discover(self, addresses: Sequence[str], attempts_max: int, interval_s: float) -> DiscoveredCluster:
         """Return this agent's cluster once it is known. Raises NodeError after the given number of attempts (0:
         never).
 
         ``addresses`` may grow in the meantime.
         """
         loop = asyncio.get_running_loop()
-        began = logged_at = loop.time()
+        started_at = logged_at = loop.time()
         while True:
             responses = await self._greet_all(addresses)
-            found = decide(self.own, self.known, responses)
+            found = decide(self.local, self.known, responses)
             if found is not None:
                 self.servers = found.servers
                 return found
             now = loop.time()
-            if attempts_max and now - began > attempts_max * interval_s:
-                raise NodeError(f"cannot join: {waiting_reason(self.own, self.known)}, at {', '.join(addresses)}")
-            if now - logged_at > LOG_EVERY_S:
+            if attempts_max and now - started_at > attempts_max * interval_s:
+                raise NodeError(f"cannot join: {waiting_reason(self.local, self.known)}, at {', '.join(addresses)}")
+            if now - logged_at > LOG_INTERVAL_S:
                 logged_at = now
-                log.warning("join: %s is waiting: %s", self.own.node, waiting_reason(self.own, self.known))
-            await asyncio.sleep(PAUSE_S)
+                log.warning("join: %s is waiting: %s", self.local.node, waiting_reason(self.local, self.known))
+            await asyncio.sleep(POLL_S)
 
-    async def reaches(self, address: str) -> bool:
+    async def is_reachable(self, address: str) -> bool:
         """Whether an agent that shares the secret responds at ``HOST`` or ``HOST:PORT``."""
-        return await self._greet(*split(address, self.own.join_port)) is not None
+        return await self._greet(*split_address(address, self.local.join_port)) is not None
 
     async def _greet_all(self, addresses: Sequence[str]) -> list[Greeting]:
-        targets = dict.fromkeys(split(address, self.own.join_port) for address in addresses)
+        targets = dict.fromkeys(split_address(address, self.local.join_port) for address in addresses)
         targets |= dict.fromkeys((card.address, card.join_port) for card in self.known.values() if card.server)
-        targets.pop((self.own.address, self.own.join_port), None)
+        targets.pop((self.local.address, self.local.join_port), None)
         responses = await asyncio.gather(*(self._greet(*target) for target in targets))
-        return [response for response in responses if response is not None and response.card.node != self.own.node]
+        return [response for response in responses if response is not None and response.card.node != self.local.node]
 
     async def _greet(self, host: str, port: int) -> Greeting | None:
         try:
@@ -97,8 +97,8 @@ class JoinPort:
                 reader, writer = await asyncio.open_connection(host, port)
                 with contextlib.closing(writer):
                     nonces = await reader.readexactly(NONCE_BYTES) + os.urandom(NONCE_BYTES)
-                    writer.write(nonces[NONCE_BYTES:] + self._sealed(b"ask", nonces, self._greeting()))
-                    return self._learn(await self._read(reader, b"answer", nonces))
+                    writer.write(nonces[NONCE_BYTES:] + self._encode(b"ask", nonces, self._greeting()))
+                    return self._record_agents(await self._read(reader, b"answer", nonces))
         except (OSError, TimeoutError, EOFError, NodeError) as error:
             log.debug("join: %s does not respond: %s", host_port(host, port), error or type(error).__name__)
             return None
@@ -112,11 +112,11 @@ class JoinPort:
                 nonce = os.urandom(NONCE_BYTES)
                 writer.write(nonce)
                 nonces = nonce + await reader.readexactly(NONCE_BYTES)
-                self._learn(await self._read(reader, b"ask", nonces))
-                if self.servers and self.ask_servers is not None:
+                self._record_agents(await self._read(reader, b"ask", nonces))
+                if self.servers and self.fetch_servers is not None:
                     with contextlib.suppress(NodeError):
-                        self.servers = await self.ask_servers() or self.servers
-                writer.write(self._sealed(b"answer", nonces, self._greeting()))
+                        self.servers = await self.fetch_servers() or self.servers
+                writer.write(self._encode(b"answer", nonces, self._greeting()))
                 await writer.drain()
         except NodeError as error:
             log.warning("join: rejected %s: %s", writer.get_extra_info("peername"), error)
@@ -127,16 +127,16 @@ class JoinPort:
             writer.close()
 
     def _greeting(self) -> Greeting:
-        initial_servers = tuple(card.node for card in bootstrap_servers(self.own, self.known.values()))
-        return Greeting(self.own, tuple(self.known.values()), initial_servers, self.servers)
+        initial_servers = tuple(card.node for card in bootstrap_servers(self.local, self.known.values()))
+        return Greeting(self.local, tuple(self.known.values()), initial_servers, self.servers)
 
-    def _learn(self, greeting: Greeting) -> Greeting:
+    def _record_agents(self, greeting: Greeting) -> Greeting:
         for card in (*greeting.known, greeting.card):
-            if card.node != self.own.node and (card.node in self.known or len(self.known) < KNOWN_MAX):
+            if card.node != self.local.node and (card.node in self.known or len(self.known) < KNOWN_AGENTS_MAX):
                 self.known[card.node] = card
         return greeting
 
-    def _sealed(self, direction: bytes, nonces: bytes, greeting: Greeting) -> bytes:
+    def _encode(self, direction: bytes, nonces: bytes, greeting: Greeting) -> bytes:
         text = msgspec.json.encode(greeting)
         return _length.pack(len(text)) + text + self._mac(direction, nonces, text)
 
@@ -151,9 +151,9 @@ class JoinPort:
             greeting = msgspec.json.decode(text, type=Greeting)
         except msgspec.MsgspecError as error:
             raise NodeError(f"its greeting cannot be read: {error}") from None
-        if greeting.card.datacenter != self.own.datacenter:
+        if greeting.card.datacenter != self.local.datacenter:
             raise NodeError(
-                f"it is in datacenter {greeting.card.datacenter}, but this agent is in {self.own.datacenter}"
+                f"it is in datacenter {greeting.card.datacenter}, but this agent is in {self.local.datacenter}"
             )
         return greeting
 
@@ -161,7 +161,7 @@ class JoinPort:
         return hmac.digest(self._key, direction + nonces + text, "sha256")
 
 
-def split(address: str, port: int) -> tuple[str, int]:
+def split_address(address: str, port: int) -> tuple[str, int]:
     """Return host and port of ``HOST``, ``HOST:PORT`` or an IPv6 address with or without brackets."""
     host, colon, port_text = address.rpartition(":")
     if colon and port_text.isdigit() and (":" not in host or host.startswith("[")):

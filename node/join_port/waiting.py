@@ -24,7 +24,7 @@ class WaitingApi:
         app = web.Application()
         app.router.add_put("/v1/agent/join/{address:.*}", self._join)
         app.router.add_get("/v1/agent/members", self._members)
-        app.router.add_route("*", "/{path:.*}", self._refuse)
+        app.router.add_route("*", "/{path:.*}", self._reject)
         self._runner = web.AppRunner(app, access_log=None)
 
     async def start(self) -> None:
@@ -32,8 +32,8 @@ class WaitingApi:
         await self._runner.setup()
         if not self._node.http_port:
             return
-        own = (self._node.http_address, *self._node.http_more_addresses)
-        for address in [item for item in own if is_loopback(item)] or ["127.0.0.1"]:
+        configured = (self._node.http_address, *self._node.http_more_addresses)
+        for address in [item for item in configured if is_loopback(item)] or ["127.0.0.1"]:
             await web.SockSite(self._runner, LISTENERS.tcp("http", address, self._node.http_port)).start()
         log.warning("join: %s knows no server and is waiting for: lictor join ADDRESS", self._node.name)
 
@@ -43,7 +43,7 @@ class WaitingApi:
 
     async def _join(self, request: web.Request) -> web.Response:
         address = request.match_info["address"]
-        if not await self._port.reaches(address):
+        if not await self._port.is_reachable(address):
             return web.Response(status=500, text=f"no agent with the same `encrypt` key responds at {address}")
         self.addresses.append(address)
         return web.Response()
@@ -51,5 +51,5 @@ class WaitingApi:
     async def _members(self, _request: web.Request) -> web.Response:
         return web.json_response([])
 
-    async def _refuse(self, _request: web.Request) -> web.Response:
+    async def _reject(self, _request: web.Request) -> web.Response:
         return web.Response(status=500, text=NO_CLUSTER)

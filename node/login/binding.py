@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from node.errors import BadRequest, Refused
-from node.login.claims import Identity, blank
+from node.login.claims import Identity, empty_identity
 from raftstate.acl import BadTemplate, rules_of
 from raftstate.model.acl import NodeIdentity, ServiceIdentity, TemplatedPolicy, TemplateVariables
 from raftstate.model.auth_method import (
@@ -64,7 +64,7 @@ def bind(
 ) -> Bindings:
     """Return the bindings for a bearer. ``roles``, ``policies``: IDs by name; a rule for one that does not exist has
     no effect. Raises Refused (403) if the claims do not produce a valid name."""
-    bound = Bindings()
+    bindings = Bindings()
     row = identity.selectable()
     for rule in rules:
         if not _matches(rule.selector, row):
@@ -72,18 +72,18 @@ def bind(
         try:
             name = _name(rule, identity)
             if rule.bind_type == SERVICE:
-                bound.service_identities[ServiceIdentity(name)] = None
+                bindings.service_identities[ServiceIdentity(name)] = None
             elif rule.bind_type == NODE:
-                bound.node_identities[NodeIdentity(name, datacenter)] = None
+                bindings.node_identities[NodeIdentity(name, datacenter)] = None
             elif rule.bind_type == TEMPLATED_POLICY:
-                bound.templated_policies[_templated(rule, identity)] = None
+                bindings.templated_policies[_templated(rule, identity)] = None
             elif rule.bind_type == ROLE and name in roles:
-                bound.roles[roles[name]] = None
+                bindings.roles[roles[name]] = None
             elif rule.bind_type == POLICY and name in policies:
-                bound.policies[policies[name]] = None
+                bindings.policies[policies[name]] = None
         except BadRequest as error:
             raise Refused(f"Permission denied: binding rule {rule.id}: {error}", http_status=403) from None
-    return bound
+    return bindings
 
 
 def _matches(selector: str, row: dict[str, Any]) -> bool:
@@ -102,20 +102,20 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
         raise BadRequest("Invalid Binding Rule: no BindName is set")
     if rule.bind_vars is not None and rule.bind_type != TEMPLATED_POLICY:
         raise BadRequest(f"Invalid Binding Rule: BindVars applies only to BindType {TEMPLATED_POLICY}: remove it")
-    known_names = blank(method.config)
+    declared = empty_identity(method.config)
     try:
         if rule.selector:
             for comparison in comparisons(rule.selector):
-                names_of = len(comparison.path) == 1 and comparison.operator in (
+                tests_presence = len(comparison.path) == 1 and comparison.operator in (
                     "contains",
                     "empty",
                 )  # "team" in value
-                if comparison.path[0] not in ("value", "list") or not (names_of or len(comparison.path) == 2):
+                if comparison.path[0] not in ("value", "list") or not (tests_presence or len(comparison.path) == 2):
                     raise BadFilter(f"{'.'.join(comparison.path)[:80]!r} is neither value.NAME nor list.NAME")
-            compile_filter(rule.selector)(known_names.selectable())
+            compile_filter(rule.selector)(declared.selectable())
     except BadFilter as error:
         raise BadRequest(f"invalid Binding Rule: Selector is invalid: {error}") from None
-    example = Identity(dict.fromkeys(known_names.values, "fake"), known_names.lists)
+    example = Identity(dict.fromkeys(declared.values, "fake"), declared.lists)
     try:
         _name(rule, example)
         if rule.bind_type == TEMPLATED_POLICY:
@@ -124,7 +124,7 @@ def check_rule(rule: BindingRule, method: AuthMethod) -> None:
         raise BadRequest(f"Invalid Binding Rule: {error}") from None
 
 
-def _filled(text: str, identity: Identity) -> str:
+def _interpolate(text: str, identity: Identity) -> str:
     """Interpolate claims into a string. Raises BadRequest."""
     names = {f"value.{name}": value for name, value in identity.values.items()}
 
@@ -145,17 +145,17 @@ def _filled(text: str, identity: Identity) -> str:
 def _name(rule: BindingRule, identity: Identity) -> str:
     if rule.bind_type == TEMPLATED_POLICY:
         return rule.bind_name
-    name = _filled(rule.bind_name, identity)
-    pattern, letters = _NAMES[rule.bind_type]
+    name = _interpolate(rule.bind_name, identity)
+    pattern, allowed = _NAMES[rule.bind_type]
     if not pattern.fullmatch(name):
         raise BadRequest(
-            f"invalid bind name: {name[:80]!r} is not a valid {rule.bind_type} name, which may contain only {letters}"
+            f"invalid bind name: {name[:80]!r} is not a valid {rule.bind_type} name, which may contain only {allowed}"
         )
     return name
 
 
 def _templated(rule: BindingRule, identity: Identity) -> TemplatedPolicy:
-    name = _filled(rule.bind_vars.name, identity) if rule.bind_vars is not None else ""
+    name = _interpolate(rule.bind_vars.name, identity) if rule.bind_vars is not None else ""
     try:
         rules_of(rule.bind_name, name)
     except BadTemplate as error:

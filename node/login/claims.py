@@ -28,7 +28,7 @@ class Identity:
         return {"value": {name: self.values[name] for name in self.values.keys() - self.missing}, "list": self.lists}
 
 
-def blank(config: MethodConfig) -> Identity:
+def empty_identity(config: MethodConfig) -> Identity:
     """Return the identity of a bearer without any claims."""
     values = dict.fromkeys(config.claim_mappings.values(), "")
     return Identity(values, {name: [] for name in config.list_claim_mappings.values()})
@@ -36,7 +36,7 @@ def blank(config: MethodConfig) -> Identity:
 
 def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
     """Return the identity for these claims. Raises Refused for a claim that is not a string or a list of strings."""
-    found, present = blank(config), set()
+    found, present = empty_identity(config), set()
     for claim, name in config.claim_mappings.items():
         if (value := _claim(claims, claim)) is not None:
             found.values[name] = _text(value, claim)

@@ -28,9 +28,9 @@ CACHE_TTL_S = 600.0
 """How long a document is cached, and so the longest that a revoked key stays valid."""
 RETRY_S = 10.0
 """How long an expired document stays in use after its source was unreachable."""
-AGAIN_S, AGAIN_MAX = 5.0, 5
-"""Rate limit for early refetches: a burst of `AGAIN_MAX`, then one per `AGAIN_S`. Anyone can trigger a refetch by
-sending a token that no known key has signed."""
+REFETCH_INTERVAL_S, REFETCH_BURST = 5.0, 5
+"""Rate limit for early refetches: a burst of `REFETCH_BURST`, then one per `REFETCH_INTERVAL_S`. Anyone can trigger a
+refetch by sending a token that no known key has signed."""
 _REDIRECTS = (301, 302, 303, 307, 308)
 _HEADERS = {"Accept": "application/json", "Accept-Encoding": "identity"}
 
@@ -38,9 +38,9 @@ _HEADERS = {"Accept": "application/json", "Accept-Encoding": "identity"}
 class BadStatus(Refused):
     """A response with a status other than 200."""
 
-    def __init__(self, where: str, status: int) -> None:
+    def __init__(self, display_url: str, status: int) -> None:
         advice = ": redirects are not followed, so use the final URL" if status in _REDIRECTS else ""
-        super().__init__(f"{where} responded with status {status}{advice}", http_status=502)
+        super().__init__(f"{display_url} responded with status {status}{advice}", http_status=502)
         self.status = status
 
 
@@ -82,7 +82,7 @@ async def fetch_json(
 
     ``client``: the ID and secret of an OAuth client, encoded as in RFC 6749, section 2.3.1.
     """
-    where = str(url.with_query(None))
+    display_url = str(url.with_query(None))
     provided = _HEADERS | dict(headers or {})
     if client is not None:
         pair = ":".join(map(quote_plus, client)).encode()
@@ -103,42 +103,42 @@ async def fetch_json(
             async for chunk in response.content.iter_any():
                 data += chunk
                 if len(data) > bytes_max:
-                    raise Refused(f"{where} responded with more than {bytes_max} bytes", http_status=502)
+                    raise Refused(f"{display_url} responded with more than {bytes_max} bytes", http_status=502)
             status = response.status
     except TimeoutError:
-        raise Refused(f"{where} did not respond within {timeout_s:g} s", http_status=502) from None
+        raise Refused(f"{display_url} did not respond within {timeout_s:g} s", http_status=502) from None
     except (aiohttp.ClientError, OSError, ValueError) as error:
-        raise Refused(f"cannot fetch {where}: {reason_of(error.__cause__ or error)}", http_status=502) from None
+        raise Refused(f"cannot fetch {display_url}: {reason_of(error.__cause__ or error)}", http_status=502) from None
     if status != 200:
-        raise BadStatus(where, status)
+        raise BadStatus(display_url, status)
     try:
         return msgspec.json.decode(bytes(data).removeprefix(codecs.BOM_UTF8), type=dict[str, Any])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        raise Refused(f"{where} did not respond with a JSON object", http_status=502) from None
+        raise Refused(f"{display_url} did not respond with a JSON object", http_status=502) from None
 
 
-class Allowance:
-    """Rate limiter for early refetches: a burst of `AGAIN_MAX`, then one per `AGAIN_S`."""
+class RefetchLimiter:
+    """Rate limiter for early refetches: a burst of `REFETCH_BURST`, then one per `REFETCH_INTERVAL_S`."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._counted_s = clock()
-        self._left = float(AGAIN_MAX)
+        self._refilled_at = clock()
+        self._tokens = float(REFETCH_BURST)
 
-    def take(self) -> bool:
+    def try_acquire(self) -> bool:
         """Return whether a fetch is allowed now, and count it if so."""
         now_s = self._clock()
-        self._left = min(self._left + (now_s - self._counted_s) / AGAIN_S, AGAIN_MAX)
-        self._counted_s = now_s
-        if self._left < 1:
+        self._tokens = min(self._tokens + (now_s - self._refilled_at) / REFETCH_INTERVAL_S, REFETCH_BURST)
+        self._refilled_at = now_s
+        if self._tokens < 1:
             return False
-        self._left -= 1
+        self._tokens -= 1
         return True
 
     async def wait(self) -> None:
         """Wait until a fetch is allowed, and count it."""
-        while not self.take():  # noqa: ASYNC110 - it refills over time
-            await asyncio.sleep((1 - self._left) * AGAIN_S)
+        while not self.try_acquire():  # noqa: ASYNC110 - it refills over time
+            await asyncio.sleep((1 - self._tokens) * REFETCH_INTERVAL_S)
 
 
 class Document:
@@ -149,16 +149,16 @@ class Document:
         self._lock = asyncio.Lock()
         self._cached: dict[str, Any] | None = None
         self._expires_s = clock()
-        self._again = Allowance(clock)
+        self._refetch_limit = RefetchLimiter(clock)
 
-    async def get(self, instead_of: dict[str, Any] | None = None) -> dict[str, Any]:
+    async def get(self, stale: dict[str, Any] | None = None) -> dict[str, Any]:
         """Return the document. Raises Refused.
 
-        ``instead_of``: a copy that did not work for the caller. If it is still the cached one, the document is
+        ``stale``: a copy that did not work for the caller. If it is still the cached one, the document is
         refetched, subject to the rate limit.
         """
         async with self._lock:
-            if self._cached is not None and not self._is_due(self._cached, instead_of):
+            if self._cached is not None and not self._is_due(self._cached, stale):
                 return self._cached
             try:
                 self._cached = await fetch_json(self.url, self._tls)
@@ -170,5 +170,5 @@ class Document:
                 log.warning("acl: cannot refresh an identity provider's document; using the cached copy: %s", error)
             return self._cached
 
-    def _is_due(self, held: dict[str, Any], instead_of: dict[str, Any] | None) -> bool:
-        return self._clock() >= self._expires_s or (held is instead_of and self._again.take())
+    def _is_due(self, cached: dict[str, Any], stale: dict[str, Any] | None) -> bool:
+        return self._clock() >= self._expires_s or (cached is stale and self._refetch_limit.try_acquire())

@@ -15,7 +15,7 @@ from yarl import URL
 
 from node.errors import Refused
 from node.login.fetch import BadStatus, Document, checked_url, fetch_json, tls_context_for
-from node.login.verify import BadToken, UnknownKey, key_id, keys_of, pem_key, verified
+from node.login.verify import BadToken, UnknownKey, key_id, keys_of, pem_key, verify_token
 from proxy.authz.jwks import BadKeySet, signing_keys
 from raftstate.model.auth_method import OIDC, AuthMethod
 
@@ -52,7 +52,7 @@ class Provider:
         config = self._config
         if self._pems:
             key_id(token)
-            return verified(token, self._pems, config, issuer=config.bound_issuer, now_s=time.time())
+            return verify_token(token, self._pems, config, issuer=config.bound_issuer, now_s=time.time())
         document = await self._key_set()
         existing = await document.get()
         try:
@@ -66,15 +66,15 @@ class Provider:
     async def _claims(self, token: str, key_set: dict[str, Any]) -> dict[str, Any]:
         config, kid = self._config, key_id(token)
         try:
-            chosen = [key.key for key in signing_keys(key_set) if not kid or key.id in ("", kid)]
+            candidates = [key.key for key in signing_keys(key_set) if not kid or key.id in ("", kid)]
         except BadKeySet:
             raise UnknownKey from None  # so that the set is fetched again
         if self._discovery is None:
-            return verified(token, chosen, config, issuer=config.bound_issuer, now_s=time.time())
-        found = await self._found()
-        return verified(
+            return verify_token(token, candidates, config, issuer=config.bound_issuer, now_s=time.time())
+        found = await self._discovery_document()
+        return verify_token(
             token,
-            chosen,
+            candidates,
             config,
             algorithms=[str(item) for item in found.get(_ALGORITHMS) or ()],
             issuer=str(found["issuer"]),
@@ -83,7 +83,7 @@ class Provider:
             now_s=time.time(),
         )
 
-    async def _found(self) -> dict[str, Any]:
+    async def _discovery_document(self) -> dict[str, Any]:
         """Return the provider's discovery document, whose issuer must match the configured URL."""
         assert self._discovery is not None
         found = await self._discovery.get()
@@ -96,7 +96,7 @@ class Provider:
         return found
 
     async def _endpoint(self, name: str) -> URL:
-        return checked_url(str((await self._found()).get(name) or ""), f"the provider's {name}")
+        return checked_url(str((await self._discovery_document()).get(name) or ""), f"the provider's {name}")
 
     async def _key_set(self) -> Document:
         if self._discovery is not None:
@@ -141,13 +141,13 @@ class Provider:
         form = {"grant_type": "authorization_code", "code": code, "redirect_uri": redirect_uri}
         if config.oidc_client_use_pkce is not False:
             form["code_verifier"] = verifier
-        response = await self._exchanged(form, secret)
+        response = await self._exchange_code(form, secret)
         claims = await self.claims(str(response.get("id_token") or ""))
         if claims.get("nonce") != nonce:
             raise BadToken("it was issued for another login (nonce mismatch)")
-        return claims | await self._more(str(response.get("access_token") or ""), claims)
+        return claims | await self._userinfo(str(response.get("access_token") or ""), claims)
 
-    async def _exchanged(self, form: dict[str, str], secret: str) -> dict[str, Any]:
+    async def _exchange_code(self, form: dict[str, str], secret: str) -> dict[str, Any]:
         """Exchange an authorization code for the provider's tokens. Raises Refused.
 
         The client secret is sent with HTTP Basic, or in the form if the provider accepts it only there. If the
@@ -155,7 +155,7 @@ class Provider:
         """
         endpoint, client = await self._endpoint("token_endpoint"), (self._config.oidc_client_id, secret)
         in_form = form | {"client_id": client[0], "client_secret": secret}
-        supported = (await self._found()).get(_CLIENT_AUTHENTICATION) or ()
+        supported = (await self._discovery_document()).get(_CLIENT_AUTHENTICATION) or ()
         if "client_secret_post" in supported and "client_secret_basic" not in supported:
             return await fetch_json(endpoint, self._tls, form=in_form)
         try:
@@ -165,10 +165,10 @@ class Provider:
                 raise
             return await fetch_json(endpoint, self._tls, form=in_form)
 
-    async def _more(self, access_token: str, claims: dict[str, Any]) -> dict[str, Any]:
+    async def _userinfo(self, access_token: str, claims: dict[str, Any]) -> dict[str, Any]:
         """Return the extra claims from the provider's userinfo endpoint. If that fails, the token's own claims are
         used."""
-        if not access_token or not (await self._found()).get("userinfo_endpoint"):
+        if not access_token or not (await self._discovery_document()).get("userinfo_endpoint"):
             return {}
         try:
             found = await fetch_json(

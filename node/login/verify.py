@@ -20,7 +20,7 @@ from raftstate.model.durations import stored_duration_s
 
 SIGNING_ALGORITHMS = ("RS256", "RS384", "RS512", "ES256", "ES384", "ES512", "PS256", "PS384", "PS512")
 """The algorithms allowed in ``JWTSupportedAlgs``: asymmetric signatures only, never a shared secret."""
-_ANY = (*SIGNING_ALGORITHMS, "EdDSA")
+_ALL_ALGORITHMS = (*SIGNING_ALGORITHMS, "EdDSA")
 TOKEN_CHARS_MAX = 16 * 1024
 DEFAULT_LEEWAY_S = 150.0
 """The assumed lifetime of a token that has no expiry (``exp``) or no start time (``nbf``, ``iat``)."""
@@ -70,7 +70,7 @@ def key_id(token: str) -> str:
         raise BadToken(f"it is not a JSON Web Token: {error}") from None
 
 
-def verified(
+def verify_token(
     token: str,
     keys: Iterable[Any],
     config: MethodConfig,
@@ -87,7 +87,11 @@ def verified(
     ``strict``: without ``BoundAudiences`` a token that has an audience is rejected.
     """
     skew_s = _leeway_s(config.clock_skew_leeway, DEFAULT_SKEW_S)
-    allowed = config.jwt_supported_algs or [algorithm for algorithm in algorithms if algorithm in _ANY] or _ANY
+    allowed = (
+        config.jwt_supported_algs
+        or [algorithm for algorithm in algorithms if algorithm in _ALL_ALGORITHMS]
+        or _ALL_ALGORITHMS
+    )
     bound = config.bound_audiences
     failure: jwt.PyJWTError | None = None
     for key in keys:
@@ -120,14 +124,14 @@ def _check_audience(claims: dict[str, Any], client_id: str) -> None:
 
 def _check_time(claims: dict[str, Any], config: MethodConfig, skew_s: float, now_s: float) -> None:
     """Limit the lifetime of a token without a start or an expiry; PyJWT has checked the times that it does have."""
-    begin, end = claims.get("nbf") or claims.get("iat") or 0, claims.get("exp") or 0
-    if not begin and not end:
+    start, end = claims.get("nbf") or claims.get("iat") or 0, claims.get("exp") or 0
+    if not start and not end:
         raise BadToken("it has no iat, nbf or exp claim")
     if not end:
         latest = max(float(claims.get("nbf") or 0), float(claims.get("iat") or 0))
         if now_s - skew_s > latest + _leeway_s(config.expiration_leeway, DEFAULT_LEEWAY_S):
             raise BadToken("it has no exp claim, and was issued too long ago (ExpirationLeeway)")
-    elif not begin and now_s + skew_s < float(end) - _leeway_s(config.not_before_leeway, DEFAULT_LEEWAY_S):
+    elif not start and now_s + skew_s < float(end) - _leeway_s(config.not_before_leeway, DEFAULT_LEEWAY_S):
         raise BadToken("it has no iat or nbf claim, and expires too far in the future (NotBeforeLeeway)")
 
 

@@ -19,8 +19,8 @@ from raftstate.model.plan import Plan
 async def entries_of(backend: Reads, mode: ReadMode = "default") -> Entries:
     """Return all configuration entries that the backend can read."""
     rows: list[dict[str, Any]] = (await backend.query("config.list", {"kind": ""}, mode=mode)).value
-    kinds = ("Kind", "Name", "CreateIndex", "ModifyIndex")
-    return {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in kinds} for row in rows}
+    metadata_keys = ("Kind", "Name", "CreateIndex", "ModifyIndex")
+    return {(row["Kind"], row["Name"]): {key: row[key] for key in row if key not in metadata_keys} for row in rows}
 
 
 async def gateways_to(backend: Reads, datacenter: str, service: str, entries: Entries) -> list[str]:

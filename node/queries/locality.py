@@ -25,9 +25,11 @@ class Location(NamedTuple):
 
 def location_of(node: str, meta: Mapping[str, str], locality: Mapping[str, str] | None = None) -> Location:
     """Return the location of a node, or of a service on it that has its own locality."""
-    own = locality or {}
-    zone = own.get("Zone") or own.get("zone") or meta.get("zone", "")
-    return Location(node, zone, own.get("Region") or own.get("region") or meta.get("region", ""))
+    service_locality = locality or {}
+    zone = service_locality.get("Zone") or service_locality.get("zone") or meta.get("zone", "")
+    return Location(
+        node, zone, service_locality.get("Region") or service_locality.get("region") or meta.get("region", "")
+    )
 
 
 def location_of_node(node: Node) -> Location:
@@ -40,11 +42,11 @@ def location_of_instance(row: InstanceHealth) -> Location:
     return location_of(row.node.node, row.node.meta, row.service.locality)
 
 
-def distance(here: Location, other: Location) -> int:
+def distance(origin: Location, other: Location) -> int:
     """Return one of :data:`SAME_NODE`, :data:`SAME_ZONE`, :data:`SAME_REGION`, :data:`ELSEWHERE`."""
-    if here.node == other.node:
+    if origin.node == other.node:
         return SAME_NODE
-    regions_differ = here.region and other.region and here.region != other.region
-    if here.zone and here.zone == other.zone and not regions_differ:  # zone names may repeat across regions
+    regions_differ = origin.region and other.region and origin.region != other.region
+    if origin.zone and origin.zone == other.zone and not regions_differ:  # zone names may repeat across regions
         return SAME_ZONE
-    return SAME_REGION if here.region and here.region == other.region else ELSEWHERE
+    return SAME_REGION if origin.region and origin.region == other.region else ELSEWHERE

@@ -23,7 +23,7 @@ NOWHERE = Location("")
 NOT_FOUND = "Query not found"
 
 
-async def resolved(backend: Reads, name: str, mode: ReadMode) -> PreparedQuery:
+async def resolve_query(backend: Reads, name: str, mode: ReadMode) -> PreparedQuery:
     """Return the rendered query that matches an ID or name. Raises Refused."""
     found = await backend.query("prepared_query.resolve", {"name": name}, mode=mode)
     if found.raw is None:
@@ -55,8 +55,8 @@ def matches_query(row: InstanceHealth, query: ServiceQuery) -> bool:
     return (
         status != CRITICAL
         and (status == PASSING or not query.only_passing)
-        and _has(row.node.meta, query.node_meta)
-        and _has(row.service.meta, query.service_meta)
+        and _has_meta(row.node.meta, query.node_meta)
+        and _has_meta(row.service.meta, query.service_meta)
         and all((tag[1:] not in tags) if tag[:1] == "!" else tag in tags for tag in map(str.lower, query.tags))
     )
 
@@ -68,12 +68,12 @@ def without_ignored_checks(row: InstanceHealth, query: ServiceQuery) -> Instance
     return replace(row, checks=tuple(check for check in row.checks if check.check_id not in query.ignore_check_ids))
 
 
-def _has(meta: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
-    return all(meta.get(key) == value for key, value in wanted.items())
+def _has_meta(meta: Mapping[str, str], required: Mapping[str, str]) -> bool:
+    return all(meta.get(key) == value for key, value in required.items())
 
 
 async def backend_for(
-    whole: Reads, access: AccessControl, query: PreparedQuery, requester: Bearer
+    unfiltered: Reads, access: AccessControl, query: PreparedQuery, requester: Bearer
 ) -> tuple[Reads, Reader]:
     """Return a backend that reads with the query's own token, or else the caller's. Raises Refused (403)."""
 
@@ -81,23 +81,23 @@ async def backend_for(
         return await access.tokens.resolve_hash(query.token_hash) if query.token_hash else requester
 
     reader = Reader(await resolve(), resolve)
-    return FilteredBackend(whole, reader), reader
+    return FilteredBackend(unfiltered, reader), reader
 
 
-async def location_near(backend: Reads, near: str, own: Node, address: str) -> Location | None:
+async def location_near(backend: Reads, near: str, local: Node, address: str) -> Location | None:
     """Return the location that ``Near`` refers to, or None. ``address``: the client's address."""
     if near == ADDRESS:
         nodes = (await backend.query("catalog.nodes", mode="stale")).decode(list[Node])
         return next((location_of_node(node) for node in nodes if node.address == address), None)
-    if near in (AGENT, own.node):
-        return location_of_node(own)
+    if near in (AGENT, local.node):
+        return location_of_node(local)
     if not near:
         return None
     found = await backend.query("catalog.node", {"node": near}, mode="stale")
     return None if found.raw is None else location_of_node(found.decode(CatalogNode).node)
 
 
-def in_order(rows: list[InstanceHealth], here: Location | None) -> list[InstanceHealth]:
+def shuffled_by_distance(rows: list[InstanceHealth], origin: Location | None) -> list[InstanceHealth]:
     """Return the instances in random order, the nearest first."""
     rows = random.sample(rows, len(rows))
-    return rows if here is None else sorted(rows, key=lambda row: distance(here, location_of_instance(row)))
+    return rows if origin is None else sorted(rows, key=lambda row: distance(origin, location_of_instance(row)))

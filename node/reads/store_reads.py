@@ -38,7 +38,7 @@ class StoreReads:
         self._machine, self._watches = machine, watches
         self.hub = ViewHub(self, watches.listen, applied_index or (lambda: machine.store.index))
 
-    def ask(self, name: str, params: Mapping[str, Any]) -> Answer:
+    def query(self, name: str, params: Mapping[str, Any]) -> Answer:
         """Run a query for a client. Raises BadRequest."""
         if name.startswith("internal.") and name not in PUBLIC_INTERNAL:
             raise BadRequest(f"query {name!r} is internal to the servers")
@@ -63,10 +63,10 @@ class StoreReads:
 
     async def park(self, name: str, params: Mapping[str, Any], min_index: int, timeout_s: float) -> None:
         """Return once the query's index exceeds `min_index` on this node, or on timeout."""
-        answer = self.ask(name, params)
-        if answer.index <= min_index:
+        result = self.query(name, params)
+        if result.index <= min_index:
             await self._watches.wait(
-                answer.watch, lambda: self.ask(name, params).index, min_index, min(timeout_s, WAIT_S_MAX)
+                result.watch, lambda: self.query(name, params).index, min_index, min(timeout_s, WAIT_S_MAX)
             )
 
     def subscribe(

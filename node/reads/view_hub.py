@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from node.backend import ViewEvent
 from node.errors import Unreachable
-from node.reads.views import Rows, canonical, difference, put_changed, rows_of
+from node.reads.views import Rows, apply_changes, canonical, difference, rows_of
 from node.rpc.server import Feed
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ SUBSCRIBERS_PER_BATCH = 16
 class Source(Protocol):
     """Runs queries."""
 
-    def ask(self, name: str, params: Mapping[str, Any]) -> Answer:
+    def query(self, name: str, params: Mapping[str, Any]) -> Answer:
         """Run a query."""
 
     def mark(self) -> Any:
@@ -60,45 +60,45 @@ Listen = Callable[[Iterable["WatchKey"], Callable[[], None]], Stop]
 """(keys, callback) -> an unsubscribe function. The callback is called whenever one of the keys changes."""
 
 
-class _FedSubscriber:
+class _RpcSubscriber:
     """A subscriber over RPC. It has no backlog: when it is served, it gets all changes since `step`."""
 
-    __slots__ = ("_feed", "behind", "step", "view")
+    __slots__ = ("_feed", "is_blocked", "step", "view")
 
     def __init__(self, view: _View, feed: Feed) -> None:
         self.view, self._feed = view, feed
         self.step = 0
-        self.behind = False
+        self.is_blocked = False
         """Whether its peer has stopped reading. It is served as soon as the peer resumes."""
         feed.on_writable = self._writable
 
     def _writable(self) -> None:
-        if self.behind:
-            self.behind = False
+        if self.is_blocked:
+            self.is_blocked = False
             self.serve()
 
-    def begin(self, index: int) -> None:
+    def start(self, index: int) -> None:
         self._send(self.view.since(index) if index else None)
 
     def serve(self) -> None:
         """Send the changes that the peer has not received, if it is reading."""
-        if self.step == self.view.step or self.behind:
+        if self.step == self.view.step or self.is_blocked:
             return
         if self._feed.writable:
             self._send(self.view.after(self.step))
         else:
-            self.behind = True
+            self.is_blocked = True
 
     def _send(self, events: Iterable[ViewEvent] | None) -> None:
         self.step = self.view.step
-        for event in (self.view.whole(),) if events is None else events:
+        for event in (self.view.snapshot(),) if events is None else events:
             self._feed.send(event.packed)
 
     def fail(self, error: BaseException) -> None:
-        self._feed.fail(_failed(error))
+        self._feed.fail(_query_error(error))
 
 
-def _failed(error: BaseException) -> Unreachable:
+def _query_error(error: BaseException) -> Unreachable:
     return Unreachable(f"this server failed to run the query ({error!r}): see its log")
 
 
@@ -108,54 +108,54 @@ class _View:
     def __init__(self, key: str, name: str, params: Mapping[str, Any], source: Source) -> None:
         self.key, self.name, self.params = key, name, params
         self._source, self._mark = source, source.mark()
-        answer = source.ask(name, params)
-        self.watch = answer.watch
-        self.rows: Rows = rows_of(name, answer.value)
-        self.index = answer.index
+        result = source.query(name, params)
+        self.watch = result.watch
+        self.rows: Rows = rows_of(name, result.value)
+        self.index = result.index
         self.step = 1
         """Counts the changes seen here. Unlike the index, it never decreases, even after a restore."""
         self.history: deque[ViewEvent] = deque(maxlen=HISTORY_EVENTS)
-        self.known_from = self.index
+        self.history_start = self.index
         """The deltas in `history` cover the range from this index to `index`."""
         self.readers = 0
         """Subscribers in this process."""
-        self.fed: set[_FedSubscriber] = set()
+        self.rpc_subscribers: set[_RpcSubscriber] = set()
         self.stop_listening: Stop = _noop
-        self.touched = False
+        self.is_dirty = False
         """Whether a refresh is scheduled."""
-        self.owed = 0
+        self.unserved = 0
         """The number of RPC subscribers waiting to be served."""
         self.next_refresh_at = 0.0
-        self._whole: ViewEvent | None = None
-        self._news = asyncio.Event()
+        self._snapshot: ViewEvent | None = None
+        self._changed_event = asyncio.Event()
         self._failure: BaseException | None = None
 
     async def changed(self) -> None:
         """Wait for a change. Raises Unreachable once the query has failed."""
         if self._failure is None:
-            await self._news.wait()
+            await self._changed_event.wait()
         if self._failure is not None:
-            raise _failed(self._failure)
+            raise _query_error(self._failure)
 
     def notify(self, failure: BaseException | None = None) -> None:
         """Wake the readers."""
         self._failure = failure
-        self._news.set()
-        self._news.clear()
+        self._changed_event.set()
+        self._changed_event.clear()
 
-    def end(self) -> None:
+    def close(self) -> None:
         """Stop listening, and drop the callback, which refers to this view."""
         stop, self.stop_listening = self.stop_listening, _noop
         stop()
 
-    def whole(self) -> ViewEvent:
-        if self._whole is None:
-            self._whole = ViewEvent(self.index, True, self.rows)
-        return self._whole
+    def snapshot(self) -> ViewEvent:
+        if self._snapshot is None:
+            self._snapshot = ViewEvent(self.index, True, self.rows)
+        return self._snapshot
 
     def since(self, index: int) -> Iterable[ViewEvent] | None:
         """Return the deltas after an index, or None when they are not all known."""
-        if not self.known_from <= index <= self.index:
+        if not self.history_start <= index <= self.index:
             return None
         return [event for event in self.history if event.index > index]
 
@@ -169,24 +169,24 @@ class _View:
         since, self._mark, before = self._mark, self._source.mark(), self.index
         changed = self._source.changed(self.name, self.params, since)
         if changed is not None and changed.watch == self.watch:
-            if self._whole is not None:
-                self.rows = dict(self.rows)  # copy, so that the rows in `_whole` are not modified
-            upserts, deletes = put_changed(self.rows, changed.rows)
+            if self._snapshot is not None:
+                self.rows = dict(self.rows)  # copy, so that the rows in `_snapshot` are not modified
+            upserts, deletes = apply_changes(self.rows, changed.rows)
             self.index = changed.index
         else:
-            answer = self._source.ask(self.name, self.params)
-            after = rows_of(self.name, answer.value)
+            result = self._source.query(self.name, self.params)
+            after = rows_of(self.name, result.value)
             upserts, deletes = difference(self.rows, after)
-            self.rows, self.index, self.watch = after, answer.index, answer.watch
-        self._whole = None
+            self.rows, self.index, self.watch = after, result.index, result.watch
+        self._snapshot = None
         if self.index < before:
             # A restore moved the index back, so earlier deltas belong to the previous state.
             self.history.clear()
-            self.known_from = before + 1
-            event = self.whole()
+            self.history_start = before + 1
+            event = self.snapshot()
         elif upserts or deletes:
             if len(self.history) == HISTORY_EVENTS:
-                self.known_from = self.history[0].index
+                self.history_start = self.history[0].index
             event = ViewEvent(self.index, False, upserts, deletes)
             self.history.append(event)
         else:
@@ -207,7 +207,7 @@ class ViewHub:
         self._source, self._listen, self._applied_index = source, listen, applied_index
         self._views: dict[str, _View] = {}
         self._stale: deque[_View] = deque()
-        self._owed: deque[_FedSubscriber] = deque()
+        self._unserved: deque[_RpcSubscriber] = deque()
         self._slice_scheduled = False
         self._closed = False
 
@@ -226,7 +226,7 @@ class ViewHub:
             events = view.since(from_index) if from_index else None
             while True:
                 step = view.step
-                for event in (view.whole(),) if events is None else events:
+                for event in (view.snapshot(),) if events is None else events:
                     yield event
                 while view.step == step:
                     await view.changed()
@@ -240,20 +240,20 @@ class ViewHub:
         if from_index > self._applied_index():
             return False
         view = self._open(name, params)
-        subscriber = _FedSubscriber(view, feed)
-        view.fed.add(subscriber)
-        feed.on_close = lambda: self._leave(subscriber)
-        subscriber.begin(from_index)
+        subscriber = _RpcSubscriber(view, feed)
+        view.rpc_subscribers.add(subscriber)
+        feed.on_close = lambda: self._unsubscribe(subscriber)
+        subscriber.start(from_index)
         return True
 
-    def _leave(self, subscriber: _FedSubscriber) -> None:
-        subscriber.view.fed.discard(subscriber)
+    def _unsubscribe(self, subscriber: _RpcSubscriber) -> None:
+        subscriber.view.rpc_subscribers.discard(subscriber)
         self._drop_if_idle(subscriber.view)
 
     def _drop_if_idle(self, view: _View) -> None:
-        if not view.readers and not view.fed and self._views.get(view.key) is view:
+        if not view.readers and not view.rpc_subscribers and self._views.get(view.key) is view:
             del self._views[view.key]
-            view.end()
+            view.close()
 
     def _open(self, name: str, params: Mapping[str, Any]) -> _View:
         key = canonical(name, params)
@@ -265,7 +265,7 @@ class ViewHub:
 
     def _listen_for(self, view: _View) -> None:
         view.stop_listening()
-        view.stop_listening = self._listen(view.watch, lambda: self._touched(view))
+        view.stop_listening = self._listen(view.watch, lambda: self._mark_dirty(view))
 
     @staticmethod
     async def _catch_up(view: _View, index: int) -> None:
@@ -279,51 +279,51 @@ class ViewHub:
 
     # -- processing of changes -------------------------------------------------------------------------------------
 
-    def _touched(self, view: _View) -> None:
+    def _mark_dirty(self, view: _View) -> None:
         """Schedule a refresh. Called while a command is being applied, so it does nothing else."""
-        if not view.touched:
-            view.touched = True
-            self._plan(view)
+        if not view.is_dirty:
+            view.is_dirty = True
+            self._schedule_refresh(view)
 
-    def _plan(self, view: _View) -> None:
+    def _schedule_refresh(self, view: _View) -> None:
         """Schedule the refresh of a changed view, after the subscribers that are still waiting to be served.
 
         A view that keeps changing pauses after each refresh for twice its duration, and coalesces the changes.
         """
-        if view.owed:
+        if view.unserved:
             return  # rescheduled when the last of them has been served
         loop = asyncio.get_running_loop()
         if view.next_refresh_at > loop.time():
-            loop.call_at(view.next_refresh_at, self._due, view)
+            loop.call_at(view.next_refresh_at, self._enqueue, view)
         else:
-            self._due(view)
+            self._enqueue(view)
 
-    def _due(self, view: _View) -> None:
+    def _enqueue(self, view: _View) -> None:
         self._stale.append(view)
         self._schedule_slice()
 
     def _schedule_slice(self) -> None:
-        if not self._slice_scheduled and not self._closed and (self._stale or self._owed):
+        if not self._slice_scheduled and not self._closed and (self._stale or self._unserved):
             self._slice_scheduled = True
-            asyncio.get_running_loop().call_soon(self._turn)
+            asyncio.get_running_loop().call_soon(self._run_slice)
 
-    def _turn(self) -> None:
+    def _run_slice(self) -> None:
         self._slice_scheduled = False
-        ends = time.perf_counter() + SLICE_S
-        while self._stale or self._owed:
+        deadline = time.perf_counter() + SLICE_S
+        while self._stale or self._unserved:
             if self._stale:
                 self._refresh(self._stale.popleft())
-            for _ in range(min(SUBSCRIBERS_PER_BATCH, len(self._owed))):
-                self._serve(self._owed.popleft())
-            if time.perf_counter() >= ends:
+            for _ in range(min(SUBSCRIBERS_PER_BATCH, len(self._unserved))):
+                self._serve(self._unserved.popleft())
+            if time.perf_counter() >= deadline:
                 break
         self._schedule_slice()
 
     def _refresh(self, view: _View) -> None:
         if self._views.get(view.key) is not view:
             return
-        view.touched = False
-        began = time.perf_counter()
+        view.is_dirty = False
+        started_at = time.perf_counter()
         watch = view.watch
         try:
             changed = view.refresh()
@@ -335,34 +335,34 @@ class ViewHub:
         if view.watch != watch:
             self._listen_for(view)
         if changed:
-            self._owed.extend(view.fed)
-            view.owed = len(view.fed)
-        took_s = time.perf_counter() - began
-        pause_s = min(REFRESH_PAUSE_MAX_S, 2 * took_s)
+            self._unserved.extend(view.rpc_subscribers)
+            view.unserved = len(view.rpc_subscribers)
+        elapsed_s = time.perf_counter() - started_at
+        pause_s = min(REFRESH_PAUSE_MAX_S, 2 * elapsed_s)
         if view.name in THROTTLED_VIEWS:
-            pause_s = min(THROTTLED_PAUSE_MAX_S, THROTTLED_PAUSE_FACTOR * took_s)
+            pause_s = min(THROTTLED_PAUSE_MAX_S, THROTTLED_PAUSE_FACTOR * elapsed_s)
         view.next_refresh_at = asyncio.get_running_loop().time() + pause_s
 
-    def _serve(self, subscriber: _FedSubscriber) -> None:
+    def _serve(self, subscriber: _RpcSubscriber) -> None:
         view = subscriber.view
-        if subscriber in view.fed:
+        if subscriber in view.rpc_subscribers:
             subscriber.serve()
-        view.owed -= 1
-        if not view.owed and view.touched:
-            self._plan(view)
+        view.unserved -= 1
+        if not view.unserved and view.is_dirty:
+            self._schedule_refresh(view)
 
     def _fail(self, view: _View, error: BaseException) -> None:
         del self._views[view.key]
-        view.end()
+        view.close()
         view.notify(error)
-        for fed in tuple(view.fed):
-            fed.fail(error)
+        for rpc_subscribers in tuple(view.rpc_subscribers):
+            rpc_subscribers.fail(error)
 
     async def close(self) -> None:
         """End all views. Tasks that wait for an event have to be cancelled by their owners."""
         self._closed = True
         for view in self._views.values():
-            view.end()
+            view.close()
         self._views.clear()
         self._stale.clear()
-        self._owed.clear()
+        self._unserved.clear()

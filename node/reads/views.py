@@ -106,7 +106,7 @@ def plan_rows(plan: Plan) -> Rows:
     return rows
 
 
-def put_changed(rows: Rows, changed: Mapping[tuple[str, str], Any]) -> tuple[Rows, tuple[str, ...]]:
+def apply_changes(rows: Rows, changed: Mapping[tuple[str, str], Any]) -> tuple[Rows, tuple[str, ...]]:
     """Apply instance updates (None if removed) to a view's rows; return the delta, as `difference` does."""
     upserts: Rows = {}
     deletes = []
@@ -142,11 +142,11 @@ def merge(rows: Rows, event: ViewEvent) -> Rows:
     return merged
 
 
-def as_delta(held: Rows, event: ViewEvent) -> ViewEvent | None:
-    """Convert a reset to a delta against `held`; None if nothing changes. A delta is returned unchanged."""
+def as_delta(rows: Rows, event: ViewEvent) -> ViewEvent | None:
+    """Convert a reset to a delta against `rows`; None if nothing changes. A delta is returned unchanged."""
     if not event.reset:
         return event
-    upserts, deletes = difference(held, dict(event.upserts))
+    upserts, deletes = difference(rows, dict(event.upserts))
     if not upserts and not deletes:
         return None
     return ViewEvent(event.index, False, upserts, deletes)
@@ -155,13 +155,13 @@ def as_delta(held: Rows, event: ViewEvent) -> ViewEvent | None:
 def canonical(name: str, params: Mapping[str, Any] | None) -> str:
     """Return the key of a shared view: the same string for equal queries, regardless of parameter order."""
 
-    def plain(value: Any) -> Any:
+    def normalize(value: Any) -> Any:
         if isinstance(value, Mapping):
-            return {str(key): plain(value[key]) for key in sorted(value, key=str)}
+            return {str(key): normalize(value[key]) for key in sorted(value, key=str)}
         if isinstance(value, (set, frozenset)):
             return sorted(str(item) for item in value)
         if isinstance(value, Iterable) and not isinstance(value, (str, bytes)):
-            return [plain(item) for item in value]
+            return [normalize(item) for item in value]
         return value
 
-    return name + SEPARATOR + msgspec.json.encode(plain(params or {})).decode()
+    return name + SEPARATOR + msgspec.json.encode(normalize(params or {})).decode()

@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Generic, TypeVar
 
-AT_ONCE_MAX = 32
+CONCURRENT_MAX = 32
 """Maximum concurrent agent handshakes. If all of them run in the same loop iteration, it takes about 30 ms, which
 Raft tolerates."""
-COUNTED_S = 1.0
+STALLED_AFTER_S = 1.0
 """A handshake that takes longer is waiting for its client; it no longer counts as in progress."""
 PEERS_WAITING_MAX = 64
 WAIT_S_MAX = 1.0
@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 
 @dataclass(eq=False, slots=True)
-class Started:
+class Ticket:
     """A handshake that was started at `at`."""
 
     at: float
@@ -50,7 +50,7 @@ class HandshakeQueue(Generic[T]):
     def __init__(self, *, waiting_max: int) -> None:
         self._waiting_max = waiting_max
         self._queues: dict[Lane, deque[tuple[T, float]]] = {Lane.PEER: deque(), Lane.AGENT: deque()}
-        self._started: deque[Started] = deque()
+        self._started: deque[Ticket] = deque()
         """In the order in which they were started."""
         self._in_progress = 0
 
@@ -76,20 +76,20 @@ class HandshakeQueue(Generic[T]):
         queue.append((item, now))
         return ""
 
-    def next(self, now: float) -> tuple[T, Started] | None:
+    def next(self, now: float) -> tuple[T, Ticket] | None:
         """Return the next connection and a ticket for `ended`; None if none is waiting or at the limit."""
-        while self._started and (not self._started[0].counted or now - self._started[0].at >= COUNTED_S):
+        while self._started and (not self._started[0].counted or now - self._started[0].at >= STALLED_AFTER_S):
             self._release(self._started.popleft())
         for lane, queue in self._queues.items():
             # Servers are few, and must not wait for slow clients.
-            if queue and (lane is Lane.PEER or self._in_progress < AT_ONCE_MAX):
-                ticket = Started(now)
+            if queue and (lane is Lane.PEER or self._in_progress < CONCURRENT_MAX):
+                ticket = Ticket(now)
                 self._started.append(ticket)
                 self._in_progress += 1
                 return queue.popleft()[0], ticket
         return None
 
-    def ended(self, ticket: Started) -> None:
+    def ended(self, ticket: Ticket) -> None:
         """Record that a handshake has succeeded or failed."""
         self._release(ticket)
 
@@ -100,7 +100,7 @@ class HandshakeQueue(Generic[T]):
             queue.clear()
         return waiting
 
-    def _release(self, ticket: Started) -> None:
+    def _release(self, ticket: Ticket) -> None:
         if ticket.counted:
             ticket.counted = False
             self._in_progress -= 1

@@ -33,7 +33,7 @@ BUSY_ALERT = "TLSV1_ALERT_INTERNAL_ERROR"
 """OpenSSL's name for `proxy.net.hello.ALERT_BUSY`."""
 OTHER_CLUSTER_ALERT = "TLSV1_UNRECOGNIZED_NAME"
 """OpenSSL's name for `proxy.net.hello.ALERT_OTHER_CLUSTER`."""
-UPLOAD_PIECE_BYTES = 256 * 1024
+UPLOAD_CHUNK_BYTES = 256 * 1024
 
 OnResponse = Callable[[bytes | NodeError], None]
 """Called with a call's response or error."""
@@ -59,13 +59,13 @@ class ClientConnection(FrameConnection):
     ) -> None:
         super().__init__(peer, bytes_max=RESPONSE_BYTES_MAX, blocked=blocked)
         self._on_end = on_end
-        self._next = 0
+        self._last_call_id = 0
         self._waiting: dict[int, asyncio.Future[bytes]] = {}
         self._callbacks: dict[int, tuple[OnResponse, asyncio.TimerHandle]] = {}
         self._streams: dict[int, _Stream] = {}
         self._draining = False
 
-    def leave(self) -> None:
+    def drain(self) -> None:
         """Stop accepting calls, and close the connection once those in flight have finished.
 
         Streams that can be resumed on another connection end immediately, with Unreachable.
@@ -85,42 +85,42 @@ class ClientConnection(FrameConnection):
 
         After Unreachable and TimedOut it is unknown whether the server acted on the request.
         """
-        number = self._open(method, body)
+        call_id = self._open(method, body)
         loop = asyncio.get_running_loop()
-        waiting: asyncio.Future[bytes] = loop.create_future()
-        self._waiting[number] = waiting
+        future: asyncio.Future[bytes] = loop.create_future()
+        self._waiting[call_id] = future
         # A timer on the future: `asyncio.timeout` would take a third of a short call's time.
-        timer = loop.call_later(timeout_s, _expire, waiting)
+        timer = loop.call_later(timeout_s, _expire, future)
         try:
-            self.send(Request(number, method, _millis(timeout_s), body))
-            return await waiting
+            self.send(Request(call_id, method, _millis(timeout_s), body))
+            return await future
         except TimeoutError:
-            self.send(Cancel(number))
+            self.send(Cancel(call_id))
             raise TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s") from None
         except asyncio.CancelledError:
-            self.send(Cancel(number))
+            self.send(Cancel(call_id))
             raise
         finally:
             timer.cancel()
-            self._waiting.pop(number, None)
+            self._waiting.pop(call_id, None)
             self._close_if_drained()
 
-    def begin(self, method: str, body: bytes, timeout_s: float, on_response: OnResponse) -> None:
+    def start_call(self, method: str, body: bytes, timeout_s: float, on_response: OnResponse) -> None:
         """Start a call without waiting: ``on_response`` is called once, later, with the result or error of `call`.
 
         ``on_response`` must not raise. Raises Unreachable or BadRequest if nothing was sent.
         """
-        number = self._open(method, body)
-        timer = self._loop.call_later(timeout_s, self._time_out, number, method, timeout_s)
-        self._callbacks[number] = on_response, timer
-        self.send(Request(number, method, _millis(timeout_s), body))
+        call_id = self._open(method, body)
+        timer = self._loop.call_later(timeout_s, self._time_out, call_id, method, timeout_s)
+        self._callbacks[call_id] = on_response, timer
+        self.send(Request(call_id, method, _millis(timeout_s), body))
 
-    def _time_out(self, number: int, method: str, timeout_s: float) -> None:
-        self.send(Cancel(number))
-        self._call_back(number, TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s"))
+    def _time_out(self, call_id: int, method: str, timeout_s: float) -> None:
+        self.send(Cancel(call_id))
+        self._call_back(call_id, TimedOut(f"{self.peer.node} did not respond to {method} within {timeout_s:g} s"))
 
-    def _call_back(self, number: int, outcome: bytes | NodeError) -> None:
-        on_response, timer = self._callbacks.pop(number)
+    def _call_back(self, call_id: int, outcome: bytes | NodeError) -> None:
+        on_response, timer = self._callbacks.pop(call_id)
         timer.cancel()
         on_response(outcome)
         self._close_if_drained()
@@ -130,11 +130,11 @@ class ClientConnection(FrameConnection):
 
         ``resumable``: the reader resumes it on another connection if this one ends.
         """
-        number = self._open(method, body)
-        stream = self._streams[number] = _Stream(resumable=resumable)
+        call_id = self._open(method, body)
+        stream = self._streams[call_id] = _Stream(resumable=resumable)
         ended = False
         try:
-            self.send(Request(number, method, 0, body))
+            self.send(Request(call_id, method, 0, body))
             while True:
                 item = await stream.items.get()
                 if not isinstance(item, bytes):
@@ -144,35 +144,35 @@ class ClientConnection(FrameConnection):
                     raise item
                 yield item
         finally:
-            self._streams.pop(number, None)
+            self._streams.pop(call_id, None)
             if not ended:
-                self.send(Cancel(number))
+                self.send(Cancel(call_id))
             self._close_if_drained()
 
-    async def upload(self, method: str, body: bytes, pieces: AsyncIterator[bytes], timeout_s: float) -> bytes:
+    async def upload(self, method: str, body: bytes, chunks: AsyncIterator[bytes], timeout_s: float) -> bytes:
         """Make a call whose body is sent in chunks; return the response. Raises the same errors as `call`."""
-        number = self._open(method, body)
-        waiting: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-        self._waiting[number] = waiting
+        call_id = self._open(method, body)
+        future: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self._waiting[call_id] = future
         try:
             async with asyncio.timeout(timeout_s):
-                self.send(Request(number, method, _millis(timeout_s), body, True))
-                async for piece in pieces:
-                    for start in range(0, len(piece), UPLOAD_PIECE_BYTES):
+                self.send(Request(call_id, method, _millis(timeout_s), body, True))
+                async for chunk in chunks:
+                    for start in range(0, len(chunk), UPLOAD_CHUNK_BYTES):
                         await self.writable()
-                        if waiting.done():
-                            return await waiting
-                        self.send(Item(number, piece[start : start + UPLOAD_PIECE_BYTES]))
-                self.send(End(number))
-                return await waiting
+                        if future.done():
+                            return await future
+                        self.send(Item(call_id, chunk[start : start + UPLOAD_CHUNK_BYTES]))
+                self.send(End(call_id))
+                return await future
         except TimeoutError:
-            self.send(Cancel(number))
+            self.send(Cancel(call_id))
             raise TimedOut(f"{self.peer.node} did not finish {method} within {timeout_s:g} s") from None
         except BaseException:
-            self.send(Cancel(number))
+            self.send(Cancel(call_id))
             raise
         finally:
-            self._waiting.pop(number, None)
+            self._waiting.pop(call_id, None)
             self._close_if_drained()
 
     def _open(self, method: str, body: bytes) -> int:
@@ -180,39 +180,39 @@ class ClientConnection(FrameConnection):
             raise Unreachable(f"the connection to {self.peer.node} is closed")
         if len(body) > REQUEST_BYTES_MAX - 1024:
             raise BadRequest(f"the request ({method}) is too large at {len(body)} bytes: split it")
-        self._next += 1
-        return self._next
+        self._last_call_id += 1
+        return self._last_call_id
 
     def frame_received(self, frame: Frame) -> None:
         """Pass a response to its caller. Responses to cancelled calls are ignored."""
         if isinstance(frame, Response):
-            self._settle(frame.call, frame.body, None)
+            self._complete(frame.call, frame.body, None)
         elif isinstance(frame, Failure):
-            self._settle(frame.call, b"", from_wire(frame.code, frame.text, frame.reason, frame.http_status))
+            self._complete(frame.call, b"", from_wire(frame.code, frame.text, frame.reason, frame.http_status))
         elif isinstance(frame, Item):
-            self._item(frame)
+            self._on_item(frame)
         elif isinstance(frame, End):
             if (stream := self._streams.get(frame.call)) is not None:
                 stream.items.put_nowait(None)
         else:
             raise BadFrame(f"a server may not send {type(frame).__name__}")
 
-    def _settle(self, number: int, body: bytes, error: NodeError | None) -> None:
-        if number in self._callbacks:
-            self._call_back(number, body if error is None else error)
+    def _complete(self, call_id: int, body: bytes, error: NodeError | None) -> None:
+        if call_id in self._callbacks:
+            self._call_back(call_id, body if error is None else error)
             return
-        if (stream := self._streams.get(number)) is not None:
+        if (stream := self._streams.get(call_id)) is not None:
             stream.items.put_nowait(error)
             return
-        waiting = self._waiting.get(number)
-        if waiting is None or waiting.done():
+        future = self._waiting.get(call_id)
+        if future is None or future.done():
             return
         if error is None:
-            waiting.set_result(body)
+            future.set_result(body)
         else:
-            waiting.set_exception(error)
+            future.set_exception(error)
 
-    def _item(self, frame: Item) -> None:
+    def _on_item(self, frame: Item) -> None:
         stream = self._streams.get(frame.call)
         if stream is None:
             return
@@ -226,19 +226,19 @@ class ClientConnection(FrameConnection):
     def connection_ended(self, error: BaseException | None) -> None:
         """Fail all calls and streams with Unreachable."""
         reason = f": {error}" if error else ""
-        for waiting in self._waiting.values():
-            if not waiting.done():
-                waiting.set_exception(Unreachable(f"the connection to {self.peer.node} broke{reason}"))
-        for number in tuple(self._callbacks):
-            self._call_back(number, Unreachable(f"the connection to {self.peer.node} broke{reason}"))
+        for future in self._waiting.values():
+            if not future.done():
+                future.set_exception(Unreachable(f"the connection to {self.peer.node} broke{reason}"))
+        for call_id in tuple(self._callbacks):
+            self._call_back(call_id, Unreachable(f"the connection to {self.peer.node} broke{reason}"))
         for stream in self._streams.values():
             stream.items.put_nowait(Unreachable(f"the connection to {self.peer.node} broke{reason}"))
         self._on_end(self)
 
 
-def _expire(waiting: asyncio.Future[bytes]) -> None:
-    if not waiting.done():
-        waiting.set_exception(TimeoutError())
+def _expire(future: asyncio.Future[bytes]) -> None:
+    if not future.done():
+        future.set_exception(TimeoutError())
 
 
 def _millis(timeout_s: float) -> int:
@@ -320,7 +320,7 @@ def _cause(error: OSError) -> str:
 async def _connect(address: tuple[str, int]) -> socket.socket:
     """Return a TCP connection to the first of the host's addresses that accepts one. Raises OSError."""
     loop = asyncio.get_running_loop()
-    failed: OSError = OSError(f"{address[0]} has no address")
+    last_error: OSError = OSError(f"{address[0]} has no address")
     for family, kind, protocol, _, where in await loop.getaddrinfo(*address, type=socket.SOCK_STREAM):
         sock = socket.socket(family, kind, protocol)
         try:
@@ -328,13 +328,13 @@ async def _connect(address: tuple[str, int]) -> socket.socket:
             await loop.sock_connect(sock, where)
         except OSError as error:
             sock.close()
-            failed = error
+            last_error = error
         except BaseException:
             sock.close()
             raise
         else:
             return sock
-    raise failed
+    raise last_error
 
 
 class EarlyData(asyncio.Protocol):

@@ -46,7 +46,7 @@ class FrameConnection(asyncio.Protocol):
         self._flushing = False
         self._writable = asyncio.Event()
         self._writable.set()
-        self._lossy = False
+        self._has_dropped_data = False
         self._pings: dict[int, asyncio.Future[None]] = {}
         self._ping_id = 0
 
@@ -117,14 +117,14 @@ class FrameConnection(asyncio.Protocol):
     async def ping(self) -> None:
         """Return once the peer has answered a Ping. The caller sets a timeout."""
         self._ping_id += 1
-        number = self._ping_id
-        waiting: asyncio.Future[None] = self._loop.create_future()
-        self._pings[number] = waiting
+        ping_id = self._ping_id
+        future: asyncio.Future[None] = self._loop.create_future()
+        self._pings[ping_id] = future
         try:
-            self.send(Ping(number))
-            await waiting
+            self.send(Ping(ping_id))
+            await future
         finally:
-            self._pings.pop(number, None)
+            self._pings.pop(ping_id, None)
 
     def pause_reading(self) -> None:
         """Stop reading, so that TCP flow control stops the peer."""
@@ -156,16 +156,16 @@ class FrameConnection(asyncio.Protocol):
         after a long one.
         """
         if self._blocked(self.peer.node):
-            self._lossy = True
+            self._has_dropped_data = True
             return True
-        if self._lossy:
+        if self._has_dropped_data:
             self.abort(ConnectionResetError("the connection was broken by a simulated partition"))
-        return self._lossy
+        return self._has_dropped_data
 
-    def _pong(self, number: int) -> None:
-        waiting = self._pings.get(number)
-        if waiting is not None and not waiting.done():
-            waiting.set_result(None)
+    def _pong(self, ping_id: int) -> None:
+        future = self._pings.get(ping_id)
+        if future is not None and not future.done():
+            future.set_result(None)
 
     def _flush(self) -> None:
         self._flushing = False
@@ -186,7 +186,7 @@ class FrameConnection(asyncio.Protocol):
             return
         self.closed = True
         self._writable.set()
-        for waiting in self._pings.values():
-            if not waiting.done():
-                waiting.set_exception(ConnectionResetError("the connection was closed"))
+        for future in self._pings.values():
+            if not future.done():
+                future.set_exception(ConnectionResetError("the connection was closed"))
         self.connection_ended(error)

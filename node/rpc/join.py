@@ -23,7 +23,7 @@ from node.errors import PkiError, Refused, Unreachable
 from node.host.files import write_private, write_public
 from node.protocol import JOIN, JOIN_HELLO, JoinHello, JoinReply, JoinRequest, decode, encode
 from node.rpc.client import ClientConnection, EarlyData
-from node.tls.certificates import install, make_request, require_node
+from node.tls.certificates import create_csr, install, require_node
 from node.tls.contexts import ALPN_JOIN, Peer, TlsFiles
 from node.tls.join_tokens import JoinToken
 from node.toml_text import toml_of
@@ -31,7 +31,7 @@ from node.toml_text import toml_of
 log = logging.getLogger("lictor.join")
 
 TIMEOUT_S = 10.0
-REPLACE_S, RETRY_S = 60.0, 1.0
+REPLACE_WAIT_S, RETRY_S = 60.0, 1.0
 NAME_TAKEN = 409
 NONCE_BYTES = 32
 HEADER = "# Written by `lictor agent -join`. The sample cluster.toml explains every key."
@@ -72,7 +72,7 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
         proof = await connection.call(JOIN_HELLO, encode(JoinHello(token.public_part, nonce)), TIMEOUT_S)
         if not hmac.compare_digest(proof, token.server_proof(certificate, nonce)):
             raise PkiError(f"the server at {where} does not recognize this join token: it belongs to another cluster")
-        key, csr = make_request(node)
+        key, csr = create_csr(node)
         request = JoinRequest(token.public_part, node, csr, token.host_proof(certificate, node, csr))
         reply = decode(await connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)
         return Joined(reply, key, str(transport.get_extra_info("sockname")[0]))
@@ -85,7 +85,7 @@ async def _join_with_retry(
 ) -> Joined:
     """Join, retrying while a node with this name counts as alive: it may be the dead node that this one replaces."""
     loop = asyncio.get_running_loop()
-    deadline, reported = loop.time() + REPLACE_S, False
+    deadline, reported = loop.time() + REPLACE_WAIT_S, False
     while True:
         try:
             return await join(address, token, node)
@@ -93,7 +93,7 @@ async def _join_with_retry(
             if error.http_status != NAME_TAKEN or loop.time() > deadline:
                 raise
             if not reported:
-                report(f"{error}. Waiting up to {REPLACE_S:.0f} s, in case it has just failed")
+                report(f"{error}. Waiting up to {REPLACE_WAIT_S:.0f} s, in case it has just failed")
                 reported = True
         await asyncio.sleep(RETRY_S)
 
@@ -112,11 +112,11 @@ async def join_cluster(
     ConfigErrors and OSError.
     """
     joined = await _join_with_retry(address, token, node, report)
-    own: dict[str, object] = {"role": token.role, "advertise_address": joined.address, **settings}
+    node_table: dict[str, object] = {"role": token.role, "advertise_address": joined.address, **settings}
     if token.role == SERVER:
-        own |= {"bind_address": joined.address, "join": True}
+        node_table |= {"bind_address": joined.address, "join": True}
     shared = joined.reply.settings.replace("[cluster]\n", '[cluster]\ndata_dir = "data"\ntls_dir = "tls"\n', 1)
-    text = f"{HEADER}\n{shared}\n{toml_of({'nodes': {node: own}})}"
+    text = f"{HEADER}\n{shared}\n{toml_of({'nodes': {node: node_table}})}"
     file = directory / "cluster.toml"
     parse_config(text, file)
     files = TlsFiles(directory / "tls")

@@ -15,7 +15,7 @@ from typing import Any
 
 from node.config import SERVER, Limits
 from node.errors import OlderRelease, PkiError
-from node.rpc.admission import HandshakeQueue, Lane, Started
+from node.rpc.admission import HandshakeQueue, Lane, Ticket
 from node.rpc.client import EarlyData
 from node.rpc.mass_disconnects import ConnectionLosses
 from node.rpc.server import Methods, ServerConnection
@@ -29,24 +29,24 @@ log = logging.getLogger("lictor.rpc")
 
 ACCEPT_PAUSE_S = 0.1
 BACKLOG = 1024
-ACCEPTS_AT_ONCE = 64
-SILENT_MAX = 256
+ACCEPTS_PER_ITERATION = 64
+IDLE_MAX = 256
 """Maximum connections that have sent nothing yet; beyond it, the oldest is closed."""
 WAITING_MAX = 1024
 """Maximum connections waiting for their handshake; fewer if they would wait too long."""
 HANDSHAKES_PER_ITERATION = 4
-CROWDED_WAIT_S, CROWDED_FOR_S = 0.1, 1.0
-FULL_PAUSE_S = 0.05
+OVERLOAD_WAIT_S, OVERLOAD_HOLD_S = 0.1, 1.0
+QUEUE_RETRY_S = 0.05
 HANDSHAKE_S_MIN = 0.5
 """The minimum handshake timeout, however long the connection was queued."""
 
 EXPIRED = "its certificate has expired"
-JOINING_MAX, JOINING_BYTES_MAX, JOINING_S = 32, 64 * 1024, 20.0
+JOINING_MAX, JOINING_BYTES_MAX, JOINING_TIMEOUT_S = 32, 64 * 1024, 20.0
 """Limits for joining hosts: the number of connections, the frame size, and the connection's lifetime."""
 
 
 @dataclass
-class Joining:
+class JoinEndpoint:
     """The RPC methods and the TLS context for hosts that have no certificate yet."""
 
     context: ssl.SSLContext
@@ -117,7 +117,7 @@ class Listener:
         accept_raft: RaftAccept | None = None,
         blocked: Callable[[str], bool] = lambda node: False,
         cluster_id: Callable[[], str] = lambda: "",
-        joining: Joining | None = None,
+        joining: JoinEndpoint | None = None,
     ) -> None:
         self._cluster_id = cluster_id
         self.context = context
@@ -129,7 +129,7 @@ class Listener:
         self._tasks = Tasks("rpc listener")
         self._calls = Tasks("rpc calls")
         self._socket: socket.socket | None = None
-        self._silent: dict[_PendingConnection, asyncio.TimerHandle] = {}
+        self._idle: dict[_PendingConnection, asyncio.TimerHandle] = {}
         """Connections that have sent nothing yet, the oldest first."""
         self._queue = HandshakeQueue[_PendingConnection](waiting_max=WAITING_MAX)
         self._handshakes = 0
@@ -137,16 +137,16 @@ class Listener:
         """Connections whose handshake task has not run yet: if it never does, `close` must close their sockets."""
         self._paused: asyncio.TimerHandle | None = None
         """Set while accepting is paused after an error."""
-        self._refused_at = float("-inf")
+        self._rejected_at = float("-inf")
         self._scheduled: asyncio.Handle | None = None
         self._connections: set[ServerConnection] = set()
         self._losses = ConnectionLosses()
-        self._refusals = BurstLog(log)
-        self._lasting = LimitedLog(log, interval_s=24 * 3600.0)
+        self._rejection_log = BurstLog(log)
+        self._recurring_log = LimitedLog(log, interval_s=24 * 3600.0)
 
     def __len__(self) -> int:
         """The number of connections, including those without a handshake."""
-        return len(self._silent) + len(self._queue) + self._handshakes + len(self._connections)
+        return len(self._idle) + len(self._queue) + self._handshakes + len(self._connections)
 
     @property
     def connections(self) -> frozenset[ServerConnection]:
@@ -154,18 +154,18 @@ class Listener:
         return frozenset(self._connections)
 
     @property
-    def crowded(self) -> bool:
+    def is_overloaded(self) -> bool:
         """Whether the port is overloaded: handshakes are slow, agents were just rejected, or many are about to
         reconnect."""
         now = asyncio.get_running_loop().time()
-        if self._queue.waited_s(now) > CROWDED_WAIT_S or now - self._refused_at < CROWDED_FOR_S:
+        if self._queue.waited_s(now) > OVERLOAD_WAIT_S or now - self._rejected_at < OVERLOAD_HOLD_S:
             return True
-        return self._losses.many(now, len(self._connections))
+        return self._losses.is_mass_disconnect(now, len(self._connections))
 
     def _ended(self, connection: ServerConnection) -> None:
         self._connections.discard(connection)
         if connection.peer.role != SERVER:
-            self._losses.note(asyncio.get_running_loop().time())
+            self._losses.record(asyncio.get_running_loop().time())
 
     async def start(self, host: str, port: int) -> int:
         """Start listening; return the port, which the system chooses for 0. Raises OSError."""
@@ -189,7 +189,7 @@ class Listener:
             pending.sock.close()
         if self._scheduled is not None:
             self._scheduled.cancel()
-        for pending in tuple(self._silent):
+        for pending in tuple(self._idle):
             self._untrack_idle(pending)
             pending.sock.close()
         for pending in self._queue.clear():
@@ -209,7 +209,7 @@ class Listener:
         # Accept manually, because only `connect_accepted_socket` reports why a handshake failed. Do not use a task: a
         # connection accepted by `sock_accept` is lost if its task is cancelled at that moment.
         try:
-            for _ in range(ACCEPTS_AT_ONCE):
+            for _ in range(ACCEPTS_PER_ITERATION):
                 self._accepted(*listening.accept())
         except BlockingIOError:
             pass
@@ -227,16 +227,16 @@ class Listener:
         if (data := self._first_data(pending)) is not None:
             self._enqueue(pending, data)
             return
-        if len(self._silent) >= SILENT_MAX:
-            oldest = next(iter(self._silent))
+        if len(self._idle) >= IDLE_MAX:
+            oldest = next(iter(self._idle))
             self._untrack_idle(oldest)
-            self._refuse(oldest, f"it has sent nothing, and {SILENT_MAX} newer connections are idle too")
-        self._silent[pending] = loop.call_later(timeout_s, self._timed_out, pending)
+            self._reject(oldest, f"it has sent nothing, and {IDLE_MAX} newer connections are idle too")
+        self._idle[pending] = loop.call_later(timeout_s, self._timed_out, pending)
         loop.add_reader(sock, self._readable, pending)
 
     def _timed_out(self, pending: _PendingConnection) -> None:
         self._untrack_idle(pending)
-        self._refuse(pending, _cause(TimeoutError()))
+        self._reject(pending, _cause(TimeoutError()))
 
     def _readable(self, pending: _PendingConnection) -> None:
         if (data := self._first_data(pending)) is not None:
@@ -244,7 +244,7 @@ class Listener:
             self._enqueue(pending, data)
 
     def _untrack_idle(self, pending: _PendingConnection) -> None:
-        self._silent.pop(pending).cancel()
+        self._idle.pop(pending).cancel()
         asyncio.get_running_loop().remove_reader(pending.sock)
 
     @staticmethod
@@ -255,8 +255,8 @@ class Listener:
         """
         try:
             data = pending.sock.recv(HELLO_BYTES_MAX, socket.MSG_PEEK)
-            if len(data) < (wanted := bytes_wanted(data)) and data and not pending.hung_up():
-                pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, wanted)  # wait for the rest
+            if len(data) < (needed := bytes_wanted(data)) and data and not pending.hung_up():
+                pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, needed)  # wait for the rest
                 return None
             pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
         except BlockingIOError:
@@ -268,21 +268,21 @@ class Listener:
     def _enqueue(self, pending: _PendingConnection, data: bytes) -> None:
         """Queue a connection by the ALPN of its ClientHello."""
         if not data:
-            self._refuse(pending, _cause(ConnectionResetError("closed")))
+            self._reject(pending, _cause(ConnectionResetError("closed")))
             return
         protocols = alpn_offered(data)
         theirs, ours = cluster_offered(protocols), self._cluster_id()
         if theirs and ours and theirs != ours:
             self._send_alert(pending, ALERT_OTHER_CLUSTER)
-            self._refuse(pending, f"it belongs to cluster {theirs}, but this server belongs to {ours}")
+            self._reject(pending, f"it belongs to cluster {theirs}, but this server belongs to {ours}")
             return
         pending.joins = self.joining is not None and ALPN_JOIN in protocols
         lane = Lane.AGENT if {ALPN_RAFT, ALPN_PEER}.isdisjoint(protocols) else Lane.PEER
-        reason = self._full() if lane is Lane.AGENT else ""
+        reason = self._limit_reached() if lane is Lane.AGENT else ""
         if reason := reason or self._queue.offer(pending, lane, asyncio.get_running_loop().time()):
-            self._refused_at = asyncio.get_running_loop().time()
+            self._rejected_at = asyncio.get_running_loop().time()
             self._send_alert(pending, ALERT_BUSY)
-            self._refuse(pending, reason)
+            self._reject(pending, reason)
         else:
             self._schedule()
 
@@ -293,20 +293,20 @@ class Listener:
             pending.sock.shutdown(socket.SHUT_WR)
             pending.sock.recv(HELLO_BYTES_MAX)  # unread data would make the kernel send a reset and lose the alert
 
-    def _full(self) -> str:
-        bound = self._limits.rpc_connections_max
-        return f"{bound} connections are open" if len(self._connections) >= bound else ""
+    def _limit_reached(self) -> str:
+        limit = self._limits.rpc_connections_max
+        return f"{limit} connections are open" if len(self._connections) >= limit else ""
 
-    def _refuse(self, pending: _PendingConnection, cause: str) -> None:
+    def _reject(self, pending: _PendingConnection, cause: str) -> None:
         pending.sock.close()
-        self._log_refusal(pending.address, cause)
+        self._log_rejection(pending.address, cause)
 
-    def _log_refusal(self, address: str, cause: str, *, lasting: bool = False) -> None:
+    def _log_rejection(self, address: str, cause: str, *, recurring: bool = False) -> None:
         text = f"rpc: rejected a connection from {address}: {cause}"
-        if lasting or cause == EXPIRED:  # its node will keep retrying
-            self._lasting.warning(f"{address.rpartition(':')[0]} {cause}", text)
+        if recurring or cause == EXPIRED:  # its node will keep retrying
+            self._recurring_log.warning(f"{address.rpartition(':')[0]} {cause}", text)
         else:
-            self._refusals.warning(text)
+            self._rejection_log.warning(text)
 
     # -- handshakes ------------------------------------------------------------------------------------------------
 
@@ -322,7 +322,7 @@ class Listener:
         now = asyncio.get_running_loop().time()
         for _ in range(HANDSHAKES_PER_ITERATION):
             if (found := self._queue.next(now)) is None:
-                self._schedule(FULL_PAUSE_S)
+                self._schedule(QUEUE_RETRY_S)
                 return
             pending, ticket = found
             self._handshakes += 1
@@ -330,7 +330,7 @@ class Listener:
             self._tasks.spawn(self._handshake(pending, ticket))
         self._schedule()
 
-    async def _handshake(self, pending: _PendingConnection, ticket: Started) -> None:
+    async def _handshake(self, pending: _PendingConnection, ticket: Ticket) -> None:
         self._not_started.discard(pending)
         early, loop, sock = EarlyData(), asyncio.get_running_loop(), pending.sock
         try:
@@ -344,7 +344,7 @@ class Listener:
                 ssl_shutdown_timeout=1.0,
             )
         except (OSError, TimeoutError) as error:
-            self._refuse(pending, _cause(error))
+            self._reject(pending, _cause(error))
             return
         except asyncio.CancelledError:
             sock.close()
@@ -360,12 +360,12 @@ class Listener:
             peer = peer_of(transport.get_extra_info("ssl_object"), self._datacenter)
             self._serve(peer, transport, early)
         except PkiError as error:
-            self._log_refusal(pending.address, str(error), lasting=isinstance(error, OlderRelease))
+            self._log_rejection(pending.address, str(error), recurring=isinstance(error, OlderRelease))
             transport.abort()
 
     def _serve_joining(self, address: str, transport: Any, early: EarlyData) -> None:
         if self.joining is None or len(self._joins) >= JOINING_MAX:
-            self._log_refusal(address, f"{JOINING_MAX} hosts are already joining")
+            self._log_rejection(address, f"{JOINING_MAX} hosts are already joining")
             transport.abort()
             return
         connection = ServerConnection(
@@ -378,14 +378,14 @@ class Listener:
             bytes_max=JOINING_BYTES_MAX,
         )
         self._joins.add(connection)
-        asyncio.get_running_loop().call_later(JOINING_S, connection.abort)
+        asyncio.get_running_loop().call_later(JOINING_TIMEOUT_S, connection.abort)
         early.hand_over(transport, connection)
 
     def _serve(self, peer: Peer, transport: Any, early: EarlyData) -> None:
         protocol = transport.get_extra_info("ssl_object").selected_alpn_protocol()
         if self._blocked(peer.node):
             transport.abort()
-        elif protocol == ALPN_RPC and peer.role != SERVER and (reason := self._full()):
+        elif protocol == ALPN_RPC and peer.role != SERVER and (reason := self._limit_reached()):
             raise PkiError(reason)
         elif protocol == ALPN_RPC:
             connection = ServerConnection(

@@ -5,25 +5,25 @@ from __future__ import annotations
 
 from collections import deque
 
-LOSSES_S, LOSSES_MIN, LOSSES_SHARE = 5.0, 16, 0.1
+WINDOW_S, LOSSES_MIN, LOSSES_SHARE = 5.0, 16, 0.1
 
 
 class ConnectionLosses:
     """The times of recent disconnects."""
 
     def __init__(self) -> None:
-        self._at: deque[float] = deque()
+        self._times: deque[float] = deque()
 
-    def note(self, now: float) -> None:
+    def record(self, now: float) -> None:
         """Record one disconnect."""
-        self._at.append(now)
+        self._times.append(now)
 
-    def many(self, now: float, left: int) -> bool:
-        """Whether at least `LOSSES_MIN` connections, and a tenth of all, broke within `LOSSES_S`.
+    def is_mass_disconnect(self, now: float, still_open: int) -> bool:
+        """Whether at least `LOSSES_MIN` connections, and a tenth of all, broke within `WINDOW_S`.
 
-        ``left``: the number of connections that are open.
+        ``still_open``: the number of connections that are open.
         """
-        while self._at and now - self._at[0] > LOSSES_S:
-            self._at.popleft()
-        lost = len(self._at)
-        return lost >= LOSSES_MIN and lost >= LOSSES_SHARE * (lost + left)
+        while self._times and now - self._times[0] > WINDOW_S:
+            self._times.popleft()
+        lost = len(self._times)
+        return lost >= LOSSES_MIN and lost >= LOSSES_SHARE * (lost + still_open)

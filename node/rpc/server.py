@@ -32,7 +32,7 @@ log = logging.getLogger("lictor.rpc")
 
 UPLOAD_BYTES_HIGH, UPLOAD_BYTES_LOW = 8 * 1024 * 1024, 2 * 1024 * 1024
 """Watermarks for an upload's buffer: reading pauses above the first and resumes below the second."""
-PIECE_BYTES_MIN = 128
+CHUNK_OVERHEAD_BYTES = 128
 FAILURE_TEXT_MAX = 4096
 
 _REQUESTS = counter(
@@ -50,27 +50,27 @@ class Upload:
     """A body that arrives in chunks. `pause` and `resume` control reading from its connection."""
 
     def __init__(self, pause: Callable[[], None], resume: Callable[[], None]) -> None:
-        self._pieces: asyncio.Queue[bytes | None] = asyncio.Queue()
+        self._chunks: asyncio.Queue[bytes | None] = asyncio.Queue()
         self._bytes = 0
         self._pause, self._resume = pause, resume
         self._paused = False
 
-    def put(self, piece: bytes | None) -> None:
+    def put(self, chunk: bytes | None) -> None:
         """Add the next chunk; None ends the upload."""
-        self._pieces.put_nowait(piece)
+        self._chunks.put_nowait(chunk)
         # Each chunk counts as a minimum size, because many empty ones use memory too.
-        self._bytes += _weight(piece)
+        self._bytes += _buffered_size(chunk)
         if not self._paused and self._bytes > UPLOAD_BYTES_HIGH:
             self._paused = True
             self._pause()
 
     async def read(self) -> AsyncIterator[bytes]:
         """Yield the chunks."""
-        while (piece := await self._pieces.get()) is not None:
-            self._bytes -= _weight(piece)
+        while (chunk := await self._chunks.get()) is not None:
+            self._bytes -= _buffered_size(chunk)
             if self._paused and self._bytes < UPLOAD_BYTES_LOW:
                 self.release()
-            yield piece
+            yield chunk
 
     def release(self) -> None:
         """Resume reading from the connection, if it was paused."""
@@ -79,8 +79,8 @@ class Upload:
             self._resume()
 
 
-def _weight(piece: bytes | None) -> int:
-    return PIECE_BYTES_MIN + len(piece or b"")
+def _buffered_size(chunk: bytes | None) -> int:
+    return CHUNK_OVERHEAD_BYTES + len(chunk or b"")
 
 
 @dataclass
@@ -91,17 +91,17 @@ class Call:
     body: bytes
     deadline: float
     """Loop time at which the caller gives up; infinity for a stream."""
-    pieces: Upload | None = None
+    chunks: Upload | None = None
 
-    def left_s(self) -> float:
+    def remaining_s(self) -> float:
         """Seconds until the caller gives up."""
         return max(0.0, self.deadline - asyncio.get_running_loop().time())
 
     def upload(self) -> AsyncIterator[bytes]:
         """Yield the chunks of an upload. Raises BadRequest if the call is not an upload."""
-        if self.pieces is None:
+        if self.chunks is None:
             raise BadRequest("this call must be an upload")
-        return self.pieces.read()
+        return self.chunks.read()
 
 
 class Feed:
@@ -110,10 +110,10 @@ class Feed:
     The source sets `on_close`, and `on_writable`, which is called when a slow peer has caught up.
     """
 
-    __slots__ = ("_connection", "_number", "on_close", "on_writable")
+    __slots__ = ("_call_id", "_connection", "on_close", "on_writable")
 
-    def __init__(self, connection: ServerConnection, number: int) -> None:
-        self._connection, self._number = connection, number
+    def __init__(self, connection: ServerConnection, call_id: int) -> None:
+        self._connection, self._call_id = connection, call_id
         self.on_close: Callable[[], None] = _noop
         self.on_writable: Callable[[], None] = _noop
 
@@ -124,7 +124,7 @@ class Feed:
 
     def send(self, body: bytes) -> None:
         """Send one item."""
-        self._connection.send(Item(self._number, body))
+        self._connection.send(Item(self._call_id, body))
 
     def closed(self) -> None:
         """Notify the source that the stream has ended, and break the reference cycle with it."""
@@ -133,20 +133,20 @@ class Feed:
 
     def fail(self, error: NodeError) -> None:
         """End the stream with an error."""
-        self._connection.end_feed(self._number, error)
+        self._connection.end_feed(self._call_id, error)
 
 
 class Reply:
     """Sends the response to a call that has no task. Responses to cancelled calls are dropped."""
 
-    __slots__ = ("_connection", "_number")
+    __slots__ = ("_call_id", "_connection")
 
-    def __init__(self, connection: ServerConnection, number: int) -> None:
-        self._connection, self._number = connection, number
+    def __init__(self, connection: ServerConnection, call_id: int) -> None:
+        self._connection, self._call_id = connection, call_id
 
     def send(self, outcome: bytes | NodeError) -> None:
         """Send the response; call this only once."""
-        self._connection.end_direct(self._number, outcome)
+        self._connection.end_direct(self._call_id, outcome)
 
 
 def _noop() -> None:
@@ -224,7 +224,7 @@ class ServerConnection(FrameConnection):
         """Start or cancel a call, or add a chunk to its upload."""
         LOOP.requests += 1
         if isinstance(frame, Request):
-            self._begin(frame)
+            self._start_call(frame)
         elif isinstance(frame, Cancel):
             if (task := self._calls.get(frame.call)) is not None:
                 task.cancel()
@@ -233,17 +233,17 @@ class ServerConnection(FrameConnection):
             else:
                 self._direct.discard(frame.call)  # its work continues; the response is dropped
         elif isinstance(frame, (Item, End)):
-            self._piece(frame)
+            self._on_chunk(frame)
         else:
             raise BadFrame(f"a client may not send {type(frame).__name__}")
 
-    def _begin(self, request: Request) -> None:
+    def _start_call(self, request: Request) -> None:
         if request.call in self._calls or request.call in self._feeds or request.call in self._direct:
             raise BadFrame(f"call {request.call} is already in progress")
         _REQUESTS.labels(request.method).add()
         if (immediate := self._methods.immediate.get(request.method)) is not None:
             # Not subject to the limit of calls: a busy agent must still be able to send its heartbeat.
-            self._at_once(request, immediate)
+            self._run_immediate(request, immediate)
             return
         if len(self) >= self._inflight_max:
             self._fail(request.call, Busy(f"{self._inflight_max} calls are in progress: try again in a moment"))
@@ -252,11 +252,13 @@ class ServerConnection(FrameConnection):
         deadline = now + request.timeout_ms / 1000 if request.timeout_ms else float("inf")
         call = Call(self.peer, request.body, deadline)
         if request.upload:
-            call.pieces = self._uploads[request.call] = Upload(self.pause_reading, self.resume_reading)
-        if (feeding := self._methods.feeding.get(request.method)) is not None and self._feed(feeding, call, request):
+            call.chunks = self._uploads[request.call] = Upload(self.pause_reading, self.resume_reading)
+        if (feeding := self._methods.feeding.get(request.method)) is not None and self._start_feed(
+            feeding, call, request
+        ):
             return
         direct = None if request.upload else self._methods.direct.get(request.method)
-        if direct is not None and self._reply(direct, call, request):
+        if direct is not None and self._start_direct(direct, call, request):
             return
         work: Callable[[], Awaitable[None]]
         if (unary := self._methods.unary.get(request.method)) is not None:
@@ -269,7 +271,7 @@ class ServerConnection(FrameConnection):
             return
         self._calls[request.call] = self._tasks.spawn(self._guard(request.call, work))
 
-    def _at_once(self, request: Request, method: Immediate) -> None:
+    def _run_immediate(self, request: Request, method: Immediate) -> None:
         try:
             body = method(Call(self.peer, request.body, float("inf")))
         except Exception as error:  # noqa: BLE001 - sent to the caller, as in `_guard`
@@ -284,7 +286,7 @@ class ServerConnection(FrameConnection):
         log.error("rpc: a call to %s failed", self.peer.node, exc_info=error)
         return NodeError(f"the server failed: {type(error).__name__}; see its log")
 
-    def _feed(self, feeding: Feeding, call: Call, request: Request) -> bool:
+    def _start_feed(self, feeding: Feeding, call: Call, request: Request) -> bool:
         feed = self._feeds[request.call] = Feed(self, request.call)
         try:
             if feeding(call, feed):
@@ -295,31 +297,31 @@ class ServerConnection(FrameConnection):
         del self._feeds[request.call]
         return False
 
-    def _reply(self, direct: Direct, call: Call, request: Request) -> bool:
+    def _start_direct(self, direct: Direct, call: Call, request: Request) -> bool:
         self._direct.add(request.call)
         try:
-            begun = direct(call, Reply(self, request.call))
+            started = direct(call, Reply(self, request.call))
         except Exception as error:  # noqa: BLE001 - sent to the caller, as in `_guard`
             self.end_direct(request.call, self._as_node_error(error))
             return True
-        if not begun:
+        if not started:
             self._direct.discard(request.call)
-        return begun
+        return started
 
-    def end_direct(self, number: int, outcome: bytes | NodeError) -> None:
+    def end_direct(self, call_id: int, outcome: bytes | NodeError) -> None:
         """Respond to a call without a task, unless it was cancelled."""
-        if number in self._direct:
-            self._direct.remove(number)
+        if call_id in self._direct:
+            self._direct.remove(call_id)
             if isinstance(outcome, NodeError):
-                self._fail(number, outcome)
+                self._fail(call_id, outcome)
             else:
-                self.send(Response(number, outcome))
+                self.send(Response(call_id, outcome))
 
-    def end_feed(self, number: int, error: NodeError) -> None:
+    def end_feed(self, call_id: int, error: NodeError) -> None:
         """End a pushed stream with an error."""
-        if (feed := self._feeds.pop(number, None)) is not None:
+        if (feed := self._feeds.pop(call_id, None)) is not None:
             feed.closed()
-            self._fail(number, error)
+            self._fail(call_id, error)
 
     def resume_writing(self) -> None:
         """Resume the sources of pushed streams."""
@@ -329,43 +331,43 @@ class ServerConnection(FrameConnection):
                 break  # one stream has filled the buffer again; the others follow when it has room
             feed.on_writable()
 
-    def _piece(self, frame: Item | End) -> None:
+    def _on_chunk(self, frame: Item | End) -> None:
         upload = self._uploads.get(frame.call)
         if upload is not None:  # None: the call has ended before its upload
             upload.put(frame.body if isinstance(frame, Item) else None)
 
-    async def _guard(self, number: int, work: Callable[[], Awaitable[None]]) -> None:
+    async def _guard(self, call_id: int, work: Callable[[], Awaitable[None]]) -> None:
         # `work` is called here and not by the caller: a task cancelled before its first step would never await it.
         try:
             await work()
         except TimeoutError:
-            self._fail(number, TimedOut())
+            self._fail(call_id, TimedOut())
         except Exception as error:  # noqa: BLE001 - sent to the caller
-            self._fail(number, self._as_node_error(error))
+            self._fail(call_id, self._as_node_error(error))
         finally:
-            self._calls.pop(number, None)
-            if (upload := self._uploads.pop(number, None)) is not None:
+            self._calls.pop(call_id, None)
+            if (upload := self._uploads.pop(call_id, None)) is not None:
                 upload.release()
 
-    async def _respond(self, number: int, method: Unary, call: Call) -> None:
+    async def _respond(self, call_id: int, method: Unary, call: Call) -> None:
         if call.deadline == float("inf"):
             body = await method(call)
         else:
             async with asyncio.timeout_at(call.deadline):
                 body = await method(call)
-        self.send(Response(number, body))
+        self.send(Response(call_id, body))
 
-    async def _stream(self, number: int, method: Streaming, call: Call) -> None:
+    async def _stream(self, call_id: int, method: Streaming, call: Call) -> None:
         async with aclosing(method(call)) as items:
             async for body in items:
                 await self.writable()
-                self.send(Item(number, body))
-        self.send(End(number))
+                self.send(Item(call_id, body))
+        self.send(End(call_id))
 
-    def _fail(self, number: int, error: NodeError) -> None:
+    def _fail(self, call_id: int, error: NodeError) -> None:
         code, text, reason, status = to_wire(error)
         _ERRORS.labels(str(code)).add()
-        self.send(Failure(number, code, text[:FAILURE_TEXT_MAX], reason[:64], status))
+        self.send(Failure(call_id, code, text[:FAILURE_TEXT_MAX], reason[:64], status))
 
     def connection_ended(self, error: BaseException | None) -> None:
         """Cancel all calls."""

@@ -133,7 +133,7 @@ class ServerBackend:
         else:
             barrier.close()
             return None
-        found = self.reads.ask(name, params)
+        found = self.reads.query(name, params)
         return QueryResult(found.index, stamp.known_leader, stamp.last_contact_ms, found.value, "stale", stamp.index)
 
     async def _read_locally(
@@ -143,7 +143,7 @@ class ServerBackend:
         if mode == "stale":
             await self.catch_up(self._min_read_index(name))
         stamp = await self.replica.reads.barrier(mode, remaining_s)
-        response = self.reads.ask(name, params)
+        response = self.reads.query(name, params)
         return QueryResult(
             response.index, stamp.known_leader, stamp.last_contact_ms, response.value, mode, stamp.index
         )
@@ -225,7 +225,7 @@ class ServerBackend:
         key = (request.node, request.instance)
         if request.instance and key not in store.services.rows:
             params = {"node": request.node}
-            index = self.reads.ask("catalog.node", params).index
+            index = self.reads.query("catalog.node", params).index
             await self.reads.park("catalog.node", params, index, CATCH_UP_TIMEOUT_S)
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:

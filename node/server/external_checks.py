@@ -19,13 +19,13 @@ from node.external.sharing import (
     EXTERNAL_PROBE,
     NODE_HEALTH,
     PING,
+    CheckAssigner,
     Checker,
-    Sharing,
+    capabilities_of,
+    host_capabilities,
     is_runnable,
     is_set,
-    needs_of,
-    needs_of_host,
-    offers_of,
+    required_capabilities,
 )
 from node.external.verbs import (
     NO_AGENT,
@@ -79,7 +79,7 @@ class ExternalChecks:
         self._catalog_version: tuple[Any, ...] = ()
         self._next_read_at = 0.0
         self._nodes: dict[str, _NodeChecks] = {}
-        self._sharing = Sharing(())
+        self._sharing = CheckAssigner(())
         self._versions: dict[str, str] = {}
         """By agent; agents without checks have no entry."""
 
@@ -167,7 +167,7 @@ class ExternalChecks:
         esm_service = _healthy_esm(store)
         checkers = () if esm_service else tuple(_checkers(store))
         if self._sharing.checkers != checkers:
-            self._sharing = Sharing(checkers)
+            self._sharing = CheckAssigner(checkers)
         for node in external:
             existing = store.checks.by_node.get(node.node, {}).values()
             assignments = _assign_checks(
@@ -177,19 +177,19 @@ class ExternalChecks:
 
 
 def _assign_checks(
-    node: Node, checks_by_id: dict[str, Check], sharing: Sharing, esm_service: str
+    node: Node, checks_by_id: dict[str, Check], sharing: CheckAssigner, esm_service: str
 ) -> Iterator[_Assignment]:
     """Yield the checks of an external node, each with its assigned agent."""
     default_checker = sharing.checker_of(node.node)
     unassigned_reason = f"the service {esm_service} runs it" if esm_service else NO_AGENT
     if is_set(node.meta, EXTERNAL_PROBE) and node.address:
         ping = checks_by_id.pop(NODE_HEALTH, None) or Check(node.node, NODE_HEALTH, "External Node Status", status="")
-        ping_needs = _PING | needs_of_host(node.address)
+        ping_needs = _PING | host_capabilities(node.address)
         agent = sharing.checker_of(node.node, ping_needs) or sharing.checker_of(node.node, _PING)
         yield _Assignment(ping, agent, "" if agent else NO_PING_REASON if default_checker else unassigned_reason)
     for check in checks_by_id.values():
         if is_runnable(check.definition):
-            agent = sharing.checker_of(node.node, needs_of(check.definition)) or default_checker
+            agent = sharing.checker_of(node.node, required_capabilities(check.definition)) or default_checker
             yield _Assignment(check, agent, "" if agent else unassigned_reason)
         else:
             yield _Assignment(check, unassigned_reason=NOT_RUNNABLE_REASON)
@@ -199,7 +199,7 @@ def _checkers(store: Store) -> Iterator[Checker]:
     """Yield the live agents that run external checks."""
     servers = {row.node for row in store.services.by_name.get(SERVER_SERVICE, {}).values()}
     for row in store.nodes.rows.values():
-        if capabilities := offers_of(row.meta):
+        if capabilities := capabilities_of(row.meta):
             alive = store.checks.rows.get((row.node, SERF_HEALTH))
             if alive is not None and alive.status == PASSING:
                 yield Checker(row.node, capabilities, row.node in servers)

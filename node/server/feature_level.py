@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from node.errors import BadRequest, NodeError, Refused
-from node.levels import check_leader, needed_by_encoded, too_new
+from node.levels import check_leader, level_error, needed_by_encoded
 from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.peers import PeerConnections
 from node.verbs import AskLevel, ReachLevel
@@ -71,7 +71,7 @@ class FeatureLevel:
         try:
             check_leader(needed, await self._operator(ReachLevel.verb, {"level": needed.level, "by": needed.by}))
         except BadRequest:  # the leader is older and does not know the verb
-            raise too_new(needed.by, _describe_older_servers(await self._query_levels(), needed.level)) from None
+            raise level_error(needed.by, _describe_older_servers(await self._query_levels(), needed.level)) from None
 
     # -- older servers ---------------------------------------------------------------------------------------------
 
@@ -111,7 +111,7 @@ class FeatureLevel:
                 http_status=409,
             )
         if level_of(store) > self.current:
-            raise too_new("this backup", outdated)
+            raise level_error("this backup", outdated)
 
     # -- the leader ------------------------------------------------------------------------------------------------
 
@@ -137,7 +137,7 @@ class FeatureLevel:
         if self.current < request.level and (
             outdated := _describe_older_servers(await self._raise_level(), request.level)
         ):
-            raise too_new(request.by, outdated)
+            raise level_error(request.by, outdated)
         return LEVEL
 
     async def _raise_level(self) -> dict[str, int | None]:

@@ -22,7 +22,7 @@ from node.external.verbs import AskAssignedChecks, ListExternal, RemoveInstance,
 from node.host.data_dir import node_id
 from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC, TRIED, TRY
 from node.protocol import CERTIFICATE, OPERATOR, CertificateReply, Heartbeat
-from node.rpc.listener import Joining, Listener
+from node.rpc.listener import JoinEndpoint, Listener
 from node.server.acl_writes import AclWrites
 from node.server.agent_reports import REPORT_INTERVAL_S, AgentReports
 from node.server.backend import ServerBackend
@@ -204,7 +204,7 @@ class ServerNode:
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
         self.listener = self._make_listener()
-        self.rpc.is_overloaded = lambda: self.listener.crowded
+        self.rpc.is_overloaded = lambda: self.listener.is_overloaded
         try:
             await self.listener.start(node.bind_address, node.rpc_port)
         except OSError:
@@ -449,10 +449,10 @@ class ServerNode:
         self.listener.joining = self._join_endpoint()
         self.certificates.save_key()
 
-    def _join_endpoint(self) -> Joining:
+    def _join_endpoint(self) -> JoinEndpoint:
         certificate = read_certificates(self._files.cert(self._member.name))[0]
         self.certificates.certificate_hash = hashlib.sha256(certificate).digest()
-        return Joining(joining_context(self._files, self._member.name), self.certificates.joining)
+        return JoinEndpoint(joining_context(self._files, self._member.name), self.certificates.joining)
 
     async def _track_rollouts(self) -> None:
         """Report the progress of cluster-wide changes; on the leader, complete those that all nodes have applied."""
@@ -489,7 +489,7 @@ class ServerNode:
 
     async def _query_locally(self, query: str, params: dict[str, Any]) -> Any:
         """Read this server's state, as builtins, without waiting."""
-        found = self.backend.reads.ask(query, params)
+        found = self.backend.reads.query(query, params)
         return msgspec.to_builtins(found.value, builtin_types=(bytes,))
 
     async def _collect_garbage(self) -> None:

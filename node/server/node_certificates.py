@@ -23,7 +23,7 @@ from node.server.agent_reports import LaggingNodes
 from node.server.join_settings import join_settings
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import read_certificates
-from node.tls.join_tokens import JoinToken, make_token, token_of
+from node.tls.join_tokens import JoinToken, create_token, derive_token
 from node.tls.node_ca import NodeCa
 from node.verbs import AskNodeCa, JoinTokenAnswer, MakeJoinToken, RotateNodeCa, RotationAnswer, RotationStatus
 from raftstate.clock import utc_now
@@ -155,7 +155,7 @@ class NodeCertificates:
         if self.ca() is None:
             raise Refused(NO_KEY, http_status=409)
         expires_at = int(time.time() + ttl_s)
-        token = make_token(self._cluster_key, role, expires_at).text()
+        token = create_token(self._cluster_key, role, expires_at).text()
         timestamp = datetime.datetime.fromtimestamp(expires_at, datetime.UTC).isoformat().replace("+00:00", "Z")
         return {"Token": token, "Role": role, "ExpirationTime": timestamp}
 
@@ -184,7 +184,7 @@ class NodeCertificates:
 
     def _token(self, public_part: bytes) -> JoinToken:
         try:
-            return token_of(self._cluster_key, public_part, time.time(), self._shared_key)
+            return derive_token(self._cluster_key, public_part, time.time(), self._shared_key)
         except PkiError as error:
             raise Refused(str(error), http_status=403) from None
 
@@ -196,7 +196,7 @@ class NodeCertificates:
         if ca is None or self._row is None:
             raise Refused(NO_KEY, http_status=409)
         try:
-            rotating = ca.begin(utc_now())
+            rotating = ca.start_rotation(utc_now())
         except PkiError as error:
             raise Refused(str(error), http_status=409) from None
         if not await self._write(rotating, self._row):
@@ -234,7 +234,7 @@ class NodeCertificates:
         timestamp, until = utc_now(), self._old_trusted_until(ca)
         if until is not None and timestamp < until:
             return
-        if await self._write(ca.proceed(timestamp), self._row):
+        if await self._write(ca.advance_rotation(timestamp), self._row):
             log.warning(
                 "node CA: %s",
                 "the new CA now signs certificates" if ca.next_key else "the old CA is no longer trusted",

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 import msgspec
 
 from node.config import ClusterConfig, NodeConfig
-from node.state_ownership import certified_name, keep_certified_name
+from node.state_ownership import certified_name, store_certified_name
 from raftstate.raft.install_snapshot import base_of
 from raftstate.raft.membership import Member, decode_members
 from raftstate.raft.pysyncobj_adapter import MEMBERS
@@ -35,7 +35,7 @@ def local_raft_id(node: NodeConfig, members: Iterable[Member]) -> str:
         ids = {member.id: member.address for member in members}
         at_this_address = [id for id, address in ids.items() if address == node.rpc_endpoint]
         found = at_this_address[0] if node.name not in ids and len(at_this_address) == 1 else node.name
-        keep_certified_name(node.data_dir, found)
+        store_certified_name(node.data_dir, found)
     return found
 
 

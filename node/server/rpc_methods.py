@@ -115,7 +115,7 @@ class ServerRpc:
         _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
         if (access := self._access_of(call)) is not None:
             await access.write(call.peer.node, request.token, _command(request.command))
-        return await self._backend.writes.apply_raw(request, call.left_s())
+        return await self._backend.writes.apply_raw(request, call.remaining_s())
 
     def apply_directly(self, call: Call, reply: Reply) -> bool:
         """Handle a write without a task if this server is the leader. It waits only for a quorum's disks."""
@@ -127,7 +127,7 @@ class ServerRpc:
             if not access.knows(request.token):
                 return False
             _run_synchronously(access.write(call.peer.node, request.token, _command(request.command)))
-        return self._backend.writes.submit_raw(request, call.left_s(), reply.send)
+        return self._backend.writes.submit_raw(request, call.remaining_s(), reply.send)
 
     async def query(self, call: Call) -> bytes:
         """Handle a read; only the leader serves a forwarded read."""

@@ -183,7 +183,7 @@ class ServerWrites:
 
         try:
             body = encode(ApplyRequest(request_id, msgspec.Raw(to_msgpack(command)), True))
-            leader.begin(protocol.APPLY, body, APPLY_TIMEOUT_S, on_response)
+            leader.start_call(protocol.APPLY, body, APPLY_TIMEOUT_S, on_response)
         except (TypeError, OverflowError, NodeError):
             return False  # nothing was sent
         return True

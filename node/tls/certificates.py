@@ -31,7 +31,7 @@ from node.tls.contexts import CLUSTER_KEY_BYTES, TlsFiles
 from node.tls.pem_files import read_key_pair
 from raftstate.clock import utc_now
 
-CALLED = "Lictor node CA"
+CA_NAME_PREFIX = "Lictor node CA"
 """The prefix of a node CA's common name."""
 CA_DAYS = 3650
 NODE_DAYS = 730
@@ -44,7 +44,7 @@ def certificate_pem(certificate: x509.Certificate) -> bytes:
     return certificate.public_bytes(Encoding.PEM)
 
 
-def make_directory(directory: Path) -> None:
+def create_directory(directory: Path) -> None:
     """Create a TLS directory. Raises PkiError."""
     try:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -53,24 +53,27 @@ def make_directory(directory: Path) -> None:
         raise PkiError(f"cannot create TLS directory {directory}: {error.strerror}; choose another tls_dir") from None
 
 
-def make_ca(
-    now: datetime.datetime, called: str = CALLED, days: int = CA_DAYS
+def generate_ca(
+    now: datetime.datetime, name_prefix: str = CA_NAME_PREFIX, days: int = CA_DAYS
 ) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Create a CA."""
     key = ec.generate_private_key(ec.SECP256R1())
-    valid = now - SKEW, now + datetime.timedelta(days=days)
-    return self_signed(key, called, valid).sign(key, hashes.SHA256()), key
+    validity = now - SKEW, now + datetime.timedelta(days=days)
+    return self_signed(key, name_prefix, validity).sign(key, hashes.SHA256()), key
 
 
 def self_signed(
-    key: ec.EllipticCurvePrivateKey, called: str, valid: tuple[datetime.datetime, datetime.datetime], serial: int = 0
+    key: ec.EllipticCurvePrivateKey,
+    name_prefix: str,
+    validity: tuple[datetime.datetime, datetime.datetime],
+    serial: int = 0,
 ) -> x509.CertificateBuilder:
     """Return a CA's certificate, ready to be signed."""
     key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     # The key ID gives successive CAs different names.
-    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{called} {key_id.digest[:6].hex()}")])
+    name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"{name_prefix} {key_id.digest[:6].hex()}")])
     builder = certificate_builder(
-        name, name, key.public_key(), valid, serial, ca=True, path_length=0, handshakes=False
+        name, name, key.public_key(), validity, serial, ca=True, path_length=0, handshakes=False
     )
     return builder.add_extension(key_id, critical=False)
 
@@ -78,10 +81,10 @@ def self_signed(
 def create_node_ca(directory: Path | str) -> TlsFiles:
     """Create the CA that signs node certificates. Raises PkiError if one exists."""
     files = TlsFiles(Path(directory))
-    make_directory(files.directory)
+    create_directory(files.directory)
     if files.ca.exists() or files.ca_key.exists():
         raise PkiError(f"{files.ca} already exists: a second CA would split this cluster; use another directory")
-    certificate, key = make_ca(utc_now())
+    certificate, key = generate_ca(utc_now())
     write_private(files.ca_key, key_pem(key))
     write_public(files.ca, certificate_pem(certificate))
     return files
@@ -92,14 +95,14 @@ def load_ca(files: TlsFiles) -> tuple[x509.Certificate, ec.EllipticCurvePrivateK
     return _load_ca(files.ca, files.ca_key, "lictor tls ca create")
 
 
-def _load_ca(ca: Path, ca_key: Path, maker: str) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
+def _load_ca(ca: Path, ca_key: Path, create_command: str) -> tuple[x509.Certificate, ec.EllipticCurvePrivateKey]:
     """Return a CA with its key. Raises PkiError, naming the command that creates one."""
     if missing := next((path for path in (ca, ca_key) if not path.exists()), None):
-        raise PkiError(f"{missing} is missing: copy it here, or create a CA with `{maker}`")
+        raise PkiError(f"{missing} is missing: copy it here, or create a CA with `{create_command}`")
     pair = read_key_pair(ca, ca_key)
     certificate, key = x509.load_pem_x509_certificate(pair.certificate), load_pem_private_key(pair.key, None)
     if not isinstance(key, ec.EllipticCurvePrivateKey):
-        raise PkiError(f"{ca_key} is not an elliptic-curve key: create a new CA with `{maker}`")
+        raise PkiError(f"{ca_key} is not an elliptic-curve key: create a new CA with `{create_command}`")
     return certificate, key
 
 
@@ -145,9 +148,9 @@ def _sign(
 ) -> x509.Certificate:
     """Return a certificate that is valid for ``days``; None means the lifetime of a node certificate."""
     end = now + datetime.timedelta(days=NODE_DAYS if days is None else days)
-    valid = now - SKEW, min(end, ca.not_valid_after_utc)
+    validity = now - SKEW, min(end, ca.not_valid_after_utc)
     return (
-        certificate_builder(_subject(subject), ca.subject, public_key, valid, ca=False)
+        certificate_builder(_subject(subject), ca.subject, public_key, validity, ca=False)
         .add_extension(x509.ExtendedKeyUsage(usages), critical=False)
         .add_extension(x509.SubjectAlternativeName(names), critical=False)
         .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(ca_key.public_key()), critical=False)
@@ -170,19 +173,19 @@ def issue_https_cert(directory: Path | str, node: str, names: Sequence[str] = ()
     """
     require_node(node, ROLES[0])
     files, key = TlsFiles(Path(directory)), ec.generate_private_key(ec.SECP256R1())
-    every = [_general_name(name) for name in dict.fromkeys((node, "localhost", "127.0.0.1", "::1", *names))]
-    certificate = _sign(*load_ca(files), key.public_key(), node, every, utc_now(), [ExtendedKeyUsageOID.SERVER_AUTH])
+    sans = [_general_name(name) for name in dict.fromkeys((node, "localhost", "127.0.0.1", "::1", *names))]
+    certificate = _sign(*load_ca(files), key.public_key(), node, sans, utc_now(), [ExtendedKeyUsageOID.SERVER_AUTH])
     return write_pair(files, f"{node}-https", key_pem(key), certificate_pem(certificate))
 
 
 def issue_named_cert(ca: Path, ca_key: Path, subject: str, names: Sequence[str], days: int) -> tuple[bytes, bytes]:
     """Return a new certificate for HTTPS and its key, both PEM, signed by any CA. Raises PkiError."""
-    authority, secret = _load_ca(ca, ca_key, "consul tls ca create")
+    issuer, issuer_key = _load_ca(ca, ca_key, "consul tls ca create")
     key = ec.generate_private_key(ec.SECP256R1())
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
-    every = [_general_name(name) for name in dict.fromkeys(names)]
-    built = _sign(authority, secret, key.public_key(), subject, every, utc_now(), usages, days)
-    return certificate_pem(built), key_pem(key)
+    sans = [_general_name(name) for name in dict.fromkeys(names)]
+    certificate = _sign(issuer, issuer_key, key.public_key(), subject, sans, utc_now(), usages, days)
+    return certificate_pem(certificate), key_pem(key)
 
 
 def _subject(name: str) -> x509.Name:
@@ -208,7 +211,7 @@ def write_pair(files: TlsFiles, node: str, key: bytes, certificate: bytes) -> tu
     return files.cert(node), files.key(node)
 
 
-def make_request(node: str) -> tuple[bytes, str]:
+def create_csr(node: str) -> tuple[bytes, str]:
     """Return a new private key and a CSR for it, both PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     csr = x509.CertificateSigningRequestBuilder().subject_name(_subject(node)).sign(key, hashes.SHA256())
@@ -217,7 +220,7 @@ def make_request(node: str) -> tuple[bytes, str]:
 
 def install(files: TlsFiles, node: str, key: bytes, certificate: str, trusted: str) -> None:
     """Write a certificate that the servers issued, its key, and the CAs that they trust. Raises PkiError, OSError."""
-    make_directory(files.directory)
+    create_directory(files.directory)
     write_public(files.ca, trusted.encode())
     write_pair(files, node, key, certificate.encode())
 
@@ -225,7 +228,7 @@ def install(files: TlsFiles, node: str, key: bytes, certificate: str, trusted: s
 def create_cluster_key(directory: Path | str) -> Path:
     """Create the key that encrypts the CA keys. Raises PkiError if one exists."""
     files = TlsFiles(Path(directory))
-    make_directory(files.directory)
+    create_directory(files.directory)
     if files.cluster_key.exists():
         raise PkiError(
             f"{files.cluster_key} already exists: a new key could not decrypt the data that this one encrypted"
@@ -242,7 +245,7 @@ def ensure_local_pki(config: ClusterConfig) -> TlsFiles:
     if not files.cluster_key.exists():
         create_cluster_key(config.tls_dir)
     for node in config.nodes.values():
-        if not _fits(files, node.name, node.role, config.datacenter):
+        if not _is_usable(files, node.name, node.role, config.datacenter):
             issue_node_cert(config.tls_dir, node.name, node.role, config.datacenter)
     return files
 
@@ -258,14 +261,14 @@ def create_first_pki(config: ClusterConfig) -> None:
             ensure_local_pki(config)
 
 
-def names_node(certificate_pem: str, node: str, role: str, datacenter: str) -> bool:
+def matches_node(certificate_pem: str, node: str, role: str, datacenter: str) -> bool:
     """Whether a certificate names a node."""
     certificate = x509.load_pem_x509_certificate(certificate_pem.encode())
     names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     return set(names.get_values_for_type(x509.DNSName)) == set(node_names(node, role, datacenter))
 
 
-def _fits(files: TlsFiles, node: str, role: str, datacenter: str) -> bool:
+def _is_usable(files: TlsFiles, node: str, role: str, datacenter: str) -> bool:
     """Return whether a node's pair exists, is signed by this CA, names the role, and is valid for another month."""
     try:
         ca = x509.load_pem_x509_certificate(files.ca.read_bytes())
@@ -274,7 +277,7 @@ def _fits(files: TlsFiles, node: str, role: str, datacenter: str) -> bool:
         certificate.verify_directly_issued_by(ca)
         return (
             key.public_key() == certificate.public_key()
-            and names_node(files.cert(node).read_text(), node, role, datacenter)
+            and matches_node(files.cert(node).read_text(), node, role, datacenter)
             and certificate.not_valid_after_utc > utc_now() + datetime.timedelta(days=30)
         )
     except (OSError, ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm, x509.ExtensionNotFound):

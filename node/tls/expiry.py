@@ -24,8 +24,8 @@ class Summary:
 
     issuer: bytes
     subject: bytes
-    begin: datetime.datetime
-    end: datetime.datetime
+    not_before: datetime.datetime
+    not_after: datetime.datetime
 
 
 def read_certificates(path: Path) -> list[bytes]:
@@ -58,9 +58,9 @@ def parse(der: bytes) -> Summary:
     issuer, fields = _element(fields, _SEQUENCE)
     period, fields = _element(fields, _SEQUENCE)
     subject, _ = _element(fields, _SEQUENCE)
-    begin, rest = _element(period)
-    end, _ = _element(rest)
-    return Summary(issuer, subject, _time(period[0], begin), _time(rest[0], end))
+    not_before, rest = _element(period)
+    not_after, _ = _element(rest)
+    return Summary(issuer, subject, _time(period[0], not_before), _time(rest[0], not_after))
 
 
 def _element(data: bytes, tag: int | None = None) -> tuple[bytes, bytes]:
@@ -96,12 +96,12 @@ def adopted_trust_version(files: TlsFiles, node: str) -> str:
     return trust_version(trusted) if parse(trusted[0]).subject == summary_of(files.cert(node)).issuer else ""
 
 
-def expiry_warning(end: datetime.datetime, now: datetime.datetime) -> str:
+def expiry_warning(not_after: datetime.datetime, now: datetime.datetime) -> str:
     """Return a warning if the certificate has expired or expires within `WARN_DAYS`; otherwise ""."""
-    moment = f"{end:%Y-%m-%d %H:%M} UTC"
-    if end <= now:
+    moment = f"{not_after:%Y-%m-%d %H:%M} UTC"
+    if not_after <= now:
         return f"the node's certificate expired at {moment}"
-    days = (end - now).days
+    days = (not_after - now).days
     if days < WARN_DAYS:
         return f"the node's certificate expires in {days} day{'' if days == 1 else 's'}, at {moment}"
     return ""

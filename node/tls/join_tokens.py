@@ -20,7 +20,7 @@ from node.errors import PkiError
 
 PREFIX = "lictor-join-"
 SECRET_BYTES = 16
-_head = struct.Struct(">BI")
+_HEADER = struct.Struct(">BI")
 _CODES = {CLIENT: 1, SERVER: 2}
 _SHARED = 0x10
 """Added to the role's code if the token is derived from the hosts' shared secret instead of the cluster key."""
@@ -39,7 +39,7 @@ class JoinToken:
     @property
     def public_part(self) -> bytes:
         """What a joining host sends, so that the server can derive the secret."""
-        return _head.pack(_code(self.role, shared=self.shared), self.expires_at)
+        return _HEADER.pack(_code(self.role, shared=self.shared), self.expires_at)
 
     def text(self) -> str:
         """Return the token as a string that users can copy."""
@@ -66,19 +66,19 @@ def _code(role: str, *, shared: bool) -> int:
     return _CODES[role] | (_SHARED if shared else 0)
 
 
-def make_token(key: bytes, role: str, expires_at: int, *, shared: bool = False) -> JoinToken:
+def create_token(key: bytes, role: str, expires_at: int, *, shared: bool = False) -> JoinToken:
     """Return the token for a role and an expiry. Raises PkiError for an unknown role.
 
     ``key`` is the cluster key, or with ``shared`` the one that hosts derive from their secret.
     """
     if role not in ROLES:
         raise PkiError(f"role must be one of {', '.join(ROLES)}, not {role!r}")
-    head = _head.pack(_code(role, shared=shared), expires_at)
+    head = _HEADER.pack(_code(role, shared=shared), expires_at)
     mac = hmac.digest(key, b"lictor-join-token/1 " + head, "sha256")
     return JoinToken(role, expires_at, mac[:SECRET_BYTES], shared)
 
 
-def token_of(cluster_key: bytes, public_part: bytes, now: float, shared_key: bytes = b"") -> JoinToken:
+def derive_token(cluster_key: bytes, public_part: bytes, now: float, shared_key: bytes = b"") -> JoinToken:
     """Return the token that a joining host claims to have. Raises PkiError: malformed, or expired.
 
     ``shared_key``: the one that this server derives from the hosts' secret; empty if it has none.
@@ -90,7 +90,7 @@ def token_of(cluster_key: bytes, public_part: bytes, now: float, shared_key: byt
         raise PkiError(
             "this server has no `encrypt` key: set the same key as on the joining host, and restart the server"
         )
-    return make_token(shared_key if shared else cluster_key, role, expires_at, shared=shared)
+    return create_token(shared_key if shared else cluster_key, role, expires_at, shared=shared)
 
 
 def parse_token(text: str) -> JoinToken:
@@ -100,19 +100,19 @@ def parse_token(text: str) -> JoinToken:
         decoded = base64.b32decode(data + "=" * (-len(data) % 8))
     except (binascii.Error, ValueError):
         decoded = b""
-    if not text.strip().startswith(PREFIX) or len(decoded) != _head.size + SECRET_BYTES:
+    if not text.strip().startswith(PREFIX) or len(decoded) != _HEADER.size + SECRET_BYTES:
         raise PkiError(
             f"this is not a join token; a join token starts with {PREFIX} and comes from `lictor join-token create`"
         )
-    role, expires_at, shared = _parse_head(decoded[: _head.size])
-    return JoinToken(role, expires_at, decoded[_head.size :], shared)
+    role, expires_at, shared = _parse_head(decoded[: _HEADER.size])
+    return JoinToken(role, expires_at, decoded[_HEADER.size :], shared)
 
 
 def _parse_head(data: bytes) -> tuple[str, int, bool]:
-    if len(data) == _head.size:
-        code, expires_at = _head.unpack(data)
-        for role, known in _CODES.items():
-            if code & ~_SHARED == known:
+    if len(data) == _HEADER.size:
+        code, expires_at = _HEADER.unpack(data)
+        for role, role_code in _CODES.items():
+            if code & ~_SHARED == role_code:
                 return role, expires_at, bool(code & _SHARED)
     raise PkiError(
         "the join token is mistyped, or from a newer release: copy the whole output of `lictor join-token create`"

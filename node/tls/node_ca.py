@@ -19,7 +19,7 @@ from node.ca.policy import LeafRejected, parse_csr, verified_public_key
 from node.ca.sealing import seal, unseal
 from node.errors import PkiError
 from node.host.x509_parts import key_pem
-from node.tls.certificates import certificate_pem, load_ca, make_ca, sign_node
+from node.tls.certificates import certificate_pem, generate_ca, load_ca, sign_node
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import trust_version
 
@@ -93,15 +93,15 @@ class NodeCa(msgspec.Struct, frozen=True):
     def rotating(self) -> bool:
         return len(self.trusted) > 1
 
-    def begin(self, now: datetime.datetime) -> NodeCa:
+    def start_rotation(self, now: datetime.datetime) -> NodeCa:
         """Return the first step of a rotation. Raises PkiError if one is in progress."""
         if self.rotating:
             raise PkiError("a rotation of the node CA is in progress: wait until it has finished")
-        certificate, key = make_ca(now)
+        certificate, key = generate_ca(now)
         trusted = (*self.trusted, certificate_pem(certificate).decode())
         return NodeCa(trusted, self.key, key_pem(key).decode(), self.signs_since)
 
-    def proceed(self, now: datetime.datetime) -> NodeCa:
+    def advance_rotation(self, now: datetime.datetime) -> NodeCa:
         """Return the next step: the new CA signs, or the old one is dropped."""
         if self.next_key:
             old, new = self.trusted

@@ -80,21 +80,21 @@ def _trusts(context: ssl.SSLContext, certificates: bytes) -> bool:
     return True
 
 
-def _read(path: str | Path, wanted: str) -> bytes:
+def _read(path: str | Path, expected: str) -> bytes:
     """Return a PEM file's blocks, without the text around them. Raises PkiError."""
     try:
         with open(path, "rb") as file:
             data = file.read(BYTES_MAX)
     except OSError as error:
         raise PkiError(f"{path} cannot be read: {error.strerror}") from None
-    if not _BLOCK[wanted].search(data):
-        raise PkiError(f"{path} {_diagnose(data, wanted)}")
+    if not _BLOCK[expected].search(data):
+        raise PkiError(f"{path} {_diagnose(data, expected)}")
     return pem.normalized(data)
 
 
-def _diagnose(data: bytes, wanted: str) -> str:
+def _diagnose(data: bytes, expected: str) -> str:
     """Return what is wrong with a file that does not contain the expected PEM block."""
-    other = KEY if wanted == CERTIFICATE else CERTIFICATE
+    other = KEY if expected == CERTIFICATE else CERTIFICATE
     if not data.strip():
         return "is empty"
     if any("-----BEGIN".encode(encoding) in data for encoding in ("utf-16-le", "utf-16-be")):
@@ -104,5 +104,5 @@ def _diagnose(data: bytes, wanted: str) -> str:
             "is binary (DER or PKCS #12): convert it to PEM with `openssl x509`, `openssl pkey` or `openssl pkcs12`"
         )
     if _BLOCK[other].search(data):
-        return f"has a {other} and no {wanted}: are the two files swapped?"
-    return f"has no {wanted} in PEM format"
+        return f"has a {other} and no {expected}: are the two files swapped?"
+    return f"has no {expected} in PEM format"

@@ -15,33 +15,33 @@ from typing import Any
 
 from node.errors import NodeError, PkiError
 from node.protocol import CertificateReply
-from node.tasks import set_in_time
+from node.tasks import wait_for_event
 from node.tls.contexts import TlsFiles
 from node.tls.expiry import adopted_trust_version, expiry_warning, summary_of
 from raftstate.clock import utc_now
 
 log = logging.getLogger("lictor.certificates")
 
-CHECK_S = 3600.0
+CHECK_INTERVAL_S = 3600.0
 RETRY_S_MAX = 300.0
-RENEW_AT = 2 / 3
+RENEWAL_FRACTION = 2 / 3
 
 
 class CertificateRenewal:
-    """Keeps one node's certificate valid. `ask(csr_pem)` asks the servers to sign a CSR."""
+    """Keeps one node's certificate valid. `sign_csr` has the servers sign a CSR."""
 
     def __init__(
         self,
         files: TlsFiles,
         node: str,
-        ask: Callable[[str], Awaitable[CertificateReply]],
+        sign_csr: Callable[[str], Awaitable[CertificateReply]],
         on_renewed: Callable[[], None],
         *,
         spread_s: float,
     ) -> None:
         """``on_renewed`` is called when the new files are in place. ``spread_s``: the period over which nodes spread
         their renewals after a CA change."""
-        self._files, self._node, self._sign_csr, self._on_renewed = files, node, ask, on_renewed
+        self._files, self._node, self._sign_csr, self._on_renewed = files, node, sign_csr, on_renewed
         self._spread_s = spread_s
         self._wake = asyncio.Event()
         self._announced = ""
@@ -64,15 +64,15 @@ class CertificateRenewal:
     @property
     def expires_at(self) -> datetime.datetime:
         """When the certificate expires."""
-        return summary_of(self._files.cert(self._node)).end
+        return summary_of(self._files.cert(self._node)).not_after
 
     async def run(self) -> None:
         """Renew the certificate whenever it is due."""
         attempts = 0
         while True:
             self._wake.clear()
-            pause_s = CHECK_S
-            if self._announced and self._due():
+            delay_s = CHECK_INTERVAL_S
+            if self._announced and self._is_due():
                 if self.version != self._announced:
                     await asyncio.sleep(random.uniform(0.0, self._spread_s))
                 try:
@@ -80,23 +80,23 @@ class CertificateRenewal:
                 except (NodeError, OSError) as error:
                     log.warning("cannot renew the node's certificate yet: %s", error)
             # This also covers a renewal by a server that had not seen the change yet.
-            attempts = attempts + 1 if self._announced and self._due() else 0
+            attempts = attempts + 1 if self._announced and self._is_due() else 0
             if attempts:
-                pause_s = min(RETRY_S_MAX, 2.0**attempts) * random.uniform(0.5, 1.0)
+                delay_s = min(RETRY_S_MAX, 2.0**attempts) * random.uniform(0.5, 1.0)
             self._warn()
-            await set_in_time(self._wake, pause_s)
+            await wait_for_event(self._wake, delay_s)
 
-    def _due(self) -> bool:
+    def _is_due(self) -> bool:
         try:
             found = summary_of(self._files.cert(self._node))
         except PkiError:
             return True
-        renew_at = found.begin + (found.end - found.begin) * RENEW_AT
+        renew_at = found.not_before + (found.not_after - found.not_before) * RENEWAL_FRACTION
         return self.version != self._announced or utc_now() >= renew_at
 
     async def _renew(self) -> None:
         certificates: Any = await asyncio.to_thread(importlib.import_module, "node.tls.certificates")
-        key, csr = await asyncio.to_thread(certificates.make_request, self._node)
+        key, csr = await asyncio.to_thread(certificates.create_csr, self._node)
         reply = await self._sign_csr(csr)
         await asyncio.to_thread(certificates.install, self._files, self._node, key, reply.certificate, reply.trusted)
         self.version = adopted_trust_version(self._files, self._node)
@@ -106,14 +106,14 @@ class CertificateRenewal:
     def _warn(self) -> None:
         """Log an approaching expiry once a day, and the expiry itself once."""
         try:
-            end = self.expires_at
+            not_after = self.expires_at
         except PkiError as error:
             self.warning = str(error)
             return
         now = utc_now()
-        self.warning = expiry_warning(end, now)
-        if self.warning and self._warned_on != (end.date() if end <= now else now.date()):
-            self._warned_on = end.date() if end <= now else now.date()
+        self.warning = expiry_warning(not_after, now)
+        if self.warning and self._warned_on != (not_after.date() if not_after <= now else now.date()):
+            self._warned_on = not_after.date() if not_after <= now else now.date()
             log.warning("%s: %s", self.warning, _ADVICE)
 
 

@@ -28,7 +28,7 @@ from node.agent.streams.registration import UnknownTarget
 from node.errors import NodeError, Refused
 from node.http.acl.registration_needs import registration_needs
 from node.input.consul_json import BadJson, loads
-from node.tasks import set_in_time
+from node.tasks import wait_for_event
 from node.version import unsupported_envoy
 from node.xds import messages, types
 from node.xds.delta import SubscriptionLimitError
@@ -365,7 +365,7 @@ class _Stream:
     async def _write(self, known: KnownCallers) -> None:
         while True:
             at = self._session.settle_at
-            await set_in_time(self._wake, None if at is None else max(0.0, at - time.monotonic()))
+            await wait_for_event(self._wake, None if at is None else max(0.0, at - time.monotonic()))
             self._wake.clear()
             self._session.settle()
             services, anyone = self._session.callers

@@ -162,6 +162,6 @@ async def test_a_client_takes_no_name_that_another_node_has(tmp_path: Path, name
 
 
 async def _csr(name: str) -> str:
-    from node.tls.certificates import make_request
+    from node.tls.certificates import create_csr
 
-    return make_request(name)[1]
+    return create_csr(name)[1]

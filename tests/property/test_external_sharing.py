@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from node.external.sharing import CHECKERS_MAX, CHECKS, INTERNAL_ADDRESSES, PING, Checker, Sharing
+from node.external.sharing import CHECKERS_MAX, CHECKS, INTERNAL_ADDRESSES, PING, CheckAssigner, Checker
 
 OFFERS = [frozenset(one) for one in ((), (CHECKS,), (CHECKS, PING), (CHECKS, PING, INTERNAL_ADDRESSES))]
 NEEDS = [frozenset(one) for one in ((), (PING,), (INTERNAL_ADDRESSES,))]
@@ -21,9 +21,9 @@ def cluster(rng: random.Random) -> list[Checker]:
 def test_whoever_checks_offers_it_and_is_no_server_if_a_client_can(seed: int) -> None:
     rng = random.Random(seed)
     checkers = cluster(rng)
-    by_name, sharing = {one.node: one for one in checkers}, Sharing(checkers)
+    by_name, sharing = {one.node: one for one in checkers}, CheckAssigner(checkers)
     for needs in NEEDS:
-        able = [one for one in checkers if CHECKS in one.offers and needs <= one.offers]
+        able = [one for one in checkers if CHECKS in one.capabilities and needs <= one.capabilities]
         chosen = sharing.checker_of(f"db-{seed}", needs)
         assert bool(chosen) == bool(able)
         if chosen:
@@ -37,8 +37,8 @@ def test_the_order_of_the_agents_changes_nothing(seed: int) -> None:
     checkers = cluster(rng)
     mixed = rng.sample(checkers, len(checkers))
     nodes = [f"db-{n}" for n in range(50)]
-    assert [Sharing(checkers).checker_of(node) for node in nodes] == [
-        Sharing(mixed).checker_of(node) for node in nodes
+    assert [CheckAssigner(checkers).checker_of(node) for node in nodes] == [
+        CheckAssigner(mixed).checker_of(node) for node in nodes
     ]
 
 
@@ -47,13 +47,13 @@ def test_when_an_agent_is_gone_only_its_checks_move(seed: int) -> None:
     rng = random.Random(seed)
     checkers = [Checker(f"host-{n}", frozenset((CHECKS,))) for n in range(rng.randint(2, CHECKERS_MAX))]
     gone = rng.choice(checkers)
-    before, after = Sharing(checkers), Sharing([one for one in checkers if one != gone])
+    before, after = CheckAssigner(checkers), CheckAssigner([one for one in checkers if one != gone])
     for node in (f"db-{n}" for n in range(200)):
         assert before.checker_of(node) in (gone.node, after.checker_of(node))
 
 
 def test_the_shares_are_about_equal_and_a_large_cluster_leaves_them_to_some() -> None:
-    sharing = Sharing([Checker(f"host-{n}", frozenset((CHECKS,))) for n in range(1000)])
+    sharing = CheckAssigner([Checker(f"host-{n}", frozenset((CHECKS,))) for n in range(1000)])
     shares: dict[str, int] = {}
     for n in range(960):
         agent = sharing.checker_of(f"db-{n}")

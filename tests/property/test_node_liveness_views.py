@@ -86,16 +86,16 @@ def test_silence_is_excused_while_servers_are_crowded_but_not_for_ever() -> None
 def test_many_connections_that_break_together_are_told_from_a_few_and_from_the_slow_coming_and_going() -> None:
     losses = ConnectionLosses()
     for _ in range(15):
-        losses.note(10.0)
-    assert not losses.many(10.0, 0), "a few agents of few"
-    losses.note(11.0)
-    assert losses.many(11.0, 144)
-    assert not losses.many(11.0, 145), "less than a tenth"
-    assert losses.many(15.0, 0)
-    assert not losses.many(15.1, 0), "the rest is long ago"
+        losses.record(10.0)
+    assert not losses.is_mass_disconnect(10.0, 0), "a few agents of few"
+    losses.record(11.0)
+    assert losses.is_mass_disconnect(11.0, 144)
+    assert not losses.is_mass_disconnect(11.0, 145), "less than a tenth"
+    assert losses.is_mass_disconnect(15.0, 0)
+    assert not losses.is_mass_disconnect(15.1, 0), "the rest is long ago"
     for tick in range(1000):  # 1,700 agents that move to another server every five minutes
-        losses.note(20.0 + tick * 0.18)
-        assert not losses.many(20.0 + tick * 0.18, 1700)
+        losses.record(20.0 + tick * 0.18)
+        assert not losses.is_mass_disconnect(20.0 + tick * 0.18, 1700)
 
 
 def test_many_beats_take_bounded_room() -> None:

@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from node.reads.views import Rows, difference, put_changed, rows_of
+from node.reads.views import Rows, apply_changes, difference, rows_of
 from raftstate.state import changes, kv_tables, machine
 from raftstate.state import commands as c
 from raftstate.state.answer import Answer
@@ -164,7 +164,7 @@ def test_what_changed_makes_the_new_answer_of_an_old_one(log: list[c.Command], e
                 changed = changed_instances(state.store, name, params, mark)
                 assert changed is not None
                 before = dict(rows)
-                upserts, deletes = put_changed(rows, changed.rows)
+                upserts, deletes = apply_changes(rows, changed.rows)
                 assert (changed.index, changed.watch, rows) == (answer.index, answer.watch, whole)
                 assert (upserts, set(deletes)) == (difference(before, whole)[0], set(difference(before, whole)[1]))
             held[name, service] = state.store.recent.mark(), whole

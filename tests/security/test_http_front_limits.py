@@ -131,7 +131,7 @@ async def test_connections_are_bounded_by_client_and_in_all(tmp_path: Path) -> N
             assert (await client.answer()).status == 200
         async with await RawClient.open(node.port, local_addr=("127.0.0.3", 0)) as refused:
             assert (await refused.answer()).status == 503
-        assert (front.admission.open, front.admission.refused) == (10, 2)
+        assert (front.admission.open, front.admission.rejected) == (10, 2)
         for client in open_ones + others:
             client.writer.close()
         await eventually(lambda: front.admission.open == 0)
@@ -144,7 +144,7 @@ async def test_lingering_connections_are_bounded(tmp_path: Path, monkeypatch: py
         async with await RawClient.open(node.port):
             await eventually(lambda: node.runner.listener.admission.open == 1)
             crowd = [await RawClient.open(node.port) for _ in range(20)]
-            await eventually(lambda: node.runner.listener.admission.refused == 20)
+            await eventually(lambda: node.runner.listener.admission.rejected == 20)
             await eventually(lambda: len(node.runner.listener.connections) <= 4)
             for one in crowd:
                 one.writer.close()
@@ -160,11 +160,11 @@ def test_addresses_of_one_client_are_counted_together() -> None:
 
 async def test_a_remote_client_may_open_fewer_connections_than_this_host() -> None:
     admission = Admission(FrontOptions(connections_max=100, connections_per_client_max=3))
-    assert [admission.enter("10.0.0.1") is None for _ in range(5)] == [True] * 3 + [False] * 2
-    assert [admission.enter("127.0.0.1") is None for _ in range(81)] == [True] * 80 + [False]
-    assert admission.enter("10.0.0.2") is None
-    admission.leave("10.0.0.1")
-    assert admission.enter("10.0.0.1") is None
+    assert [admission.admit("10.0.0.1") is None for _ in range(5)] == [True] * 3 + [False] * 2
+    assert [admission.admit("127.0.0.1") is None for _ in range(81)] == [True] * 80 + [False]
+    assert admission.admit("10.0.0.2") is None
+    admission.release("10.0.0.1")
+    assert admission.admit("10.0.0.1") is None
     assert admission.open == 84
 
 

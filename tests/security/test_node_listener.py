@@ -206,7 +206,7 @@ async def test_a_client_that_claims_to_be_a_server_takes_no_agents_place(tmp_pat
 async def test_silent_connections_do_not_keep_agents_out(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.rpc.listener.SILENT_MAX", 20)
+    monkeypatch.setattr("node.rpc.listener.IDLE_MAX", 20)
     async with rpc_ends(tmp_path, methods(), limits=Limits(rpc_connections_max=8)) as ends:
         silent = [await asyncio.open_connection("127.0.0.1", ends.port) for _ in range(60)]
         await still_serves(ends)
@@ -220,14 +220,14 @@ async def test_silent_connections_do_not_keep_agents_out(
 async def test_agents_beyond_the_handshake_queue_are_refused_and_servers_go_first(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.rpc.admission.AT_ONCE_MAX", 0)  # the server is busy: nobody's turn comes
+    monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 0)  # the server is busy: nobody's turn comes
     monkeypatch.setattr("node.rpc.listener.WAITING_MAX", 5)
     async with rpc_ends(tmp_path, methods()) as ends:
         waiting = [asyncio.create_task(ends.dial()) for _ in range(5)]
         await eventually(lambda: len(ends.listener) == 5)
         with pytest.raises(Overloaded):
             await ends.dial()
-        assert ends.listener.crowded
+        assert ends.listener.is_overloaded
         await one_line(caplog, "5 connections are waiting for a handshake")
         peers = PeerConnections(client_context(ends.files, "server-2", ALPN_RPC), "dc1")
         server = await peers.get("server-1", f"127.0.0.1:{ends.port}")
@@ -236,7 +236,7 @@ async def test_agents_beyond_the_handshake_queue_are_refused_and_servers_go_firs
         for task in waiting[:2]:
             task.cancel()  # it gives up while it waits
         await asyncio.wait(waiting[:2])
-        monkeypatch.setattr("node.rpc.admission.AT_ONCE_MAX", 1)
+        monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 1)
         for connection in await asyncio.gather(*waiting[2:]):
             assert await connection.call("echo", b"ok", 5) == b"ok"
             connection.close()
@@ -247,14 +247,14 @@ async def test_agents_beyond_the_handshake_queue_are_refused_and_servers_go_firs
 async def test_a_server_is_crowded_only_while_a_handshake_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("node.rpc.admission.AT_ONCE_MAX", 0)
+    monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 0)
     async with rpc_ends(tmp_path, methods()) as ends:
-        assert not ends.listener.crowded
+        assert not ends.listener.is_overloaded
         waiting = asyncio.create_task(ends.dial())
-        await eventually(lambda: ends.listener.crowded)
-        monkeypatch.setattr("node.rpc.admission.AT_ONCE_MAX", 1)
+        await eventually(lambda: ends.listener.is_overloaded)
+        monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 1)
         connection = await waiting
-        assert not ends.listener.crowded
+        assert not ends.listener.is_overloaded
         connection.close()
         await eventually(lambda: len(ends.listener) == 0)
 
@@ -269,16 +269,16 @@ async def test_a_server_is_crowded_after_many_agents_disconnect_at_once(
         for connection in connections[:2]:
             connection.close()
         await eventually(lambda: len(ends.listener) == 1)
-        assert not ends.listener.crowded
+        assert not ends.listener.is_overloaded
         connections[2].close()
         await eventually(lambda: len(ends.listener) == 0)
-        assert ends.listener.crowded
+        assert ends.listener.is_overloaded
 
 
 @both_loops
 async def test_a_slow_handshake_does_not_delay_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("node.rpc.admission.AT_ONCE_MAX", 2)
-    monkeypatch.setattr("node.rpc.admission.COUNTED_S", 0.2)
+    monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 2)
+    monkeypatch.setattr("node.rpc.admission.STALLED_AFTER_S", 0.2)
     async with rpc_ends(tmp_path, methods()) as ends:
         slow = [await asyncio.open_connection("127.0.0.1", ends.port) for _ in range(4)]
         for _, writer in slow:

@@ -21,7 +21,7 @@ from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.options import AgentOptions
 from node.errors import BadRequest
-from node.http.app import create_app, make_runner
+from node.http.app import create_app, create_runner
 from node.http.context import HttpOptions
 from node.http.front.guards import FrontOptions
 from node.http.front.runner import FrontRunner
@@ -186,7 +186,7 @@ async def serving(
         await backend.use_root()
     agent = LocalAgent(backend, options(directory, **changes))
     await agent.start()
-    runner = make_runner(create_app(backend, agent, http_options, access=access), front_options)
+    runner = create_runner(create_app(backend, agent, http_options, access=access), front_options)
     await runner.setup()
     from aiohttp import web
 

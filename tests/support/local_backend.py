@@ -99,10 +99,10 @@ class LocalBackend:
         wait_s: float = 0.0,
     ) -> QueryResult:
         """Read; every mode is as good as `consistent` here."""
-        answer = self.reads.ask(name, params or {})
+        answer = self.reads.query(name, params or {})
         if wait_s > 0 and 0 < min_index == answer.index:
             await self.reads.park(name, params or {}, min_index, wait_s)
-            answer = self.reads.ask(name, params or {})
+            answer = self.reads.query(name, params or {})
         return QueryResult(answer.index, True, 0, answer.value, mode, _ALL)
 
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
@@ -115,7 +115,7 @@ class LocalBackend:
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """See Backend.query_now."""
-        answer = self.reads.ask(name, params)
+        answer = self.reads.query(name, params)
         return QueryResult(answer.index, True, 0, answer.value, "stale", _ALL)
 
     def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:

@@ -13,7 +13,7 @@ from typing import TypeVar
 import msgspec
 
 from node.host.files import file_name, remove, write_private
-from node.tasks import Tasks, set_in_time
+from node.tasks import Tasks, wait_for_event
 from raftstate.model.wire import to_msgpack
 
 log = logging.getLogger("lictor.agent")
@@ -87,7 +87,7 @@ class CacheFiles:
                 await asyncio.to_thread(self._write, batch)
             if not self._closing:
                 pause_s = PAUSE_FACTOR * (time.monotonic() - started_at)
-                await set_in_time(self._urgent, min(max(pause_s, PAUSE_MIN_S), PAUSE_MAX_S))
+                await wait_for_event(self._urgent, min(max(pause_s, PAUSE_MIN_S), PAUSE_MAX_S))
 
     def _write(self, batch: Mapping[Path, msgspec.Struct | None]) -> None:
         for path, content in batch.items():

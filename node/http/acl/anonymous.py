@@ -16,7 +16,7 @@ from raftstate.acl.rules import INTENTION
 RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
 """``all``: the anonymous token may read nothing that the endpoint lists. ``some``: it may not read everything."""
 
-_ONE_SERVICE = ("/v1/catalog/service/", "/v1/health/service/", "/v1/health/checks/")
+_SERVICE_PATHS = ("/v1/catalog/service/", "/v1/health/service/", "/v1/health/checks/")
 _RESOURCES = {
     ("/v1/catalog/nodes", "/v1/agent/members", "/v1/coordinate/node"): ("node",),
     ("/v1/catalog/services", "/v1/agent/services", "/v1/config"): ("service",),
@@ -42,16 +42,18 @@ def mask_filtering(request: web.Request, response: web.StreamResponse, token: Au
 def _restriction(request: web.Request, token: Authorizer) -> str:
     path = request.path
     if path.startswith("/v1/kv/"):
-        lists = "recurse" in request.query or "keys" in request.query
-        if not lists or token.allows_below("key", path.removeprefix("/v1/kv/"), READ):
+        is_list = "recurse" in request.query or "keys" in request.query
+        if not is_list or token.allows_below("key", path.removeprefix("/v1/kv/"), READ):
             return ""
-        return _by_resources(token, "key")
-    if prefix := next((item for item in _ONE_SERVICE if path.startswith(item)), ""):
-        return _by_resources(token, "node") if token.allows("service", path.removeprefix(prefix), READ) else "all"
-    return next((_by_resources(token, *kinds) for paths, kinds in _RESOURCES.items() if path.startswith(paths)), "")
+        return _restriction_for(token, "key")
+    if prefix := next((item for item in _SERVICE_PATHS if path.startswith(item)), ""):
+        return _restriction_for(token, "node") if token.allows("service", path.removeprefix(prefix), READ) else "all"
+    return next(
+        (_restriction_for(token, *kinds) for paths, kinds in _RESOURCES.items() if path.startswith(paths)), ""
+    )
 
 
-def _by_resources(token: Authorizer, *resources: str) -> str:
+def _restriction_for(token: Authorizer, *resources: str) -> str:
     if all(token.allows_all(resource, READ) for resource in resources):
         return ""
     return "some" if any(token.allows_any(resource, READ) for resource in resources) else "all"

@@ -18,22 +18,22 @@ T = TypeVar("T", bound=LocalService | LocalCheck)
 
 def filtered_context(ctx: Context, reader: Reader) -> Context:
     """Return a context that exposes only what the request's token may read."""
-    built = copy(ctx)
-    built.reader = reader
-    built.backend = FilteredBackend(ctx.unfiltered, reader)
-    built.local = ReadableLocal(ctx.agent.local, reader)
-    built.mesh = ReadableTraffic(ctx.mesh, reader)
-    return built
+    filtered = copy(ctx)
+    filtered.reader = reader
+    filtered.backend = FilteredBackend(ctx.unfiltered, reader)
+    filtered.local = FilteredLocalState(ctx.agent.local, reader)
+    filtered.mesh = FilteredTraffic(ctx.mesh, reader)
+    return filtered
 
 
-class _Readable(Mapping[str, T]):
+class _FilteredItems(Mapping[str, T]):
     """The services or checks of this node that a token may read."""
 
-    def __init__(self, held: Mapping[str, T], reader: Reader) -> None:
-        self._all, self._reader = held, reader
+    def __init__(self, items: Mapping[str, T], reader: Reader) -> None:
+        self._all, self._reader = items, reader
 
-    def _may_read(self, one: T) -> bool:
-        row = one.row
+    def _may_read(self, item: T) -> bool:
+        row = item.row
         if isinstance(row, Check):
             return can_read_instance(self._reader.bearer.authorizer, row.node, row.service_name)
         return self._reader.may("service", row.service)
@@ -51,20 +51,20 @@ class _Readable(Mapping[str, T]):
         return sum(1 for _ in self)
 
 
-class ReadableLocal:
+class FilteredLocalState:
     """See `node.http.context.LocalReads`."""
 
     def __init__(self, local: LocalState, reader: Reader) -> None:
         self._local = local
-        self.services: Mapping[str, LocalService] = _Readable(local.services, reader)
-        self.checks: Mapping[str, LocalCheck] = _Readable(local.checks, reader)
+        self.services: Mapping[str, LocalService] = _FilteredItems(local.services, reader)
+        self.checks: Mapping[str, LocalCheck] = _FilteredItems(local.checks, reader)
 
     def health(self, service_id: str) -> tuple[str, list[Check]]:
         """Return a service's status on this node and the checks that determine it, node checks included."""
         return self._local.health(service_id) if service_id in self.services else self._local.health("")
 
 
-class ReadableTraffic(MeshView):
+class FilteredTraffic(MeshView):
     """The traffic of the mesh between services that a token may read."""
 
     def __init__(self, unfiltered: MeshView, reader: Reader) -> None:
@@ -75,7 +75,7 @@ class ReadableTraffic(MeshView):
         index, value = await self._unfiltered.read(min_index, wait_s)
         if wait_s:
             await self._reader.renew()
-        seen = {
+        visible = {
             "Pairs": [row for row in value["Pairs"] if self._may_read("service", row["Source"], row["Destination"])],
             "Sidecars": [
                 self._sidecar(row)
@@ -84,8 +84,8 @@ class ReadableTraffic(MeshView):
             ],
             "Silent": [node for node in value["Silent"] if self._may_read("node", node)],
         }
-        self.filtered = any(len(rows) < len(value[name]) for name, rows in seen.items())
-        return index, value | seen
+        self.filtered = any(len(rows) < len(value[name]) for name, rows in visible.items())
+        return index, value | visible
 
     @property
     def is_fresh(self) -> bool:
@@ -94,9 +94,9 @@ class ReadableTraffic(MeshView):
 
     def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return a sidecar's state. Its failures and dependencies may name any service, node or entry."""
-        seen = row | {"LeftOut": [item for item in row["LeftOut"] if self._may_read("service", item["Service"])]}
+        visible = row | {"LeftOut": [item for item in row["LeftOut"] if self._may_read("service", item["Service"])]}
         is_unrestricted = self._reader.can_read_all("service", "node") and self._reader.may("mesh", "")
-        return seen if is_unrestricted else seen | {"Observations": None, "Dependencies": None}
+        return visible if is_unrestricted else visible | {"Observations": None, "Dependencies": None}
 
     def _may_read(self, resource: str, *names: str) -> bool:
         return all(self._reader.may(resource, name) for name in names)

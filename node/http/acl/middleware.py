@@ -21,15 +21,15 @@ from node.http.body import Body
 from node.http.context import OPEN, REQUEST_CONTEXT, Context, Route
 from node.http.errors import HttpError
 from node.http.middleware import cross_site_error
-from node.http.permit import BEARER, COVERED, NEEDS, WATCHED, permit
+from node.http.permit import BEARER, COMMAND_AUTHORIZED, NEEDS, TOKEN_WATCHED, require_permissions
 from raftstate.acl import DENY
 
 log = logging.getLogger("lictor.acl")
 
 Next = Callable[[web.Request], Awaitable[web.StreamResponse]]
 DEFAULT_POLICY_HEADER = "X-Consul-Default-ACL-Policy"
-_BLOCKING = ("index", "hash")
-_UNKNOWN = "this endpoint declares no required permissions; please report this bug"
+_BLOCKING_PARAMS = ("index", "hash")
+_NO_ACCESS_RULE = "this endpoint declares no required permissions; please report this bug"
 
 
 def request_token(request: web.Request) -> str:
@@ -37,7 +37,7 @@ def request_token(request: web.Request) -> str:
     return bearer_token(request.headers, request.query.get("token", ""))
 
 
-def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Route]) -> Middleware:
+def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[str, Route]) -> Middleware:
     """Return the middleware. It must run inside the one that converts errors to responses.
 
     ``routes``: see `routes_by_name`.
@@ -52,11 +52,11 @@ def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Rou
         route = routes.get(f"{request.method} {resource.canonical}")
         access = route.access if route is not None else None
         if route is None or access is None:
-            raise HttpError(403, f"Permission denied: {_UNKNOWN}")
+            raise HttpError(403, f"Permission denied: {_NO_ACCESS_RULE}")
         secret = request_token(request)
-        if not secret and (refusal := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)):
+        if not secret and (rejection := cross_site_error(request.method, request.headers, ctx.options.allowed_hosts)):
             # Without a token the request could come from a web page.
-            raise HttpError(403, refusal)
+            raise HttpError(403, rejection)
         caller_token.set(control.secret_for(secret))  # for this request's task: the servers check the token too
         if access.kind == OPEN.kind:
             if not access.unfiltered:
@@ -65,9 +65,9 @@ def make_enforcer(ctx: Context, control: AccessControl, routes: Mapping[str, Rou
         bearer = await control.bearer(secret)
         request[BEARER] = bearer
         if access.needs is not None:
-            permit(request, *access.needs(ctx, request))
-            request[COVERED] = access.kind == "path"
-        is_blocking = any(name in request.query for name in _BLOCKING)
+            require_permissions(request, *access.needs(ctx, request))
+            request[COMMAND_AUTHORIZED] = access.kind == "path"
+        is_blocking = any(name in request.query for name in _BLOCKING_PARAMS)
         if not access.unfiltered and (is_blocking or not bearer.authorizer.allows_everything):
             request[REQUEST_CONTEXT] = filtered_context(ctx, Reader(bearer, partial(control.bearer, secret)))
         if route.streams and request.method != "PUT":  # a restore may replace its own token
@@ -100,7 +100,7 @@ async def _run_while_authorized(
 
     async def watch() -> None:
         reason = await control.tokens.until_revoked(control.hash_for(secret), still_authorized)
-        if request.transport is not None and not request.get(WATCHED):
+        if request.transport is not None and not request.get(TOKEN_WATCHED):
             log.info("%s %s was closed: its token %s", request.method, request.path, reason)
             request.transport.close()
 

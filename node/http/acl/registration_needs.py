@@ -29,10 +29,10 @@ def registration_needs(agent: LocalAgent, definition: ServiceDefinition) -> list
     row = definition.to_row(agent.options.node)
     needs = row_needs(row, existing.row.service if existing is not None else "")
     for check in definition.all_checks():
-        needs += _replaced(agent, check) + _alias_needs(agent, check)
+        needs += _replacement_permissions(agent, check) + _alias_needs(agent, check)
     if (gateway := agent.local.gateway_of(row)) is not None:
-        own, needed = service_write(row.service), service_write(gateway.row.service)
-        return [needed if replace(need, hidden_as=None) == own else need for need in needs]
+        proxy_write, gateway_write = service_write(row.service), service_write(gateway.row.service)
+        return [gateway_write if replace(need, hidden_as=None) == proxy_write else need for need in needs]
     sidecar = sidecar_of(definition, 0, "")
     return needs if sidecar is None else needs + registration_needs(agent, sidecar)
 
@@ -43,10 +43,10 @@ def check_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
     needs = [service_write(service.row.service).known_as(service_write(definition.service_id))] if service else []
     if not definition.service_id:
         needs.append(node_write(agent.options.node))
-    return needs + _replaced(agent, definition) + _alias_needs(agent, definition)
+    return needs + _replacement_permissions(agent, definition) + _alias_needs(agent, definition)
 
 
-def _replaced(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
+def _replacement_permissions(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
     """Return the permission needed to replace an existing check."""
     id = definition.check_id or definition.name
     if (existing := agent.local.checks.get(id)) is None:
@@ -92,7 +92,7 @@ def _check_permissions(ctx: Context, request: web.Request) -> Iterable[Need]:
     return ()
 
 
-OF_SERVICE, OF_CHECK = by_path(_service_permissions), by_path(_check_permissions)
+SERVICE_WRITE, CHECK_WRITE = by_path(_service_permissions), by_path(_check_permissions)
 """Permission to change the local service or check whose ID is in the path. The handler rejects an unknown ID, and an
 ID hidden by ACLs is treated as unknown.
 """

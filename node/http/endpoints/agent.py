@@ -30,7 +30,7 @@ from raftstate.state import commands
 
 routes = Routes("agent", read=AGENT_READ, write=AGENT_WRITE)
 
-SHORT_WAIT_S = 1.0
+LOOKUP_TIMEOUT_S = 1.0
 """Timeout for cluster lookups whose results are optional in the response."""
 ALIVE, FAILED = 1, 4
 SERF_PORT = 8301
@@ -40,7 +40,7 @@ NO_LEADER = "this agent knows of no leader, so the status of the other nodes may
 async def try_verb(ctx: Context, verb: Verb[A]) -> A | None:
     """Run an RPC verb with a short timeout. Return None if it fails or times out."""
     with suppress(NodeError, TimeoutError):
-        async with asyncio.timeout(SHORT_WAIT_S):
+        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             return await ask(ctx.backend, verb)
     return None
 
@@ -83,30 +83,30 @@ async def _by_node(ctx: Context, servers: dict[str, str]) -> dict[str, str]:
 
 async def members(ctx: Context) -> list[MemberRow]:
     """Return every readable node that runs an agent. This node is always included."""
-    known_here = await try_verb(ctx, AskServers())  # works without a leader or a token
-    servers = {server["Node"]: server["Address"] for server in known_here["Servers"]} if known_here else {}
-    own = ctx.agent.node_row()
-    nodes, failed, warnings = {own.node: own}, set[str](), dict[str, list[str]]()
+    local_view = await try_verb(ctx, AskServers())  # works without a leader or a token
+    servers = {server["Node"]: server["Address"] for server in local_view["Servers"]} if local_view else {}
+    local_node = ctx.agent.node_row()
+    nodes, failed, warnings = {local_node.node: local_node}, set[str](), dict[str, list[str]]()
     if not ctx.backend.contact().known_leader:
-        warnings[own.node] = [NO_LEADER]
+        warnings[local_node.node] = [NO_LEADER]
     with suppress(NodeError, TimeoutError):
-        async with asyncio.timeout(SHORT_WAIT_S):
-            known = await ctx.backend.query("catalog.nodes", {}, mode="stale")
+        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
+            catalog = await ctx.backend.query("catalog.nodes", {}, mode="stale")
             agents = await ctx.backend.query("health.agents", {}, mode="stale")
             health = {row.node: row.status for row in agents.decode(list[Check])}
-            nodes = {row.node: row for row in known.decode(list[Node]) if row.node in health} | nodes
+            nodes = {row.node: row for row in catalog.decode(list[Node]) if row.node in health} | nodes
             if servers.keys() - nodes.keys():
                 servers = await _by_node(ctx, servers)
             failed = {name for name, status in health.items() if status == CRITICAL}
-            warned = await ctx.backend.query("health.state", {"state": WARNING}, mode="stale")
-            for row in warned.decode(list[Check]):
+            warning_checks = await ctx.backend.query("health.state", {"state": WARNING}, mode="stale")
+            for row in warning_checks.decode(list[Check]):
                 if row.check_id.startswith(NODE_WARNING):
                     warnings.setdefault(row.node, []).append(row.output)
     return [
         _member(
             ctx,
             node,
-            FAILED if name in failed and name != own.node else ALIVE,
+            FAILED if name in failed and name != local_node.node else ALIVE,
             servers.get(name, ""),
             "; ".join(warnings.get(name, ())),
         )
@@ -201,7 +201,7 @@ async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
     found = [member for member in await members(ctx) if ctx.may_read("node", member.name)]
     hidden = False
     with suppress(NodeError, TimeoutError):
-        async with asyncio.timeout(SHORT_WAIT_S):
+        async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             hidden = (await ctx.backend.query("health.agents", {}, mode="stale")).filtered
     if request.query.get("wan"):
         servers = (item for item in found if item.tags["role"] == "consul")
@@ -246,8 +246,8 @@ async def join(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def force_leave(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Remove a failed node from the catalog."""
     name = request.match_info["node"]
-    known = await ctx.backend.query("catalog.node", {"node": name})
-    if known.raw is None:
+    catalog = await ctx.backend.query("catalog.node", {"node": name})
+    if catalog.raw is None:
         raise HttpError(500, f"agent: No node found with name '{name}'")
     if any(member.name == name and member.status == ALIVE for member in await members(ctx)):
         raise HttpError(500, f"node {name!r} is alive: stop its agent first")

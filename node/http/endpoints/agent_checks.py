@@ -5,11 +5,11 @@ from __future__ import annotations
 from aiohttp import web
 
 from node.agent.definitions import CheckDefinition
-from node.http.acl.registration_needs import OF_CHECK, check_needs
+from node.http.acl.registration_needs import CHECK_WRITE, check_needs
 from node.http.context import BODY, FILTER, Context, Routes
 from node.http.errors import BadRequest
 from node.http.options import path_part, read_options
-from node.http.permit import permit
+from node.http.permit import require_permissions
 from node.http.reading import filtered
 from node.http.respond import empty, filtered_by_acls, json_response
 from node.http.shapes import check_row
@@ -17,7 +17,7 @@ from node.http.writing import body_as
 from raftstate.model.catalog import CRITICAL, PASSING, WARNING, Check
 from raftstate.model.wire import Wire
 
-routes = Routes("agent checks", read=FILTER, write=OF_CHECK)
+routes = Routes("agent checks", read=FILTER, write=CHECK_WRITE)
 
 
 @routes.add("GET", "/v1/agent/checks", response=dict[str, Check])
@@ -35,7 +35,7 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
     definition = await body_as(ctx, request, CheckDefinition)
     if not definition.name:
         raise BadRequest("Missing check name")
-    permit(request, *check_needs(ctx.agent, definition))
+    require_permissions(request, *check_needs(ctx.agent, definition))
     await ctx.agent.registrations.register_check(definition)
     return empty()
 
@@ -51,7 +51,7 @@ async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
     return empty()
 
 
-async def _note(ctx: Context, request: web.Request, status: str) -> web.Response:
+async def _update_ttl(ctx: Context, request: web.Request, status: str) -> web.Response:
     await ctx.agent.registrations.update_ttl(_id(request), status, request.query.get("note", ""))
     return empty()
 
@@ -59,19 +59,19 @@ async def _note(ctx: Context, request: web.Request, status: str) -> web.Response
 @routes.add("PUT", "/v1/agent/check/pass/{id:.*}")
 async def set_passing(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Set a TTL check to passing."""
-    return await _note(ctx, request, PASSING)
+    return await _update_ttl(ctx, request, PASSING)
 
 
 @routes.add("PUT", "/v1/agent/check/warn/{id:.*}")
 async def set_warning(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Set a TTL check to warning."""
-    return await _note(ctx, request, WARNING)
+    return await _update_ttl(ctx, request, WARNING)
 
 
 @routes.add("PUT", "/v1/agent/check/fail/{id:.*}")
 async def set_critical(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Set a TTL check to critical."""
-    return await _note(ctx, request, CRITICAL)
+    return await _update_ttl(ctx, request, CRITICAL)
 
 
 class Update(Wire, frozen=True):

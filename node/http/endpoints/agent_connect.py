@@ -12,12 +12,12 @@ from node.access.needs import service_write
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed
 from node.http.acl.middleware import request_token
-from node.http.acl.registration_needs import OF_SERVICE, registration_needs
-from node.http.context import BODY, OPEN, Context, Routes, to_write
+from node.http.acl.registration_needs import SERVICE_WRITE, registration_needs
+from node.http.context import BODY, OPEN, Context, Routes, requires_write
 from node.http.endpoints.certificate_authority import roots
 from node.http.errors import BadRequest, NotFound
 from node.http.options import path_part, read_options
-from node.http.permit import BEARER, NEEDS, WATCHED, permit
+from node.http.permit import BEARER, NEEDS, TOKEN_WATCHED, require_permissions
 from node.http.respond import empty, json_response, query_headers
 from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
@@ -31,7 +31,7 @@ from raftstate.model.wire import Wire, to_json
 
 routes = Routes("agent connect", write=BODY)
 LEAF_WAIT_S = 10.0
-LAST_LINE_S = 0.5
+CLOSE_DELAY_S = 0.5
 """Time for a sidecar to read the last line before the connection closes, since HTTP clients discard unread data."""
 PID_HEADER = "X-Lictor-Pid"
 ACKS_HEADER = "X-Lictor-Answers"
@@ -60,7 +60,7 @@ routes.add(
 )(roots)
 
 
-@routes.add("GET", "/v1/agent/connect/ca/leaf/{service:.*}", access=to_write("service"), response=Leaf)
+@routes.add("GET", "/v1/agent/connect/ca/leaf/{service:.*}", access=requires_write("service"), response=Leaf)
 async def leaf(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's leaf certificate and its locally generated key; a blocking query waits for renewal."""
     service = path_part(request, "service", "service name")
@@ -88,7 +88,7 @@ async def authorize(ctx: Context, request: web.Request) -> web.StreamResponse:
     body = await body_as(ctx, request, Authorize)
     if not body.target:
         raise BadRequest("Target service must be specified")
-    permit(request, service_write(body.target))
+    require_permissions(request, service_write(body.target))
     try:
         source = SpiffeId.parse(body.client_cert_uri)
     except InvalidSpiffeId as error:
@@ -106,10 +106,10 @@ async def _decide(ctx: Context, source: SpiffeId, body: Authorize) -> tuple[bool
     params = {"by": "destination", "name": body.target}
     async with (
         views.acquired("intentions.match", params) as intentions,
-        views.acquired("connect.revocations") as gone,
+        views.acquired("connect.revocations") as revocations,
     ):
         serial = body.client_cert_serial.replace("-", ":").lower()
-        for row in gone.typed(Revocation):
+        for row in revocations.typed(Revocation):
             if (row.kind, row.value) in (("service", source.service), ("serial", serial)):
                 return False, f"the {row.kind} {row.value} is revoked" + (f": {row.reason}" if row.reason else "")
         default = ctx.agent.options.default_allow
@@ -126,33 +126,33 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     if definition.id and definition.id != sidecar_id:
         raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
-    permit(request, *registration_needs(ctx.agent, definition))
+    require_permissions(request, *registration_needs(ctx.agent, definition))
     acks = request.headers.get(ACKS_HEADER, "") == "1"
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
     is_replaced = request.headers.get(REPLACED_HEADER, "") == "1"
     if is_replaced:
-        acquired = streams.open_draining(sidecar_id)
+        feed_context = streams.open_draining(sidecar_id)
     else:
-        acquired = streams.open(definition, _pid(request), acks=acks, replaces=replaces)
-    async with acquired as feed:
+        feed_context = streams.open(definition, _pid(request), acks=acks, replaces=replaces)
+    async with feed_context as feed:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
         feed.is_older = not feed.supports_gateways
         if request.headers.get(STARTING_HEADER, "") == "1":
             feed.reset_stream(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:
-            request[WATCHED] = True
+            request[TOKEN_WATCHED] = True
             secret = request_token(request)
             ctx.agent.sidecar_tokens.watch(ctx.access, sidecar_id, secret, request[BEARER], request[NEEDS])
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
         with contextlib.suppress(ConnectionError):  # the sidecar may have disconnected
             await response.prepare(request)
-            await _pump(request, response, feed)
+            await _send_updates(request, response, feed)
     return response
 
 
-@routes.add("PUT", "/v1/agent/connect/answer/{id:.*}", access=OF_SERVICE, body=SidecarAck)
+@routes.add("PUT", "/v1/agent/connect/answer/{id:.*}", access=SERVICE_WRITE, body=SidecarAck)
 async def answer(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Acknowledge a line of a sidecar's configuration stream (Lictor extension).
 
@@ -175,7 +175,7 @@ def _pid(request: web.Request) -> str:
     return request.headers.get(PID_HEADER, "")[:20]
 
 
-async def _pump(request: web.Request, response: web.StreamResponse, feed: SidecarFeed) -> None:
+async def _send_updates(request: web.Request, response: web.StreamResponse, feed: SidecarFeed) -> None:
     """Send updates until the feed ends or the sidecar closes its connection."""
     updates = feed.updates()
     transport = request.transport
@@ -191,7 +191,7 @@ async def _pump(request: web.Request, response: web.StreamResponse, feed: Sideca
     finally:
         await updates.aclose()
     if feed.token_error and transport is not None:  # streams with a revoked token are closed
-        await asyncio.sleep(LAST_LINE_S)
+        await asyncio.sleep(CLOSE_DELAY_S)
         transport.close()
         return
     with contextlib.suppress(ConnectionError):

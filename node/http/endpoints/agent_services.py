@@ -14,11 +14,11 @@ from msgspec.structs import replace
 from node.access.needs import Need, node_write
 from node.agent.definitions import ServiceDefinition
 from node.agent.local import Item, LocalService
-from node.http.acl.registration_needs import OF_SERVICE, registration_needs
-from node.http.context import BODY, FILTER, Context, Routes, by_path, to_read
+from node.http.acl.registration_needs import SERVICE_WRITE, registration_needs
+from node.http.context import BODY, FILTER, Context, Routes, by_path, requires_read
 from node.http.errors import BadRequest, NotFound
 from node.http.options import path_part, query_bool, read_options, wait_of
-from node.http.permit import permit, require_any_read
+from node.http.permit import require_any_read, require_permissions
 from node.http.reading import filtered
 from node.http.respond import empty, filtered_by_acls, json_response
 from node.http.responses.catalog import AgentHealthRow, AgentServiceRow, AggregatedStatus, ExposeRow
@@ -29,7 +29,7 @@ from raftstate.acl import READ
 from raftstate.model.catalog import CRITICAL, PASSING, WARNING
 from raftstate.model.wire import to_json
 
-routes = Routes("agent services", read=FILTER, write=OF_SERVICE)
+routes = Routes("agent services", read=FILTER, write=SERVICE_WRITE)
 
 
 @routes.add("GET", "/v1/agent/services", response=dict[str, AgentServiceRow])
@@ -37,7 +37,7 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The services registered with this agent, by id."""
     options = read_options(request.query, request.headers)
     rows = [
-        _shape(ctx, service)
+        _service_row(ctx, service)
         for service_id, service in sorted(ctx.local.services.items())
         if not (service_id == SERVER_SERVICE and ctx.agent.options.is_server)
     ]
@@ -45,15 +45,15 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response({row.id: row for row in filtered(rows, options, AgentServiceRow)}, headers=hidden)
 
 
-def _shape(ctx: Context, service: LocalService) -> AgentServiceRow:
+def _service_row(ctx: Context, service: LocalService) -> AgentServiceRow:
     """Return a service, including the proxy settings that only its agent knows."""
-    shape, provided = agent_service_shape(service.row, ctx.agent.options.datacenter), service.definition.proxy
-    if provided is None or not shape.proxy:
-        return shape
-    pairs = zip(shape.proxy.upstreams, provided.upstreams, strict=True)
+    rendered, provided = agent_service_shape(service.row, ctx.agent.options.datacenter), service.definition.proxy
+    if provided is None or not rendered.proxy:
+        return rendered
+    pairs = zip(rendered.proxy.upstreams, provided.upstreams, strict=True)
     upstreams = tuple(replace(row, datacenter=item.datacenter) for row, item in pairs)
     paths = tuple(replace(path, protocol=path.protocol or "http") for path in provided.expose.paths)
-    return replace(shape, proxy=replace(shape.proxy, upstreams=upstreams, expose=ExposeRow(paths=paths)))
+    return replace(rendered, proxy=replace(rendered.proxy, upstreams=upstreams, expose=ExposeRow(paths=paths)))
 
 
 # The paths of write endpoints are not service IDs: a GET on them returns 405, as in Consul.
@@ -64,30 +64,30 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One local service. With ``?hash=``, blocks until it changes."""
     service_id = request.match_info["id"]
 
-    def shown() -> AgentServiceRow | None:
+    def current_row() -> AgentServiceRow | None:
         found = ctx.local.services.get(service_id)
         if found is None:
             return None
-        shape = _shape(ctx, found)
-        return replace(shape, content_hash=hashlib.sha256(to_json(shape)).hexdigest()[:16])
+        rendered = _service_row(ctx, found)
+        return replace(rendered, content_hash=hashlib.sha256(to_json(rendered)).hexdigest()[:16])
 
-    def is_other() -> bool:
-        found = shown()
+    def has_changed() -> bool:
+        found = current_row()
         return found is None or found.content_hash != request.query["hash"]
 
     if request.query.get("hash"):
-        await _changed(ctx, ("service", service_id), wait_of(request.query), is_other)
-    shape = shown()
-    if shape is None:
+        await _wait_for_change(ctx, ("service", service_id), wait_of(request.query), has_changed)
+    rendered = current_row()
+    if rendered is None:
         require_any_read(request, "service")
         raise NotFound(f"unknown service ID: {service_id}")
-    permit(request, Need("service", READ, shape.service))
+    require_permissions(request, Need("service", READ, rendered.service))
     # A sidecar listens on the node's advertised address, but its token may lack agent:read to look that up.
-    headers = {"X-Consul-ContentHash": shape.content_hash, "X-Lictor-Node-Address": ctx.agent.options.address}
-    return json_response(shape, headers=headers)
+    headers = {"X-Consul-ContentHash": rendered.content_hash, "X-Lictor-Node-Address": ctx.agent.options.address}
+    return json_response(rendered, headers=headers)
 
 
-async def _changed(ctx: Context, item: Item, timeout_s: float, done: Callable[[], bool]) -> None:
+async def _wait_for_change(ctx: Context, item: Item, timeout_s: float, done: Callable[[], bool]) -> None:
     """Wait until a change to the item makes ``done`` true, or until the timeout."""
     wake = asyncio.Event()
     stop = ctx.agent.local.listen(lambda changed: wake.set() if changed == item else None)
@@ -110,7 +110,7 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
     if provided:
         query_bool(request, "replace-existing-checks")
     replace_checks = provided in ("", "true")  # Consul accepts no other spelling of true here
-    permit(request, *registration_needs(ctx.agent, definition))
+    require_permissions(request, *registration_needs(ctx.agent, definition))
     await ctx.agent.registrations.register_service(definition, replace_checks=replace_checks)
     return empty()
 
@@ -161,7 +161,7 @@ def _health_entry(ctx: Context, service_id: str) -> AgentHealthRow:
         status = MAINTENANCE
     return {
         "AggregatedStatus": cast(AggregatedStatus, status),
-        "Service": _shape(ctx, service),
+        "Service": _service_row(ctx, service),
         "Checks": [agent_health_check_row(check) for check in checks],
     }
 
@@ -196,7 +196,7 @@ async def health_by_id(ctx: Context, request: web.Request) -> web.StreamResponse
 @routes.add(
     "GET",
     "/v1/agent/health/service/name/{name:.*}",
-    access=to_read("service", "name"),
+    access=requires_read("service", "name"),
     response=list[AgentHealthRow],
     statuses=_STATUSES,
     text="text/plain",

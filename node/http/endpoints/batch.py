@@ -16,7 +16,7 @@ from node.http.context import COMMAND, FILTER, Context, Routes
 from node.http.endpoints.acl.families import DISABLED, policy_names
 from node.http.endpoints.acl.shapes import PolicyBody, RoleBody, policy_from_body, role_from_body
 from node.http.endpoints.config import checked_entry
-from node.http.endpoints.intentions import IntentionBody, prepared
+from node.http.endpoints.intentions import IntentionBody, prepare_intention
 from node.http.endpoints.kv import check_writable, decoded_value
 from node.http.entry_limits import require_within_limits
 from node.http.errors import BadRequest, HttpError
@@ -24,7 +24,7 @@ from node.http.ids import new_id, uuid_of
 from node.http.protocols import require_http
 from node.http.redaction import without_private_keys
 from node.http.respond import json_response
-from node.http.write_permissions import permit_command
+from node.http.write_permissions import authorize_command
 from node.http.writing import body_as, request_id
 from node.server.batch_writes import write_batch
 from raftstate.chain.parts import input_problems_of
@@ -72,25 +72,25 @@ class ChangeBody(Wire, frozen=True):
 @routes.add("PUT", "/v1/batch", body=tuple[ChangeBody, ...], response=bool)
 async def batch(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Apply several changes atomically. Names in intentions are services, or ``service:instance``."""
-    command = await with_sealed_keys(ctx.backend, await _permitted(ctx, request))
+    command = await with_sealed_keys(ctx.backend, await _authorized_batch(ctx, request))
     return json_response(await write_batch(ctx.unfiltered, caller_token.get(), command, request_id(request)))
 
 
 @routes.add("PUT", "/v1/batch/check", body=tuple[ChangeBody, ...], response=bool)
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Validate a batch without applying it."""
-    from node.http.dry_run import require_acceptable  # imported late: client agents seldom need the state machine
+    from node.http.dry_run import validate_batch  # imported late: client agents seldom need the state machine
 
-    command = await _permitted(ctx, request)
+    command = await _authorized_batch(ctx, request)
     has_roles = any(isinstance(change.command, c.UpsertRole) for change in command.changes)
-    await require_acceptable(ctx, command, await policy_names(ctx) if has_roles else {})
+    await validate_batch(ctx, command, await policy_names(ctx) if has_roles else {})
     return json_response(True)
 
 
 @routes.add("PUT", "/v1/batch/secrets", body=tuple[ChangeBody, ...], response=list[list[str]])
 async def secrets(ctx: Context, request: web.Request) -> web.StreamResponse:
     """For each change of a batch, list the secret fields that differ from the stored ones. Nothing is written."""
-    command = await _permitted(ctx, request)
+    command = await _authorized_batch(ctx, request)
     return json_response([await changed_secrets(ctx.backend, change.command) for change in command.changes])
 
 
@@ -100,29 +100,29 @@ async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
     from node.http.entry_warnings import warnings_of  # imported late: most agents never need it
 
     body = await body_as(ctx, request, tuple[ChangeBody, ...])
-    built = _Changes(ctx, request)
+    builder = _ChangeBuilder(ctx, request)
     of_input: list[str] = []
     with WarningsTo(of_input.append):
-        changes = [built.change(number, item) for number, item in enumerate(body) if not (item.policy or item.role)]
+        changes = [builder.change(number, item) for number, item in enumerate(body) if not (item.policy or item.role)]
     found = await warnings_of(ctx, (change.command for change in changes))
     return json_response([without_private_keys(text) for text in dict.fromkeys((*of_input, *found))])
 
 
-async def _permitted(ctx: Context, request: web.Request) -> c.Batch:
+async def _authorized_batch(ctx: Context, request: web.Request) -> c.Batch:
     """Return the request's changes. Raises HttpError, or Refused if the token lacks permission."""
     body = await body_as(ctx, request, tuple[ChangeBody, ...])
-    built = _Changes(ctx, request)
+    builder = _ChangeBuilder(ctx, request)
     if any(item.role for item in body):
-        built.policies = await policy_names(ctx)
-    command = c.Batch(tuple(built.change(number, item) for number, item in enumerate(body)))
+        builder.policies = await policy_names(ctx)
+    command = c.Batch(tuple(builder.change(number, item) for number, item in enumerate(body)))
     if ctx.access is not None:
-        await permit_command(ctx, request, command)
+        await authorize_command(ctx, request, command)
     await require_within_limits(ctx, *(change.command for change in command.changes))
     await require_http(ctx, *(change.command for change in command.changes))
     return command
 
 
-class _Changes:
+class _ChangeBuilder:
     """Builds the commands for one request."""
 
     def __init__(self, ctx: Context, request: web.Request) -> None:
@@ -171,7 +171,7 @@ class _Changes:
         id = self._id(body.id, number, "Intention", deleted=deleted)
         if deleted:
             return c.DeleteIntention(id=id)
-        return c.UpsertIntention(prepared(body.intention(whole=True), id=id), resolve=False)
+        return c.UpsertIntention(prepare_intention(body.intention(clear_omitted=True), id=id), resolve=False)
 
     def _policy(self, number: int, body: PolicyBody, *, deleted: bool) -> Any:
         id = self._id(body.id, number, "Policy", deleted=deleted)
@@ -192,10 +192,10 @@ class _Changes:
 def _entry(body: dict[str, Any], *, deleted: bool) -> Any:
     if not deleted:
         return c.SetConfigEntry(*checked_entry(body))
-    named = {key.lower(): value for key, value in body.items()}
-    if named.keys() != {"kind", "name"} or not all(isinstance(value, str) for value in named.values()):
+    fields = {key.lower(): value for key, value in body.items()}
+    if fields.keys() != {"kind", "name"} or not all(isinstance(value, str) for value in fields.values()):
         raise BadRequest("to delete a ConfigEntry, specify only Kind and Name, both as strings")
-    return c.DeleteConfigEntry(named["kind"], named["name"])
+    return c.DeleteConfigEntry(fields["kind"], fields["name"])
 
 
 def _entry_jwt(body: EntryJwtBody, *, deleted: bool) -> c.SetEntryJwt:

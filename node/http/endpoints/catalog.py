@@ -43,38 +43,38 @@ async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/catalog/nodes", response=list[NodeRow])
 async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes by name."""
-    reading = await read(ctx, request, "catalog.nodes")
-    rows = with_meta(reading.decode(list[Node]), reading.options, lambda row: row.meta)
-    rows = nearest(rows, await near_location(ctx, reading.options), location_of_node)
-    return query_response(reading, filtered([node_shape(row) for row in rows], reading.options, NodeRow))
+    result = await read(ctx, request, "catalog.nodes")
+    rows = with_meta(result.decode(list[Node]), result.options, lambda row: row.meta)
+    rows = nearest(rows, await near_location(ctx, result.options), location_of_node)
+    return query_response(result, filtered([node_shape(row) for row in rows], result.options, NodeRow))
 
 
 @routes.add("GET", "/v1/catalog/services", response=dict[str, list[str]])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All service names with their tags. With ``?filter=``, only matching instances are included."""
     options = read_options(request.query, request.headers)
-    keep = filter_of(options, CatalogServiceRow)
-    params = {"node_meta": dict(options.node_meta)} if options.node_meta and keep is None else {}
-    reading = await read(ctx, request, "catalog.services", params, rows=False)
-    names = reading.raw
-    if keep is None:
-        return query_response(reading, names)
+    matches = filter_of(options, CatalogServiceRow)
+    params = {"node_meta": dict(options.node_meta)} if options.node_meta and matches is None else {}
+    result = await read(ctx, request, "catalog.services", params, rows=False)
+    names = result.raw
+    if matches is None:
+        return query_response(result, names)
     found: dict[str, set[str]] = {}
     async for row in CatalogInstances(ctx, names):
-        if has_meta(row.node.meta, options) and keep(catalog_service_shape(flat(row.node, row.service))):
+        if has_meta(row.node.meta, options) and matches(catalog_service_shape(flat(row.node, row.service))):
             found.setdefault(row.service.service, set()).update(row.service.tags)
-    return query_response(reading, {name: sorted(tags) for name, tags in sorted(found.items())})
+    return query_response(result, {name: sorted(tags) for name, tags in sorted(found.items())})
 
 
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
-    reading = await read(ctx, request, query, params)
-    here, central = await near_location(ctx, reading.options), await central_config(ctx, request)
+    result = await read(ctx, request, query, params)
+    origin, central = await near_location(ctx, result.options), await central_config(ctx, request)
 
     def rows() -> list[CatalogService]:
-        found = with_meta(reading.decode(list[CatalogService]), reading.options, lambda row: row.node_meta)
-        return nearest(found, here, lambda row: location_of(row.node, row.node_meta, row.service_locality))
+        found = with_meta(result.decode(list[CatalogService]), result.options, lambda row: row.node_meta)
+        return nearest(found, origin, lambda row: location_of(row.node, row.node_meta, row.service_locality))
 
-    return await rows_response(ctx, request, reading, rows, catalog_service_shape, CatalogServiceRow, central)
+    return await rows_response(ctx, request, result, rows, catalog_service_shape, CatalogServiceRow, central)
 
 
 @routes.add("GET", "/v1/catalog/service/{service:.*}", response=list[CatalogServiceRow])
@@ -92,25 +92,25 @@ async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/catalog/node/{node:.*}", response=NodeServices | None)
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and its services by ID; null if the node is unknown."""
-    reading = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
-    found = reading.optional(CatalogNode)
+    result = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
+    found = result.optional(CatalogNode)
     if found is None:
-        return query_response(reading, None)
-    rows = filtered([service_shape(row) for row in found.services.values()], reading.options, ServiceRow)
-    return query_response(reading, {"Node": node_shape(found.node), "Services": {row.id: row for row in rows}})
+        return query_response(result, None)
+    rows = filtered([service_shape(row) for row in found.services.values()], result.options, ServiceRow)
+    return query_response(result, {"Node": node_shape(found.node), "Services": {row.id: row for row in rows}})
 
 
 @routes.add("GET", "/v1/catalog/node-services/{node:.*}", response=NodeServiceList)
 async def node_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and the list of its services."""
-    reading = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
-    found = reading.optional(CatalogNode)
+    result = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
+    found = result.optional(CatalogNode)
     if found is None:
-        return query_response(reading, {"Node": None, "Services": None})
+        return query_response(result, {"Node": None, "Services": None})
     central = await central_config(ctx, request)
     existing = [row if central is None else central(row) for row in found.services.values()]
-    rows = filtered([service_shape(row) for row in existing], reading.options, ServiceRow)
-    return query_response(reading, {"Node": node_shape(found.node), "Services": rows})
+    rows = filtered([service_shape(row) for row in existing], result.options, ServiceRow)
+    return query_response(result, {"Node": node_shape(found.node), "Services": rows})
 
 
 @routes.add("PUT", "/v1/catalog/register", body=Registration, response=bool)
@@ -127,15 +127,15 @@ async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not body.node:
         raise BadRequest("Must provide node")
     check_datacenter(ctx, body.datacenter)
-    if not await write(ctx, request, _removal(body, body.node)):
-        known = await ctx.backend.query("catalog.node", {"node": body.node})
-        name = known.decode(CatalogNode).node.node if known.raw is not None else body.node
+    if not await write(ctx, request, _deregister_command(body, body.node)):
+        stored = await ctx.backend.query("catalog.node", {"node": body.node})
+        name = stored.decode(CatalogNode).node.node if stored.raw is not None else body.node
         if name != body.node:  # registered with different case
-            await write(ctx, request, _removal(body, name))
+            await write(ctx, request, _deregister_command(body, name))
     return json_response(True)
 
 
-def _removal(body: Deregistration, node: str) -> commands.Command:
+def _deregister_command(body: Deregistration, node: str) -> commands.Command:
     if body.service_id:
         return commands.DeregisterService(node=node, service_id=body.service_id)
     if body.check_id:

@@ -24,42 +24,47 @@ async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], 
     if "merge-central-config" not in request.query:
         return None
     found = (await ctx.backend.query("config.list", {"kind": "service-defaults"})).value
-    everyone = (await ctx.backend.query("config.get", {"kind": "proxy-defaults", "name": "global"})).value
+    proxy_defaults = (await ctx.backend.query("config.get", {"kind": "proxy-defaults", "name": "global"})).value
     defaults = {str(entry["Name"]): entry for entry in found}
-    return lambda row: merged(row, defaults, everyone)
+    return lambda row: merge_defaults(row, defaults, proxy_defaults)
 
 
-def merged(row: Row, defaults: Mapping[str, Entry], everyone: Entry | None) -> Row:
+def merge_defaults(row: Row, defaults: Mapping[str, Entry], proxy_defaults: Entry | None) -> Row:
     """Return a row merged with the entries' defaults. Registered values take precedence. Pure."""
     if isinstance(row, InstanceHealth):
-        return msgspec.structs.replace(row, service=merged(row.service, defaults, everyone))
+        return msgspec.structs.replace(row, service=merge_defaults(row.service, defaults, proxy_defaults))
     if isinstance(row, CatalogService):
-        proxy = _proxy(row.service_name, row.service_proxy, defaults, everyone)
+        proxy = _proxy(row.service_name, row.service_proxy, defaults, proxy_defaults)
         return msgspec.structs.replace(row, service_proxy=proxy)
-    return msgspec.structs.replace(row, proxy=_proxy(row.service, row.proxy, defaults, everyone))
+    return msgspec.structs.replace(row, proxy=_proxy(row.service, row.proxy, defaults, proxy_defaults))
 
 
 def _proxy(
-    service: str, registered: ServiceProxy | None, defaults: Mapping[str, Entry], everyone: Entry | None
+    service: str, registered: ServiceProxy | None, defaults: Mapping[str, Entry], proxy_defaults: Entry | None
 ) -> ServiceProxy | None:
     proxy = registered or ServiceProxy()
-    own = defaults.get(proxy.destination_service_name or service)
-    config = _with_protocol(sidecar_config(proxy.config, own, everyone), protocol_of(proxy.config), own, everyone)
+    service_defaults = defaults.get(proxy.destination_service_name or service)
+    config = _with_protocol(
+        sidecar_config(proxy.config, service_defaults, proxy_defaults),
+        protocol_of(proxy.config),
+        service_defaults,
+        proxy_defaults,
+    )
     if registered is None and not config:
         return None
 
     def upstream(item: Upstream) -> Upstream:
         name = item.destination_name
-        config = upstream_config(item.config, name, own)
+        config = upstream_config(item.config, name, service_defaults)
         return msgspec.structs.replace(
-            item, config=_with_protocol(config, protocol_of(config), defaults.get(name), everyone)
+            item, config=_with_protocol(config, protocol_of(config), defaults.get(name), proxy_defaults)
         )
 
     return msgspec.structs.replace(proxy, config=config, upstreams=tuple(map(upstream, proxy.upstreams)))
 
 
 def _with_protocol(
-    config: dict[str, Any], declared: str, defaults: Entry | None, everyone: Entry | None
+    config: dict[str, Any], declared: str, defaults: Entry | None, proxy_defaults: Entry | None
 ) -> dict[str, Any]:
-    protocol = declared or default_protocol(defaults, everyone)
+    protocol = declared or default_protocol(defaults, proxy_defaults)
     return {**config, "protocol": protocol} if protocol else config

@@ -12,7 +12,7 @@ from node.errors import NodeError
 from node.http.body import ReadBack
 from node.http.context import OPEN, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest, NotFound
-from node.http.reading import Reading, query_response, read
+from node.http.reading import ReadResult, query_response, read
 from node.http.respond import json_response
 from node.http.responses.connect import CAConfigRow, RootRow, Roots
 from node.http.writing import body_as, request_id, write
@@ -46,24 +46,24 @@ def _roots_response(roots: CARoots) -> Roots:
 @routes.add("GET", "/v1/connect/ca/roots", access=OPEN, response=Roots, text="application/pem-certificate-chain")
 async def roots(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The trust bundle. With ``?pem``, only the certificates."""
-    reading = await read(ctx, request, "connect.roots", rows=False)
-    roots = reading.decode(CARoots)
+    result = await read(ctx, request, "connect.roots", rows=False)
+    roots = result.decode(CARoots)
     if request.query.get("pem", "") in ("1", "true"):
         text = "".join(
             root.root_cert if root.root_cert.endswith("\n") else root.root_cert + "\n" for root in roots.roots
         )
-        return web.Response(text=text, headers=reading.headers, content_type="application/pem-certificate-chain")
-    return query_response(reading, _roots_response(roots))
+        return web.Response(text=text, headers=result.headers, content_type="application/pem-certificate-chain")
+    return query_response(result, _roots_response(roots))
 
 
 @routes.add("GET", "/v1/connect/ca/configuration", response=CAConfigRow)
 async def configuration(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The certificate authority's configuration."""
-    reading = await read(ctx, request, "connect.ca_config", rows=False)
-    config = reading.optional(CAConfig)
+    result = await read(ctx, request, "connect.ca_config", rows=False)
+    config = result.optional(CAConfig)
     if config is None:
         raise NotFound("the certificate authority has not been set up yet: retry once a leader is elected")
-    return query_response(reading, from_fields_of(CAConfigRow, config, state=config.state or None))
+    return query_response(result, from_fields_of(CAConfigRow, config, state=config.state or None))
 
 
 class ConfigurationBody(ReadBack, frozen=True):
@@ -122,15 +122,15 @@ async def rotate(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(await ask(ctx.backend, RotateRoot(request_id(request) or "")))
 
 
-def _revocations(reading: Reading) -> list[Revocation]:
-    return sorted(reading.decode(list[Revocation]), key=lambda row: (row.kind, row.service, row.value))
+def _revocations(result: ReadResult) -> list[Revocation]:
+    return sorted(result.decode(list[Revocation]), key=lambda row: (row.kind, row.service, row.value))
 
 
 @routes.add("GET", "/v1/connect/revocations", response=list[Revocation])
 async def revocations(ctx: Context, request: web.Request) -> web.StreamResponse:
     """List the revoked identities (Lictor extension)."""
-    reading = await read(ctx, request, "connect.revocations")
-    return query_response(reading, _revocations(reading))
+    result = await read(ctx, request, "connect.revocations")
+    return query_response(result, _revocations(result))
 
 
 class RevocationBody(Wire, frozen=True):

@@ -11,7 +11,7 @@ from aiohttp import web
 from node.access.commands import config_need
 from node.access.needs import Need
 from node.certificate_keys import without_key
-from node.http.context import COMMAND, FILTER, Context, Routes, by_path, to_read
+from node.http.context import COMMAND, FILTER, Context, Routes, by_path, requires_read
 from node.http.endpoints.chain import chain_response
 from node.http.endpoints.gateways import with_status
 from node.http.errors import BadRequest, HttpError
@@ -54,7 +54,7 @@ def checked_entry(body: dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
     return kind, name, entry
 
 
-def _known_kind(request: web.Request) -> str:
+def _validated_kind(request: web.Request) -> str:
     kind = request.match_info["kind"]
     if kind not in KINDS and kind not in ABSENT:  # clients also list kinds that only Consul has
         raise BadRequest(f"invalid config entry kind: {kind[:80]} (known: {', '.join(sorted(KINDS))})")
@@ -69,11 +69,11 @@ def _needs(ctx: Context, request: web.Request) -> tuple[Need, ...]:
 @routes.add("GET", "/v1/config/{kind}/{name:.*}", access=by_path(_needs), response=dict[str, Any])
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A configuration entry."""
-    kind, name = _known_kind(request), request.match_info["name"]
-    reading = await read(ctx, request, "config.get", {"kind": kind, "name": name}, rows=False)
-    if reading.raw is None:
-        raise HttpError(404, f'Config entry not found for "{kind}" / "{name}"', reading.headers)
-    return query_response(reading, (await with_status(ctx, [_entry_response(reading.value)]))[0])
+    kind, name = _validated_kind(request), request.match_info["name"]
+    result = await read(ctx, request, "config.get", {"kind": kind, "name": name}, rows=False)
+    if result.raw is None:
+        raise HttpError(404, f'Config entry not found for "{kind}" / "{name}"', result.headers)
+    return query_response(result, (await with_status(ctx, [_entry_response(result.value)]))[0])
 
 
 def _entry_response(entry: dict[str, Any]) -> dict[str, Any]:
@@ -85,21 +85,21 @@ def _entry_response(entry: dict[str, Any]) -> dict[str, Any]:
 @routes.add("GET", "/v1/config/{kind:[^/]*}", response=list[dict[str, Any]])
 async def list_kind(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All entries of a kind, or of all kinds if the kind is empty."""
-    kind = _known_kind(request) if request.match_info["kind"] else ""
-    reading = await read(ctx, request, "config.list", {"kind": kind}, rows=False)
-    entries: list[dict[str, Any]] = reading.value
+    kind = _validated_kind(request) if request.match_info["kind"] else ""
+    result = await read(ctx, request, "config.list", {"kind": kind}, rows=False)
+    entries: list[dict[str, Any]] = result.value
     if not kind:
         entries += (await ctx.backend.query("config.list", {"kind": INTENTIONS})).value
         entries.sort(key=lambda entry: (entry["Kind"], entry["Name"]))
     rendered = await with_status(ctx, [_entry_response(entry) for entry in entries])
-    return query_response(reading, filtered(rendered, reading.options, dict[str, Any]))
+    return query_response(result, filtered(rendered, result.options, dict[str, Any]))
 
 
 @routes.add("DELETE", "/v1/config/{kind}/{name:.+}", response=bool | Empty)
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a configuration entry. With ``?cas=``, only if its ModifyIndex matches."""
     cas = cas_index(request)
-    command = commands.DeleteConfigEntry(_known_kind(request), request.match_info["name"], cas)
+    command = commands.DeleteConfigEntry(_validated_kind(request), request.match_info["name"], cas)
     done = await write(ctx, request, command)
     return json_response(done if cas is not None else {})
 
@@ -112,7 +112,7 @@ class Overrides(Wire, frozen=True):
     override_mesh_gateway: dict[str, str] = {}
 
 
-@routes.add("GET POST", "/v1/discovery-chain/{service}", access=to_read("service"), response=ChainResponse)
+@routes.add("GET POST", "/v1/discovery-chain/{service}", access=requires_read("service"), response=ChainResponse)
 async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's discovery chain, compiled from its configuration entries."""
     overrides = await body_as(ctx, request, Overrides, optional=True) if request.method == "POST" else Overrides()
@@ -121,8 +121,8 @@ async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamRespo
     if not is_neutral(overrides.override_mesh_gateway):
         raise BadRequest("OverrideMeshGateway is not supported: there are no mesh gateways")
     params = {"service": request.match_info["service"], "datacenter": ctx.agent.options.datacenter}
-    reading = await read(ctx, request, "discovery.chain", params, rows=False)
-    plan = msgspec.convert(reading.value, Plan)
+    result = await read(ctx, request, "discovery.chain", params, rows=False)
+    plan = msgspec.convert(result.value, Plan)
     roots = (await ctx.backend.query("connect.roots", {}, mode="stale")).decode(CARoots)
     chain = chain_response(plan, ctx.agent.options.datacenter, roots.trust_domain)
     if overrides != Overrides():
@@ -139,4 +139,4 @@ async def discovery_chain(ctx: Context, request: web.Request) -> web.StreamRespo
         for node in chain["Nodes"].values():
             if "Resolver" in node:
                 node["Resolver"]["ConnectTimeout"] = timeout
-    return query_response(reading, {"Chain": chain})
+    return query_response(result, {"Chain": chain})

@@ -10,11 +10,11 @@ import msgspec
 from aiohttp import web
 
 from node.access.needs import node_write
-from node.http.context import BODY, FILTER, OPEN_UNFILTERED, Context, Routes, to_read
+from node.http.context import BODY, FILTER, OPEN_UNFILTERED, Context, Routes, requires_read
 from node.http.endpoints.registrations import check_datacenter
 from node.http.errors import BadRequest, HttpError
 from node.http.options import path_part
-from node.http.permit import COVERED, permit
+from node.http.permit import COMMAND_AUTHORIZED, require_permissions
 from node.http.reading import query_response, read
 from node.http.respond import empty, json_response
 from node.http.responses.agent import DIMENSIONS, Coordinate, DatacenterCoords, NodeCoord
@@ -68,19 +68,19 @@ async def datacenters(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/coordinate/nodes", response=list[NodeCoord])
 async def nodes(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All nodes' coordinates."""
-    reading = await read(ctx, request, "catalog.nodes")
-    return query_response(reading, await _entries(ctx))
+    result = await read(ctx, request, "catalog.nodes")
+    return query_response(result, await _entries(ctx))
 
 
-@routes.add("GET", "/v1/coordinate/node/{node:.*}", access=to_read("node"), response=list[NodeCoord])
+@routes.add("GET", "/v1/coordinate/node/{node:.*}", access=requires_read("node"), response=list[NodeCoord])
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One node's coordinates."""
     name = path_part(request, "node", "node name")
-    reading = await read(ctx, request, "catalog.node", {"node": name}, rows=False)
+    result = await read(ctx, request, "catalog.node", {"node": name}, rows=False)
     found = [entry for entry in await _entries(ctx) if entry["Node"].lower() == name.lower()]
     if not found:
-        raise HttpError(404, "", reading.headers)
-    return query_response(reading, found)
+        raise HttpError(404, "", result.headers)
+    return query_response(result, found)
 
 
 @routes.add("PUT", "/v1/coordinate/update", body=CoordinateBody)
@@ -92,11 +92,11 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("Segment must be empty: network segments are not supported")
     if len(body.coord.vec) != DIMENSIONS:
         raise BadRequest(f"Coord.Vec must have {DIMENSIONS} numbers, not {len(body.coord.vec)}")
-    known = await ctx.backend.query("catalog.node", {"node": body.node})
-    name = known.value["Node"]["Node"] if known.raw is not None else body.node
-    permit(request, node_write(name))
-    if known.raw is None:
+    catalog_node = await ctx.backend.query("catalog.node", {"node": body.node})
+    name = catalog_node.value["Node"]["Node"] if catalog_node.raw is not None else body.node
+    require_permissions(request, node_write(name))
+    if catalog_node.raw is None:
         raise BadRequest(f"node {body.node[:80]!r} does not exist")
-    request[COVERED] = True
+    request[COMMAND_AUTHORIZED] = True
     await write(ctx, request, commands.KVSet(key=PREFIX + name, value=msgspec.json.encode(body.coord)))
     return empty()

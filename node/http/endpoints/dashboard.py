@@ -9,7 +9,7 @@ from aiohttp import web
 
 from node.diagnosis.gateway_view import GatewayView, GatewayViews
 from node.errors import BadRequest, NoLeader
-from node.http.context import FILTER, Context, Routes, to_read
+from node.http.context import FILTER, Context, Routes, requires_read
 from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.errors import HttpError
 from node.http.evidence import may_diagnose
@@ -28,7 +28,7 @@ routes = Routes("dashboard", read=FILTER)
 EXTERNAL = "external"
 
 
-@routes.add("GET", "/v1/mesh/history/{service:.*}", access=to_read("service"), response=ServiceHistory)
+@routes.add("GET", "/v1/mesh/history/{service:.*}", access=requires_read("service"), response=ServiceHistory)
 async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Call rate, errors and latency of a service or an ingress gateway over the last hour."""
     params = {"service": path_part(request, "service", "service name")}
@@ -44,7 +44,7 @@ async def gateways(ctx: Context, request: web.Request) -> web.StreamResponse:
     return await _gateway_response(ctx, "")
 
 
-@routes.add("GET", "/v1/mesh/gateways/{gateway:.*}", access=to_read("service", "gateway"), response=GatewayView)
+@routes.add("GET", "/v1/mesh/gateways/{gateway:.*}", access=requires_read("service", "gateway"), response=GatewayView)
 async def gateway(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One gateway, with the state and traffic of its listeners, routes and certificates."""
     return await _gateway_response(ctx, path_part(request, "gateway", "gateway name"))

@@ -50,16 +50,16 @@ async def prometheus(ctx: Context, request: web.Request) -> web.StreamResponse:
     Instances whose address is not an IP address or hostname are omitted, because Prometheus would reject them.
     """
     options = read_options(request.query, request.headers)
-    wanted, tags = request.query.getall("service", []), {tag.lower() for tag in request.query.getall("tag", [])}
-    known = await ctx.backend.query("catalog.services", {}, mode="stale")
-    instances = CatalogInstances(ctx, wanted or known.raw)
-    keep = filter_of(options, CatalogServiceRow)
+    services, tags = request.query.getall("service", []), {tag.lower() for tag in request.query.getall("tag", [])}
+    catalog = await ctx.backend.query("catalog.services", {}, mode="stale")
+    instances = CatalogInstances(ctx, services or catalog.raw)
+    matches = filter_of(options, CatalogServiceRow)
     rows = [
         row
         async for row in instances
         if tags <= {tag.lower() for tag in row.service.tags}
         and bare_host(row.dial_address())
-        and (keep is None or keep(catalog_service_shape(flat(row.node, row.service))))
+        and (matches is None or matches(catalog_service_shape(flat(row.node, row.service))))
     ]
-    hidden = instances.filtered or (known.filtered and not wanted)
+    hidden = instances.filtered or (catalog.filtered and not services)
     return json_response(await json_list(rows, target), headers=filtered_by_acls(hidden))

@@ -12,7 +12,7 @@ import base64
 import msgspec
 from aiohttp import web
 
-from node.http.context import FILTER, Context, Routes, to_write
+from node.http.context import FILTER, Context, Routes, requires_write
 from node.http.errors import BadRequest
 from node.http.ids import new_id
 from node.http.options import path_part, read_options
@@ -45,7 +45,7 @@ class Event(Wire, frozen=True):
     l_time: int = msgspec.field(default=0, name="LTime")
 
 
-@routes.add("PUT", "/v1/event/fire/{name:.*}", access=to_write("event", "name"), body=bytes, response=Event)
+@routes.add("PUT", "/v1/event/fire/{name:.*}", access=requires_write("event", "name"), body=bytes, response=Event)
 async def fire(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Fire an event. ``?node=``, ``?service=`` and ``?tag=`` are regular expressions that select recipients."""
     name, query = path_part(request, "name", "name"), request.query
@@ -96,22 +96,22 @@ def targets_this_node(ctx: Context, event: Event) -> bool:
 @routes.add("GET", "/v1/event/list", response=list[Event])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Recent events for this node, oldest first, filtered by ``?name=``. Supports blocking queries."""
-    options, wanted = read_options(request.query, request.headers), request.query.get("name", "")
+    options, name_filter = read_options(request.query, request.headers), request.query.get("name", "")
     loop = asyncio.get_running_loop()
-    ends_at = loop.time() + options.wait_s
+    deadline = loop.time() + options.wait_s
     while True:
         result, found, hidden = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX}), [], False
         for entry in sorted(result.decode(list[KVEntry]), key=lambda entry: entry.create_index):
             event = msgspec.json.decode(entry.value or b"{}", type=Event)
             if not ctx.may_read("event", event.name):
                 hidden = True
-            elif targets_this_node(ctx, event) and (not wanted or event.name == wanted):
+            elif targets_this_node(ctx, event) and (not name_filter or event.name == name_filter):
                 found.append(msgspec.structs.replace(event, l_time=entry.create_index))
         index = index_of(found[-1].id) if found else 1
-        left_s = ends_at - loop.time()
-        if index != options.min_index or left_s <= 0:
+        remaining_s = deadline - loop.time()
+        if index != options.min_index or remaining_s <= 0:
             break
-        await ctx.backend.newer("kv.list", {"prefix": PREFIX}, result.index, left_s)
+        await ctx.backend.newer("kv.list", {"prefix": PREFIX}, result.index, remaining_s)
     return json_response(found, headers={"X-Consul-Index": str(index), **filtered_by_acls(hidden)})
 
 

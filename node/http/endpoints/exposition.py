@@ -25,38 +25,38 @@ class Sample(NamedTuple):
     labels: Labels = ()
 
 
-def flat(name: str) -> str:
+def prometheus_name(name: str) -> str:
     """Return a metric name in Prometheus syntax."""
     return name.replace(".", "_")
 
 
-def prometheus(helps: Mapping[str, str], samples: Iterable[Sample]) -> str:
-    """Return all metrics as Prometheus text. ``helps`` has the description of each gauge."""
-    lines = [*_gauge_lines(helps, samples), *_counter_lines(), *_timing_lines()]
+def prometheus(descriptions: Mapping[str, str], samples: Iterable[Sample]) -> str:
+    """Return all metrics as Prometheus text. ``descriptions`` has the description of each gauge."""
+    lines = [*_gauge_lines(descriptions, samples), *_counter_lines(), *_timing_lines()]
     return "\n".join(lines) + "\n"
 
 
-def _gauge_lines(helps: Mapping[str, str], samples: Iterable[Sample]) -> Iterator[str]:
+def _gauge_lines(descriptions: Mapping[str, str], samples: Iterable[Sample]) -> Iterator[str]:
     by_name: dict[str, list[Sample]] = defaultdict(list)
     for sample in samples:
         by_name[sample.name].append(sample)
     for name, series in sorted(by_name.items()):
-        yield from _head(name, helps[name], "gauge")
-        yield from (f"{flat(name)}{_labels(item.labels)} {_number(item.value)}" for item in series)
+        yield from _header_lines(name, descriptions[name], "gauge")
+        yield from (f"{prometheus_name(name)}{_labels(item.labels)} {_number(item.value)}" for item in series)
 
 
 def _counter_lines() -> Iterator[str]:
     for name, metric in sorted(COUNTERS.items()):
-        yield from _head(name, metric.help, "counter")
+        yield from _header_lines(name, metric.help, "counter")
         yield from (f"{name}{_labels(labels)} {_number(item.value)}" for labels, item in _labelled(metric))
     for name, (help, found) in sorted(_by_consul_name(COUNTERS).items()):
-        yield from _head(name, help, "counter")
-        yield f"{flat(name)} {_number(sum(item.value for item in found))}"
+        yield from _header_lines(name, help, "counter")
+        yield f"{prometheus_name(name)} {_number(sum(item.value for item in found))}"
 
 
 def _timing_lines() -> Iterator[str]:
     for name, metric in sorted(TIMINGS.items()):
-        yield from _head(name, metric.help, "histogram")
+        yield from _header_lines(name, metric.help, "histogram")
         for labels, item in _labelled(metric):
             total = 0
             for bound, count in zip((*BOUNDS_S, math.inf), item.buckets, strict=True):
@@ -66,10 +66,10 @@ def _timing_lines() -> Iterator[str]:
             yield f"{name}_count{_labels(labels)} {total}"
     for name, (help, timings) in sorted(_by_consul_name(TIMINGS).items()):
         recent_ms = _recent_ms(timings)
-        yield from _head(name, help, "summary")
-        yield from (f'{flat(name)}{{quantile="{q}"}} {_number(quantile(recent_ms, q))}' for q in QUANTILES)
-        yield f"{flat(name)}_sum {_number(sum(timing.sum_s for timing in timings) * 1000)}"
-        yield f"{flat(name)}_count {sum(timing.count for timing in timings)}"
+        yield from _header_lines(name, help, "summary")
+        yield from (f'{prometheus_name(name)}{{quantile="{q}"}} {_number(quantile(recent_ms, q))}' for q in QUANTILES)
+        yield f"{prometheus_name(name)}_sum {_number(sum(timing.sum_s for timing in timings) * 1000)}"
+        yield f"{prometheus_name(name)}_count {sum(timing.count for timing in timings)}"
 
 
 def _recent_ms(timings: list[Timing]) -> list[float]:
@@ -130,9 +130,9 @@ def _json_row(name: str, labels: Labels, count: float, total: float, recent: lis
     }
 
 
-def _head(name: str, help: str, kind: str) -> Iterator[str]:
-    yield f"# HELP {flat(name)} {help}"
-    yield f"# TYPE {flat(name)} {kind}"
+def _header_lines(name: str, help: str, kind: str) -> Iterator[str]:
+    yield f"# HELP {prometheus_name(name)} {help}"
+    yield f"# TYPE {prometheus_name(name)} {kind}"
 
 
 def _labels(labels: Labels) -> str:

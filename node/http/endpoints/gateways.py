@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 
 from node.errors import NodeError
-from node.http.context import FILTER, Context, Routes, to_read
+from node.http.context import FILTER, Context, Routes, requires_read
 from node.http.endpoints.central_config import central_config
 from node.http.reading import query_response, read, rows_response
 from node.http.responses.catalog import HealthRow
@@ -60,9 +60,11 @@ async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[
     """
     if not any(entry["Kind"] in (*KINDS_WITH_STATUS, ACME_CERTIFICATE.name) for entry in entries):
         return entries
-    known = await entries_of(ctx.unfiltered)
+    all_entries = await entries_of(ctx.unfiltered)
     if any(entry["Kind"] == ACME_CERTIFICATE.name for entry in entries):
-        issued = {item.name: status_field(item) for item in await certificate_statuses_of(ctx.unfiltered, known)}
+        issued = {
+            item.name: status_field(item) for item in await certificate_statuses_of(ctx.unfiltered, all_entries)
+        }
         entries = [
             {**entry, "Status": issued[entry["Name"]]}
             if entry["Kind"] == ACME_CERTIFICATE.name and entry["Name"] in issued
@@ -72,8 +74,8 @@ async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[
     has_gateway = any(entry["Kind"] == API_GATEWAY.name for entry in entries)
     problems = await _problems(ctx) if has_gateway else {}
     return [
-        {**entry, "Status": status(entry["Kind"], entry["Name"], known, problems.get(entry["Name"], ()))}
-        if entry["Kind"] in KINDS_WITH_STATUS and (entry["Kind"], entry["Name"]) in known
+        {**entry, "Status": status(entry["Kind"], entry["Name"], all_entries, problems.get(entry["Name"], ()))}
+        if entry["Kind"] in KINDS_WITH_STATUS and (entry["Kind"], entry["Name"]) in all_entries
         else entry
         for entry in entries
     ]
@@ -108,16 +110,16 @@ async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> lis
 @routes.add(
     "GET",
     "/v1/catalog/gateway-services/{gateway:.*}",
-    access=to_read("service", "gateway"),
+    access=requires_read("service", "gateway"),
     response=list[GatewayService] | None,
 )
 async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The services that a gateway routes to."""
     name = request.match_info["gateway"]
-    reading = await read(ctx, request, "config.list", {"kind": ""}, rows=False)
+    result = await read(ctx, request, "config.list", {"kind": ""}, rows=False)
     entries = await entries_of(ctx.unfiltered)
     if (TERMINATING_GATEWAY.name, name) in entries:
-        return query_response(reading, await _external_services(ctx, name) or None)
+        return query_response(result, await _external_services(ctx, name) or None)
     routed_to = await wildcard_destinations(ctx.unfiltered, ctx.agent.options.datacenter, name, entries)
     kind = API_GATEWAY.name if (API_GATEWAY.name, name) in entries else INGRESS
     rows = [
@@ -132,14 +134,14 @@ async def gateway_services(ctx: Context, request: web.Request) -> web.StreamResp
         for service, listener, hosts in services_behind(name, entries, routed_to)
         if ctx.may_read("service", service)
     ]
-    return query_response(reading, rows or None)  # as in Consul
+    return query_response(result, rows or None)  # as in Consul
 
 
 async def _external_services(ctx: Context, gateway: str) -> list[dict[str, Any]]:
     links = (await ctx.unfiltered.query("gateway.services", {"gateway": gateway})).decode(list[GatewayLink])
-    head = {"Gateway": {"Name": gateway}, "GatewayKind": TERMINATING_GATEWAY.name}
+    common = {"Gateway": {"Name": gateway}, "GatewayKind": TERMINATING_GATEWAY.name}
     return [
-        {**head, **msgspec.to_builtins(link), "Service": {"Name": link.service}}
+        {**common, **msgspec.to_builtins(link), "Service": {"Name": link.service}}
         for link in links
         if ctx.may_read("service", link.service)
     ]
@@ -150,7 +152,7 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The gateways that route to a service, with their health."""
     service = request.match_info["service"]
     entries = await entries_of(ctx.unfiltered) if ctx.may_read("service", service) else {}
-    reading = await read(ctx, request, "health.connect", {"service": service})
+    result = await read(ctx, request, "health.connect", {"service": service})
     gateway_names = await gateways_to(ctx.unfiltered, ctx.agent.options.datacenter, service, entries)
     found = [await ctx.backend.query("health.service", {"service": name}) for name in gateway_names]
 
@@ -158,5 +160,5 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
         return [row for item in found for row in item.decode(list[InstanceHealth])]
 
     # Always pass a function, to bypass the response cache: it is keyed on a query result that omits the gateways.
-    change = await central_config(ctx, request) or (lambda row: row)
-    return await rows_response(ctx, request, reading, rows, health_shape, HealthRow, change)
+    transform = await central_config(ctx, request) or (lambda row: row)
+    return await rows_response(ctx, request, result, rows, health_shape, HealthRow, transform)

@@ -11,7 +11,7 @@ from node.http.endpoints.central_config import central_config
 from node.http.errors import BadRequest
 from node.http.options import instance_params, query_bool, subject_params
 from node.http.reading import (
-    Reading,
+    ReadResult,
     filter_of,
     near_location,
     nearest,
@@ -36,19 +36,19 @@ def _passing(request: web.Request) -> bool:
 
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
     passing = _passing(request)
-    reading = await read(ctx, request, query, params)
-    here, central = await near_location(ctx, reading.options), await central_config(ctx, request)
+    result = await read(ctx, request, query, params)
+    origin, central = await near_location(ctx, result.options), await central_config(ctx, request)
 
     def rows() -> list[InstanceHealth]:
-        found = reading.decode(list[InstanceHealth])
+        found = result.decode(list[InstanceHealth])
         if passing:
             found = [row for row in found if row.status() == PASSING]
-        if reading.options.cached:
+        if result.options.cached:
             found.sort(key=lambda row: (row.service.id, row.service.node))
-        found = with_meta(found, reading.options, lambda row: row.node.meta)
-        return nearest(found, here, location_of_instance)
+        found = with_meta(found, result.options, lambda row: row.node.meta)
+        return nearest(found, origin, location_of_instance)
 
-    return await rows_response(ctx, request, reading, rows, health_shape, HealthRow, central)
+    return await rows_response(ctx, request, result, rows, health_shape, HealthRow, central)
 
 
 @routes.add("GET", "/v1/health/service/{service:.*}", response=list[HealthRow])
@@ -63,18 +63,18 @@ async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
     return await _instances(ctx, request, "health.connect", subject_params(request, "service"))
 
 
-async def _checks(ctx: Context, reading: Reading) -> web.Response:
-    rows, here = reading.decode(list[Check]), await near_location(ctx, reading.options)
-    if reading.options.cached:
+async def _checks(ctx: Context, result: ReadResult) -> web.Response:
+    rows, origin = result.decode(list[Check]), await near_location(ctx, result.options)
+    if result.options.cached:
         rows.sort(key=lambda row: (row.node, row.check_id))
-    if reading.options.node_meta:
-        nodes = await ctx.backend.query("catalog.nodes", {"node_meta": dict(reading.options.node_meta)}, mode="stale")
+    if result.options.node_meta:
+        nodes = await ctx.backend.query("catalog.nodes", {"node_meta": dict(result.options.node_meta)}, mode="stale")
         names = {row.node for row in nodes.decode(list[Node])}
         rows = [row for row in rows if row.node in names]
     # A check does not include its node's locality, so only the checks of the node itself are sorted first.
-    rows = nearest(rows, here, lambda row: Location(row.node))
-    keep = filter_of(reading.options, Check)
-    return query_response(reading, await json_list(rows, check_row, keep))
+    rows = nearest(rows, origin, lambda row: Location(row.node))
+    matches = filter_of(result.options, Check)
+    return query_response(result, await json_list(rows, check_row, matches))
 
 
 @routes.add("GET", "/v1/health/node/{node:.*}", response=list[Check])
@@ -92,7 +92,7 @@ async def checks(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("GET", "/v1/health/state/{state:.*}", response=list[Check])
 async def state(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All checks in a state."""
-    wanted = request.match_info["state"]
-    if wanted not in (*STATUSES, "any", "unknown"):
-        raise BadRequest(f"Invalid health state {wanted!r}: use any, passing, warning, critical or unknown")
-    return await _checks(ctx, await read(ctx, request, "health.state", {"state": wanted}))
+    requested = request.match_info["state"]
+    if requested not in (*STATUSES, "any", "unknown"):
+        raise BadRequest(f"Invalid health state {requested!r}: use any, passing, warning, critical or unknown")
+    return await _checks(ctx, await read(ctx, request, "health.state", {"state": requested}))

@@ -13,8 +13,8 @@ from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
 from node.http.endpoints.mesh_status import report_of
-from node.http.endpoints.why import explained
-from node.http.permit import permit
+from node.http.endpoints.why import diagnose_calls
+from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import IngressRouteStatus
 from node.mesh.parties import Reason
@@ -34,22 +34,26 @@ routes = Routes("outside", read=BODY)
 async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The ingress routes to a service by gateway, listener and route, each with any problem that blocks it."""
     service = request.match_info["service"]
-    permit(request, Need("service", READ, service), intention_need(service, READ))
+    require_permissions(request, Need("service", READ, service), intention_need(service, READ))
     entries = await entries_of(ctx.unfiltered)
     paths = [path for path in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", path.gateway)]
     paths = [_without_hidden_auth(ctx, path) for path in paths]
-    pairs = list(dict.fromkeys((one.gateway, to) for one in paths for to in (one.service, one.auth_service) if to))
+    pairs = list(
+        dict.fromkeys(
+            (item.gateway, callee) for item in paths for callee in (item.service, item.auth_service) if callee
+        )
+    )
     found = await asyncio.gather(
-        *(explained(ctx, (gateway, ""), (to, ""), None, tokens=False) for gateway, to in pairs)
+        *(diagnose_calls(ctx, (gateway, ""), (callee, ""), None, include_jwt=False) for gateway, callee in pairs)
     )
     reasons = dict(zip(pairs, (reason for _, reason in found), strict=True))
-    unmet = {
+    not_issued = {
         status.name: status
         for status in await certificate_statuses_of(ctx.unfiltered, entries)
         if not status.is_served
     }
     by_listener = {(path.gateway, path.listener): path for path in paths}
-    certificates = {key: _certificate(path, entries, unmet) for key, path in by_listener.items()}
+    certificates = {key: _certificate_problem(path, entries, not_issued) for key, path in by_listener.items()}
     states = {item.id: item for item in (await report_of(ctx)).objects} if paths else {}
     rows = []
     for path in paths:
@@ -67,9 +71,9 @@ def _without_hidden_auth(ctx: Context, path: IngressPath) -> IngressPath:
 
 def _service_problem(path: IngressPath, reasons: Mapping[tuple[str, str], Reason]) -> Reason:
     """Return the problem with a path's service or, if requests can reach that, with its authentication service."""
-    own, auth = reasons[path.gateway, path.service], reasons.get((path.gateway, path.auth_service))
-    if auth is None or auth.cause == NOTHING or own.cause not in (NOTHING, "errors"):
-        return own
+    backend, auth = reasons[path.gateway, path.service], reasons.get((path.gateway, path.auth_service))
+    if auth is None or auth.cause == NOTHING or backend.cause not in (NOTHING, "errors"):
+        return backend
     return replace(auth, text=f"the authentication service {path.auth_service} is failing: {auth.text}")
 
 
@@ -83,14 +87,16 @@ def _listener_problem(path: IngressPath, states: Mapping[str, ObjectState]) -> R
     return None
 
 
-def _certificate(path: IngressPath, entries: Entries, unmet: Mapping[str, CertificateStatus]) -> Reason | None:
-    """Return the problem with a listener's certificates, if any. ``unmet``: those not issued yet."""
+def _certificate_problem(
+    path: IngressPath, entries: Entries, not_issued: Mapping[str, CertificateStatus]
+) -> Reason | None:
+    """Return the problem with a listener's certificates, if any. ``not_issued``: those not issued yet."""
     listener = f"listener {path.listener} of the gateway {path.gateway}"
     if path.missing:
         text = f"{listener} refers to certificates that do not exist: {', '.join(path.missing)}"
         return Reason("certificate", text, "write their configuration entries; see docs/tasks/ingress.md")
     for name in named_by_listeners(entries, path.gateway, path.listener):
-        if (item := unmet.get(name)) is not None:
+        if (item := not_issued.get(name)) is not None:
             return Reason(
                 "certificate", f"{listener} is waiting for its certificate {name}: {item.text}", item.remedy
             )

@@ -13,7 +13,7 @@ from node.http.context import COMMAND, FILTER, Context, Routes, by_path
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import new_id, uuid_of
 from node.http.permit import require_any_read
-from node.http.reading import Reading, filtered, query_response, read
+from node.http.reading import ReadResult, filtered, query_response, read
 from node.http.respond import json_response
 from node.http.responses.common import Created
 from node.http.responses.connect import HttpMatchRow, IntentionCheck, IntentionRow, PermissionRow
@@ -35,7 +35,7 @@ from raftstate.state import commands
 routes = Routes("intentions", read=FILTER, write=COMMAND)
 
 
-def shape(row: Intention) -> IntentionRow:
+def intention_row(row: Intention) -> IntentionRow:
     """Return an intention as Consul shows it."""
     permissions = tuple(
         from_fields_of(
@@ -53,8 +53,8 @@ def shape(row: Intention) -> IntentionRow:
 
 def name_of(reference: str, what: str) -> str:
     """Return the name in ``name``, ``ns/name`` or ``partition/ns/name``. Raises BadRequest."""
-    *spaces, name = reference.strip().split("/")
-    if not name or len(spaces) > 2 or any(space not in ("", "default") for space in spaces):
+    *scopes, name = reference.strip().split("/")
+    if not name or len(scopes) > 2 or any(scope not in ("", "default") for scope in scopes):
         raise BadRequest(f"{what} must be NAME or default/NAME, not {reference[:80]!r}: namespaces are not supported")
     if "*" in name and name != "*":
         raise BadRequest(f"{what} {name[:80]!r}: the wildcard '*' cannot be part of a name")
@@ -75,7 +75,7 @@ def _id(request: web.Request) -> str:
     return uuid_of(request.match_info["id"], "Invalid intention ID")
 
 
-def prepared(body: Intention, **changes: Any) -> Intention:
+def prepare_intention(body: Intention, **changes: Any) -> Intention:
     """Validate an intention, apply these changes, and clear the fields that the server sets. Raises BadRequest."""
     body = msgspec.structs.replace(body, **changes)
     if body.permissions and body.action:
@@ -118,14 +118,15 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
     hash: str | None = None
     jwt: JwtRequirement | UnsetType | None = msgspec.field(default=UNSET, name="JWT")  # type: ignore[assignment]
 
-    def intention(self, *, whole: bool = False) -> Intention:
-        """Convert to the model's type. ``whole``: an omitted JWT is cleared, not preserved. Raises BadRequest."""
+    def intention(self, *, clear_omitted: bool = False) -> Intention:
+        """Convert to the model's type. ``clear_omitted``: an omitted JWT is cleared, not preserved. Raises
+        BadRequest."""
         provided = {name: getattr(self, name) for name in Intention.__struct_fields__}
         if self.jwt:
             denied = denial_problems(self.jwt, DENY) if self.action == DENY else ()
             for at, text in (*input_problems_of(self.jwt, "JWT"), *denied):
                 raise BadRequest(f"{at}: {text}")
-        elif self.jwt is UNSET and not whole:
+        elif self.jwt is UNSET and not clear_omitted:
             provided["jwt"] = None
         else:
             provided["jwt"] = JwtRequirement()
@@ -135,13 +136,15 @@ class IntentionBody(Intention, frozen=True, kw_only=True):
 @routes.add("GET", "/v1/connect/intentions", response=list[IntentionRow])
 async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All intentions, highest precedence first."""
-    reading = await read(ctx, request, "intentions.list")
-    return query_response(reading, filtered([shape(row) for row in _rows(reading)], reading.options, IntentionRow))
+    result = await read(ctx, request, "intentions.list")
+    return query_response(
+        result, filtered([intention_row(row) for row in _rows(result)], result.options, IntentionRow)
+    )
 
 
-def _rows(reading: Reading) -> list[Intention]:
-    rows = reading.decode(list[Intention])
-    if reading.options.cached:
+def _rows(result: ReadResult) -> list[Intention]:
+    rows = result.decode(list[Intention])
+    if result.options.cached:
         rows.sort(key=lambda row: (-row.precedence, row.destination_name, row.source_name))
     return rows
 
@@ -154,7 +157,7 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise HttpError(500, "ID must be empty when creating a new intention")
     if not body.source_name or not body.destination_name:
         raise BadRequest("SourceName and DestinationName must be set")
-    row = prepared(body, id=new_id(request, "intention"))
+    row = prepare_intention(body, id=new_id(request, "intention"))
     stored = await write(ctx, request, commands.UpsertIntention(row, replace=False))
     return json_response({"ID": stored["ID"]})
 
@@ -164,7 +167,7 @@ async def get_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The intention for a source and a destination."""
     source, destination = _pair(request)
     params = {"source": source, "destination": destination}
-    return _one(request, await read(ctx, request, "intentions.exact", params, rows=False))
+    return _single_response(request, await read(ctx, request, "intentions.exact", params, rows=False))
 
 
 @routes.add("PUT", "/v1/connect/intentions/exact", body=IntentionBody, response=bool)
@@ -172,15 +175,15 @@ async def put_exact(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create or replace the intention for a source and a destination."""
     source, destination = _pair(request)
     body = (await body_as(ctx, request, IntentionBody)).intention()
-    for what, reported, provided in (
+    for what, expected, provided in (
         ("SourceName", source, body.source_name),
         ("DestinationName", destination, body.destination_name),
     ):
-        if provided and name_of(provided, what) != reported:
-            raise BadRequest(f"{what} {provided!r} does not match {reported!r} in the query string")
+        if provided and name_of(provided, what) != expected:
+            raise BadRequest(f"{what} {provided!r} does not match {expected!r} in the query string")
     # The query string identifies the intention. An ID in the body was copied from an earlier response, and is
     # ignored.
-    row = prepared(body, id=new_id(request, "intention"), source_name=source, destination_name=destination)
+    row = prepare_intention(body, id=new_id(request, "intention"), source_name=source, destination_name=destination)
     await write(ctx, request, commands.UpsertIntention(row))
     return json_response(True)
 
@@ -209,15 +212,15 @@ async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
     found: dict[str, Any] = {}
-    reading: Reading | None = None
+    result: ReadResult | None = None
     for reference in names:
-        service, instance = await resolved(ctx, name_of(reference, "name"))
-        reading = await read(
+        service, instance = await resolve_reference(ctx, name_of(reference, "name"))
+        result = await read(
             ctx, request, "intentions.match", {"by": by, "name": service, "instance": instance or WILDCARD}
         )
-        found[reference] = [shape(row) for row in _rows(reading)]
-    assert reading is not None
-    return query_response(reading, found)
+        found[reference] = [intention_row(row) for row in _rows(result)]
+    assert result is not None
+    return query_response(result, found)
 
 
 def _check_needs(ctx: Context, request: web.Request) -> tuple[Need]:
@@ -230,18 +233,18 @@ def _check_needs(ctx: Context, request: web.Request) -> tuple[Need]:
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Check whether a source may connect to a destination. As in Consul, L7 intentions count as deny."""
     source, destination = _pair(request)
-    source_service, source_instance = await resolved(ctx, source)
-    service, instance = await resolved(ctx, destination)
-    reading = await read(
+    source_service, source_instance = await resolve_reference(ctx, source)
+    service, instance = await resolve_reference(ctx, destination)
+    result = await read(
         ctx, request, "intentions.match", {"by": "destination", "name": service, "instance": instance}
     )
-    policy = compile_policy(reading.decode(list[Intention]), ctx.agent.options.default_allow)
+    policy = compile_policy(result.decode(list[Intention]), ctx.agent.options.default_allow)
     decision = policy.decide_l4(Identity(service=source_service, instance=source_instance), service, instance)
     # Reason is a Lictor extension, worded as in the sidecar's log.
-    return query_response(reading, {"Allowed": decision.allowed, "Reason": decision.reason})
+    return query_response(result, {"Allowed": decision.allowed, "Reason": decision.reason})
 
 
-async def resolved(ctx: Context, reference: str) -> tuple[str, str]:
+async def resolve_reference(ctx: Context, reference: str) -> tuple[str, str]:
     """Return the (service, instance) that a reference resolves to. Raises HttpError if it is ambiguous."""
     found = (await ctx.backend.query("intentions.resolve", {"reference": reference})).value
     if "Error" in found:
@@ -252,15 +255,15 @@ async def resolved(ctx: Context, reference: str) -> tuple[str, str]:
 @routes.add("GET", "/v1/connect/intentions/{id}", response=IntentionRow)
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """An intention by id."""
-    return _one(request, await read(ctx, request, "intentions.get", {"id": _id(request)}, rows=False))
+    return _single_response(request, await read(ctx, request, "intentions.get", {"id": _id(request)}, rows=False))
 
 
-def _one(request: web.Request, reading: Reading) -> web.Response:
-    row = reading.optional(Intention)
+def _single_response(request: web.Request, result: ReadResult) -> web.Response:
+    row = result.optional(Intention)
     if row is None:
         require_any_read(request, INTENTION)
-        raise HttpError(404, "Intention not found", reading.headers)
-    return query_response(reading, shape(row))
+        raise HttpError(404, "Intention not found", result.headers)
+    return query_response(result, intention_row(row))
 
 
 @routes.add("PUT", "/v1/connect/intentions/{id}", body=IntentionBody, response=Created)
@@ -277,7 +280,7 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise HttpError(500, f"Cannot modify non-existent intention: '{intention_id}'")
     if body.destination_name and name_of(body.destination_name, "DestinationName") != old.destination_name:
         raise HttpError(500, "Cannot modify DestinationNS or DestinationName for an intention once it exists.")
-    row = prepared(
+    row = prepare_intention(
         body,
         id=intention_id,
         source_name=body.source_name or old.source_name,

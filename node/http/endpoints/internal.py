@@ -8,7 +8,7 @@ from typing import Any, TypedDict
 
 from aiohttp import web
 
-from node.http.context import FILTER, Context, Routes, to_read
+from node.http.context import FILTER, Context, Routes, requires_read
 from node.http.instances import CatalogInstances
 from node.http.options import path_part
 from node.http.reading import query_response, read
@@ -112,47 +112,49 @@ async def _summaries(ctx: Context, names: Iterable[str]) -> tuple[dict[str, list
 @routes.add("GET", "/v1/internal/ui/services", response=list[ServiceSummary])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All services, with the health of their instances."""
-    reading = await read(ctx, request, "catalog.services", {}, rows=False)
-    found, hidden = await _summaries(ctx, reading.raw)
-    reading.headers |= filtered_by_acls(hidden)
+    result = await read(ctx, request, "catalog.services", {}, rows=False)
+    found, hidden = await _summaries(ctx, result.raw)
+    result.headers |= filtered_by_acls(hidden)
     unreachable = _unreachable(row for rows in found.values() for row in rows)
-    return query_response(reading, await json_list(list(found.items()), lambda item: _summary(*item, unreachable)))
+    return query_response(result, await json_list(list(found.items()), lambda item: _summary(*item, unreachable)))
 
 
 @routes.add("GET", "/v1/internal/ui/locks", response=list[KVEntry])
 async def locks(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The keys that sessions have locked, without their values."""
-    reading = await read(ctx, request, "kv.locked", rows=False)
-    return query_response(reading, reading.raw)
+    result = await read(ctx, request, "kv.locked", rows=False)
+    return query_response(result, result.raw)
 
 
-@routes.add("GET", "/v1/internal/ui/service-topology/{service:.*}", access=to_read("service"), response=Topology)
+@routes.add(
+    "GET", "/v1/internal/ui/service-topology/{service:.*}", access=requires_read("service"), response=Topology
+)
 async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A service's downstreams and upstreams, derived from proxy registrations and intentions."""
     name = path_part(request, "service", "service name")
-    reading = await read(ctx, request, "health.connect", {"service": name})
-    own = reading.decode(list[InstanceHealth])
+    result = await read(ctx, request, "health.connect", {"service": name})
+    proxies = result.decode(list[InstanceHealth])
     intentions = (await ctx.backend.query("intentions.list", {}, mode="stale")).decode(list[Intention])
     policy = compile_policy(intentions, ctx.agent.options.default_allow)
     services = await ctx.backend.query("catalog.services", {}, mode="stale")
     names = list(services.raw)[:SERVICES_MAX]
-    dialled = {
+    upstream_names = {
         upstream.destination_name
-        for row in own
+        for row in proxies
         if row.service.proxy is not None
         for upstream in row.service.proxy.upstreams
         if upstream.destination_name
     }
     upstreams, downstreams = [], []
-    found, hidden = await _summaries(ctx, sorted({*names, *filter(partial(ctx.may_read, "service"), dialled)}))
+    found, hidden = await _summaries(ctx, sorted({*names, *filter(partial(ctx.may_read, "service"), upstream_names)}))
     hidden = hidden or services.filtered
     for other, rows in found.items():
         if other == name or (rows and rows[0].service.kind == KIND_CONNECT_PROXY):
             continue
         outbound = policy.decide(Identity(service=name), other, "")
         inbound = policy.decide(Identity(service=other), name, "")
-        if other in dialled or (outbound.allowed and outbound.intention is not None):
-            source = "proxy-registration" if other in dialled else "specific-intention"
+        if other in upstream_names or (outbound.allowed and outbound.intention is not None):
+            source = "proxy-registration" if other in upstream_names else "specific-intention"
             upstreams.append(_neighbour(other, rows, outbound, source))
         if inbound.allowed and inbound.intention is not None:
             downstreams.append(_neighbour(other, rows, inbound, "specific-intention"))
@@ -163,10 +165,10 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
         "Downstreams": downstreams,
         # Based only on the token's permissions, because the body must not reveal whether hidden data exists.
         "FilteredByACLs": ctx.reader is not None and not ctx.reader.can_read_all("service", "node"),
-        "Instances": [health_shape(row) for row in own],
+        "Instances": [health_shape(row) for row in proxies],
     }
-    reading.headers |= filtered_by_acls(hidden)
-    return query_response(reading, body)
+    result.headers |= filtered_by_acls(hidden)
+    return query_response(result, body)
 
 
 def _neighbour(name: str, rows: list[InstanceHealth], decision: Any, source: str) -> Neighbour:

@@ -11,7 +11,7 @@ from node.access.needs import Need
 from node.http.context import COMMAND, FILTER, OPEN, Access, Context, Routes
 from node.http.errors import BadRequest, HttpError
 from node.http.options import path_part, query_uint
-from node.http.reading import Reading, query_response, read
+from node.http.reading import ReadResult, query_response, read
 from node.http.respond import json_response
 from node.http.writing import read_body, write
 from raftstate.acl import READ
@@ -19,20 +19,20 @@ from raftstate.model.kv import KVEntry
 from raftstate.state import commands
 
 routes = Routes("kv", read=FILTER, write=COMMAND)
-OWN_KEYS = "_lictor/"
+RESERVED_PREFIX = "_lictor/"
 """Prefix of Lictor's internal keys. They are read-only, and visible only to requests that name the prefix."""
 
 
 def _needs(ctx: Context, request: web.Request) -> tuple[Need, ...]:
     """A single key needs the read permission; lists are filtered."""
-    listed = "recurse" in request.query or "keys" in request.query
-    return () if listed else (Need("key", READ, request.match_info["key"]),)
+    is_list = "recurse" in request.query or "keys" in request.query
+    return () if is_list else (Need("key", READ, request.match_info["key"]),)
 
 
 def check_writable(key: str) -> None:
     """Reject changes to Lictor's internal keys. Raises HttpError."""
-    if key.startswith(OWN_KEYS):
-        raise HttpError(403, f"keys under {OWN_KEYS} are reserved for Lictor and cannot be changed")
+    if key.startswith(RESERVED_PREFIX):
+        raise HttpError(403, f"keys under {RESERVED_PREFIX} are reserved for Lictor and cannot be changed")
 
 
 def decoded_value(ctx: Context, key: str, value: str) -> bytes:
@@ -54,25 +54,25 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     key: str = request.match_info["key"]
     if "keys" in request.query:
         params = {"prefix": key, "separator": request.query.get("separator", "")}
-        reading = await read(ctx, request, "kv.keys", params, rows=False)
-        names = [name for name in reading.value if _is_listed(name, key)]
-        return query_response(reading, names) if names or not key else _missing(reading)
+        result = await read(ctx, request, "kv.keys", params, rows=False)
+        names = [name for name in result.value if _is_listed(name, key)]
+        return query_response(result, names) if names or not key else _not_found(result)
     if "recurse" in request.query:
-        reading = await read(ctx, request, "kv.list", {"prefix": key}, rows=False)
-        rows = reading.raw
-        if OWN_KEYS.startswith(key):
-            rows = [row for row in reading.decode(list[KVEntry]) if _is_listed(row.key, key)]
-        return query_response(reading, rows) if rows else _missing(reading)
+        result = await read(ctx, request, "kv.list", {"prefix": key}, rows=False)
+        rows = result.raw
+        if RESERVED_PREFIX.startswith(key):
+            rows = [row for row in result.decode(list[KVEntry]) if _is_listed(row.key, key)]
+        return query_response(result, rows) if rows else _not_found(result)
     if not key:
         raise BadRequest("Missing key name")
-    reading = await read(ctx, request, "kv.get", {"key": key}, rows=False)
-    entry = reading.optional(KVEntry)
+    result = await read(ctx, request, "kv.get", {"key": key}, rows=False)
+    entry = result.optional(KVEntry)
     if entry is None:
-        return _missing(reading)
+        return _not_found(result)
     if "raw" in request.query:
-        headers = reading.headers | {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
+        headers = result.headers | {"Content-Security-Policy": "sandbox", "X-Content-Type-Options": "nosniff"}
         return web.Response(body=entry.value or b"", headers=headers, content_type="text/plain")
-    return query_response(reading, [entry])
+    return query_response(result, [entry])
 
 
 @routes.add("GET PUT DELETE", "/v1/kv", access=OPEN, response=Never)
@@ -83,12 +83,12 @@ async def without_slash(ctx: Context, request: web.Request) -> web.StreamRespons
 
 
 def _is_listed(name: str, prefix: str) -> bool:
-    return prefix.startswith(OWN_KEYS) or not name.startswith(OWN_KEYS)
+    return prefix.startswith(RESERVED_PREFIX) or not name.startswith(RESERVED_PREFIX)
 
 
-def _missing(reading: Reading) -> web.Response:
+def _not_found(result: ReadResult) -> web.Response:
     """Return an empty 404 with the index, so that a client can block until the key exists."""
-    return web.Response(status=404, headers=reading.headers)
+    return web.Response(status=404, headers=result.headers)
 
 
 @routes.add("PUT", "/v1/kv/{key:.*}", body=bytes, response=bool)
@@ -132,7 +132,7 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     if "recurse" in request.query:
         if cas is not None:
             raise BadRequest("Conflicting flags: cas and recurse")
-        return json_response(await write(ctx, request, commands.KVDeleteTree(prefix=key, spared=OWN_KEYS)))
+        return json_response(await write(ctx, request, commands.KVDeleteTree(prefix=key, spared=RESERVED_PREFIX)))
     if not key:
         raise BadRequest("Missing key name")
     return json_response(await write(ctx, request, commands.KVDelete(key=key, cas_index=cas)))

@@ -12,11 +12,11 @@ from aiohttp import web
 
 from node.access.needs import Need
 from node.errors import Refused
-from node.http.context import FILTER, OPERATOR_READ, Context, Routes, to_write
-from node.http.endpoints.intentions import IntentionBody, name_of, prepared
+from node.http.context import FILTER, OPERATOR_READ, Context, Routes, requires_write
+from node.http.endpoints.intentions import IntentionBody, name_of, prepare_intention
 from node.http.errors import BadRequest
 from node.http.options import path_part, read_options
-from node.http.permit import permit
+from node.http.permit import require_permissions
 from node.http.respond import filtered_by_acls, json_response, query_headers
 from node.http.responses.mesh import MeshSeen, MeshTraffic
 from node.http.writing import body_as
@@ -28,7 +28,7 @@ from raftstate.model.traffic import Tap
 from raftstate.model.wire import Wire, to_json, to_msgpack
 
 routes = Routes("mesh", read=FILTER, write=FILTER)
-TAP_EVERY_S = 0.3
+TAP_POLL_S = 0.3
 _STATUS = re.compile(r"[1-5](xx|[0-9]{2})|0")
 _FILTERS = ("source", "path", "method", "status")
 
@@ -66,12 +66,12 @@ async def simulate(ctx: Context, request: web.Request) -> web.StreamResponse:
     body = await body_as(ctx, request, SimulateBody, optional=True)
     if body.default not in ("", ALLOW, DENY):
         raise BadRequest(f"Default must be allow or deny, not {body.default[:40]!r}")
-    put = [_intention(intention) for intention in body.intentions]
+    upserts = [_intention(intention) for intention in body.intentions]
     existing = (await ctx.backend.query("intentions.list", {})).decode(list[Intention])
     if unknown := set(body.delete) - {item.id for item in existing}:
         raise BadRequest(f"cannot delete intention {min(unknown)[:80]!r}: it does not exist")
     default = ctx.agent.options.default_allow
-    after = changed(existing, put, body.delete), body.default == ALLOW if body.default else default
+    after = changed(existing, upserts, body.delete), body.default == ALLOW if body.default else default
     pairs, hidden = await _pairs(ctx, request)
     return json_response(simulated(pairs, (existing, default), after), headers=filtered_by_acls(hidden))
 
@@ -82,14 +82,16 @@ async def _pairs(ctx: Context, request: web.Request) -> tuple[list[dict[str, Any
     Methods and paths require ``operator:read``.
     """
     try:
-        permit(request, Need("operator", READ))
+        require_permissions(request, Need("operator", READ))
         pairs = (await ctx.unfiltered.operator(SEEN, {}))["Pairs"]
     except Refused as error:
         if error.http_status != 403:
             raise
         pairs = [pair | {"Requests": []} for pair in (await ctx.mesh.read())[1]["Pairs"]]
-    seen = [pair for pair in pairs if all(ctx.may_read("service", pair[side]) for side in ("Source", "Destination"))]
-    return seen, ctx.mesh.filtered or len(seen) < len(pairs)
+    visible = [
+        pair for pair in pairs if all(ctx.may_read("service", pair[side]) for side in ("Source", "Destination"))
+    ]
+    return visible, ctx.mesh.filtered or len(visible) < len(pairs)
 
 
 def _intention(body: IntentionBody) -> Intention:
@@ -105,25 +107,25 @@ def _intention(body: IntentionBody) -> Intention:
         service, colon, instance = name.partition(":")
         if colon:
             sides |= {side: instance, side.replace("name", "service"): service}
-    return prepared(row, **sides)
+    return prepare_intention(row, **sides)
 
 
-@routes.add("GET", "/v1/mesh/tap/{service:.*}", access=to_write("service"), response=bytes, streams=True)
+@routes.add("GET", "/v1/mesh/tap/{service:.*}", access=requires_write("service"), response=bytes, streams=True)
 async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Stream the calls to a service, or through a gateway, as JSON lines. Empty lines are keepalives.
 
     ``?source=&path=&method=&status=`` filter the calls.
     """
-    wanted = _tap(request)
+    spec = _tap(request)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
-    requested = TapRequest(wanted)
+    requested = TapRequest(spec)
     reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
     await response.prepare(request)
     while request.transport is not None and not request.transport.is_closing():
         # Write even when idle, to detect a disconnected reader so that the sidecars can stop tapping.
         await response.write(b"".join(to_json(call) + b"\n" for call in reply.calls) or b"\n")
-        await asyncio.sleep(TAP_EVERY_S)
-        requested = TapRequest(wanted, reply.after)
+        await asyncio.sleep(TAP_POLL_S)
+        requested = TapRequest(spec, reply.after)
         reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
     return response
 

@@ -15,7 +15,7 @@ from node.diagnosis.report import Report, diagnose
 from node.errors import BadRequest, NodeError, NoLeader
 from node.external.verbs import NO_AGENT, ExternalNode, ListExternal
 from node.http.context import FILTER, Context, Routes
-from node.http.evidence import evidence_of, may_diagnose
+from node.http.evidence import collect_evidence, may_diagnose
 from node.http.instances import CatalogInstances
 from node.http.respond import filtered_by_acls, json_response
 from node.http.responses.mesh import MeshStatus
@@ -44,12 +44,12 @@ Pairs = frozenset[tuple[str, str]]
 """Sources and destinations."""
 TIMEOUT_S = 1.5
 """Timeout after which the servers count as unreachable."""
-SILENT_S = 3.0
+LAST_CONTACT_MAX_S = 3.0
 """A server counts as down when the leader has not heard from it for this long."""
 SIDECAR_SUFFIX = "-sidecar-proxy"
 NO_SERVER = "this agent cannot reach any server"
 RESTRICTED = "access control hides part of the mesh from this token: it needs to read all services, nodes and mesh"
-SILENT_NODES_MAX = 100
+FAILED_NODES_MAX = 100
 """Maximum number of unresponsive nodes whose services are examined."""
 
 
@@ -60,22 +60,24 @@ async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     ``?fresh`` waits for current reports from the sidecars, and tests the gateways' ports. ``?objects`` adds the state
     of every declared object.
     """
-    lost = await _lost_quorum(ctx)
+    no_quorum = await _lost_quorum(ctx)
     counts = dict.fromkeys(("Servers", "Agents", "Services", "Sidecars", "ExternalNodes"), 0)
     wants_fresh = "fresh" in request.query
     is_stale, hidden = wants_fresh and not ctx.mesh.is_fresh, False
     try:
-        async with asyncio.timeout(TIMEOUT_S if lost else None):
-            mesh, counts, hidden = await _mesh(ctx, lost)
+        async with asyncio.timeout(TIMEOUT_S if no_quorum else None):
+            mesh, counts, hidden = await _mesh(ctx, no_quorum)
     except (NodeError, TimeoutError):
-        if not lost:
+        if not no_quorum:
             raise
-        mesh = Mesh({"Pairs": [], "Sidecars": [], "Silent": []}, _is_local(ctx), lost)
-    if is_stale and not lost and all(problem.level > STOPPED for problem in find_problems(mesh)):
+        mesh = Mesh({"Pairs": [], "Sidecars": [], "Silent": []}, _is_local(ctx), no_quorum)
+    if is_stale and not no_quorum and all(problem.level > STOPPED for problem in find_problems(mesh)):
         await ctx.mesh.refresh()
-        mesh, counts, hidden = await _mesh(ctx, lost)
-    unverified = "there is no leader" if lost else "" if may_diagnose(ctx) else RESTRICTED
-    report = Report(find_problems(mesh)) if unverified else diagnose(await evidence_of(ctx, mesh, probe=wants_fresh))
+        mesh, counts, hidden = await _mesh(ctx, no_quorum)
+    unverified = "there is no leader" if no_quorum else "" if may_diagnose(ctx) else RESTRICTED
+    report = (
+        Report(find_problems(mesh)) if unverified else diagnose(await collect_evidence(ctx, mesh, probe=wants_fresh))
+    )
     body = {
         **counts,
         "Troubles": report.problems,
@@ -91,7 +93,7 @@ async def report_of(ctx: Context, *, probe: bool = True) -> Report:
     """Return a current diagnosis of the whole mesh; an empty one if the token may not read all of it."""
     if not may_diagnose(ctx):
         return Report()
-    return diagnose(await evidence_of(ctx, (await _mesh(ctx, ""))[0], probe=probe))
+    return diagnose(await collect_evidence(ctx, (await _mesh(ctx, ""))[0], probe=probe))
 
 
 async def _lost_quorum(ctx: Context) -> str:
@@ -119,7 +121,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     checks = critical.decode(list[Check])
     instances = await _instances(ctx, checks)
     server_nodes = frozenset(row.node for row in servers.decode(list[CatalogService]))
-    silent = frozenset() if lost_quorum else await _silent_servers(ctx)
+    unreachable = frozenset() if lost_quorum else await _unreachable_servers(ctx)
     external = [] if lost_quorum else await _external(ctx)
     entries = {} if lost_quorum else await entries_of(ctx.unfiltered)
     allowed, by_request, denied_by_name = await _classify_pairs(ctx, traffic["Pairs"])
@@ -128,7 +130,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         _is_local(ctx),
         lost_quorum,
         server_nodes,
-        frozenset(name for name in silent & server_nodes if ctx.may_read("node", name)),
+        frozenset(name for name in unreachable & server_nodes if ctx.may_read("node", name)),
         [*checks, *(item for item in warnings.decode(list[Check]) if item.check_id.startswith(NODE_WARNING))],
         instances,
         {node.node: NO_AGENT for node in external if any(check.why == NO_AGENT for check in node.checks)},
@@ -180,20 +182,22 @@ def _is_sidecar_name(name: str, services: Container[str]) -> bool:
     return name.endswith(SIDECAR_SUFFIX) and name.removesuffix(SIDECAR_SUFFIX) in services
 
 
-async def _silent_servers(ctx: Context) -> frozenset[str]:
+async def _unreachable_servers(ctx: Context) -> frozenset[str]:
     """Return the servers that the leader has lost contact with. Their checks turn critical a few seconds later."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             health = await ask(ctx.unfiltered, AskHealth())
     except (NodeError, TimeoutError):
         return frozenset()  # fall back on the health checks
-    return frozenset(row["Name"] for row in health["Servers"] if parse_duration_s(row["LastContact"]) > SILENT_S)
+    return frozenset(
+        row["Name"] for row in health["Servers"] if parse_duration_s(row["LastContact"]) > LAST_CONTACT_MAX_S
+    )
 
 
 async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHealth]:
     """Return all instances of each service that has a critical instance or a critical sidecar."""
     names = {check.service_name for check in checks if check.service_name}
-    for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:SILENT_NODES_MAX]:
+    for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:FAILED_NODES_MAX]:
         found = await ctx.backend.query("catalog.node", {"node": node}, mode="stale")
         if found.raw is not None:
             names |= {service.service for service in found.decode(CatalogNode).services.values()}

@@ -22,7 +22,7 @@ from raftstate.model.acme import AcmeCertificate
 
 routes = Routes("metrics", read=AGENT_READ)
 
-HELPS = {
+HELP_TEXTS = {
     "lictor.agent.services": "Services registered with this agent.",
     "lictor.agent.checks": "Checks registered with this agent.",
     "lictor.agent.checks_by_status": "Checks registered with this agent, by status.",
@@ -98,9 +98,9 @@ def _agent_gauges(ctx: Context) -> Iterator[Sample]:
     yield Sample("lictor.agent.sidecar_streams", len(agent.streams))
     yield Sample("lictor.agent.audited_sidecars", agent.streams.traffic.audited)
     if agent.certificate_expires_at is not None:
-        left_s = agent.certificate_expires_at() - time.time()
-        yield Sample("lictor.tls.certificate_expires_seconds", left_s)
-        yield Sample("consul.agent.tls.cert.expiry", left_s)
+        remaining_s = agent.certificate_expires_at() - time.time()
+        yield Sample("lictor.tls.certificate_expires_seconds", remaining_s)
+        yield Sample("consul.agent.tls.cert.expiry", remaining_s)
     statuses = Counter(check.row.status for check in agent.local.checks.values())
     for status in ("passing", "warning", "critical"):
         yield Sample("lictor.agent.checks_by_status", statuses[status], (("status", status),))
@@ -155,8 +155,8 @@ def _acme_gauges(certificates: Iterable[AcmeCertificate]) -> Iterator[Sample]:
         labels = (("certificate", certificate.name),)
         yield Sample("lictor.acme.failures", certificate.failures, labels)
         if certificate.expires_at:
-            left_s = datetime.fromisoformat(certificate.expires_at).timestamp() - time.time()
-            yield Sample("lictor.acme.expires_seconds", left_s, labels)
+            remaining_s = datetime.fromisoformat(certificate.expires_at).timestamp() - time.time()
+            yield Sample("lictor.acme.expires_seconds", remaining_s, labels)
 
 
 @routes.add("GET", "/v1/agent/metrics", response=AgentMetrics, text="text/plain")
@@ -164,6 +164,6 @@ async def metrics(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This node's metrics, as JSON or, with ``?format=prometheus``, as text."""
     samples = await gauges(ctx)
     if request.query.get("format") == "prometheus":
-        return web.Response(text=prometheus(HELPS, samples), content_type="text/plain", charset="utf-8")
+        return web.Response(text=prometheus(HELP_TEXTS, samples), content_type="text/plain", charset="utf-8")
     now = time.strftime("%Y-%m-%d %H:%M:%S +0000 UTC", time.gmtime())
     return json_response({"Timestamp": now, **as_json(samples)})

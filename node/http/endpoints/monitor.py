@@ -22,7 +22,7 @@ LEVELS = {
 }
 LINES_MAX = 512
 """Maximum number of lines buffered for a slow reader. Beyond it, the oldest are dropped."""
-IDLE_S = 10.0
+IDLE_CHECK_S = 10.0
 """How often an idle stream checks whether its reader is still connected."""
 PROXY_POLL_S = 0.25
 
@@ -71,17 +71,17 @@ async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
     formatter = JsonFormatter() if as_json else ConsulFormatter()
     if name := request.query.get("proxy"):
         return await _proxy_log(ctx, request, name, LEVELS[level], int(count), formatter)
-    past = "".join(f"{formatter.format(item)}\n" for item in recent.since(LEVELS[level], int(count)))
+    history = "".join(f"{formatter.format(item)}\n" for item in recent.since(LEVELS[level], int(count)))
     if request.query.get("follow", "true") == "false":
-        return web.Response(text=past)
+        return web.Response(text=history)
     queue = LineQueue(LEVELS[level], formatter)
     response = web.StreamResponse(headers={"Content-Type": "text/plain; charset=utf-8"})
     with following(queue):
         await response.prepare(request)
-        await response.write(past.encode())
+        await response.write(history.encode())
         while request.transport is not None and not request.transport.is_closing():
             try:
-                async with asyncio.timeout(IDLE_S):
+                async with asyncio.timeout(IDLE_CHECK_S):
                     line = await queue.lines.get()
             except TimeoutError:
                 continue
@@ -107,12 +107,12 @@ async def _proxy_log(
             "its host (see lictor sidecars), with a token that can read it. Envoy and releases before 0.4.0 send none"
         )
     records, after = logs.records(readable(), level), logs.last_number
-    past = text(records[max(0, len(records) - count) :])
+    history = text(records[max(0, len(records) - count) :])
     if request.query.get("follow", "true") == "false":
-        return web.Response(text=past)
+        return web.Response(text=history)
     response = web.StreamResponse(headers={"Content-Type": "text/plain; charset=utf-8"})
     await response.prepare(request)
-    await response.write(past.encode())
+    await response.write(history.encode())
     while request.transport is not None and not request.transport.is_closing():
         await asyncio.sleep(PROXY_POLL_S)
         records, after = logs.records(readable(), level, after), logs.last_number

@@ -16,7 +16,7 @@ from node.http.respond import json_response
 routes = Routes("openapi", read=OPEN)
 _PARAMETER = re.compile(r"\{(\w+)(?::[^{}]*(?:\{[^{}]*\}[^{}]*)*)?\}")
 
-_QUERY = {
+_QUERY_PARAMETERS = {
     "index": "Block until the index exceeds this one.",
     "wait": "Maximum time to block, such as 30s or 5m; at most 10m.",
     "stale": "Allow any node to respond, possibly with stale data. Takes no value.",
@@ -26,12 +26,12 @@ _QUERY = {
     "near": "Sort this node first, then its zone and region; _agent means the agent's own node.",
     "pretty": "Indent the JSON. Takes no value.",
 }
-_MEANINGS = {
+_STATUS_DESCRIPTIONS = {
     409: "Nothing was changed; the errors give the reason.",
     429: "Warning: not fully healthy.",
     503: "Critical.",
 }
-_BLOCKING = (
+_BLOCKING_PATHS = (
     "/v1/catalog/", "/v1/health/", "/v1/kv/", "/v1/session/", "/v1/connect/", "/v1/config",
     "/v1/agent/connect/ca", "/v1/mesh/",
 )  # fmt: skip
@@ -43,9 +43,9 @@ def describe(table: list[Route], version: str) -> dict[str, Any]:
     responses = dict.fromkeys(route.response for route in table if route.response not in (None, bytes, Never))
     kinds = list(bodies | responses)
     shapes, components = msgspec.json.schema_components(kinds, ref_template="#/components/schemas/{name}")
-    taken = msgspec.json.schema_components(bodies)[1]
+    request_schemas = msgspec.json.schema_components(bodies)[1]
     for name, component in components.items():
-        if name not in taken and "properties" in component:
+        if name not in request_schemas and "properties" in component:
             component["additionalProperties"] = False  # responses have only the declared fields
     schemas = dict(zip(kinds, shapes, strict=True))
     paths: dict[str, dict[str, Any]] = {}
@@ -72,10 +72,10 @@ def _operation(
     parameters: list[dict[str, Any]] = [
         {"name": name, "in": "path", "required": True, "schema": {"type": "string"}} for name in names
     ]
-    if method == "GET" and path.startswith(_BLOCKING):
+    if method == "GET" and path.startswith(_BLOCKING_PATHS):
         parameters += [
             {"name": name, "in": "query", "description": text, "schema": {"type": "string"}}
-            for name, text in _QUERY.items()
+            for name, text in _QUERY_PARAMETERS.items()
         ]
     operation: dict[str, Any] = {
         "summary": route.summary,
@@ -94,7 +94,7 @@ def _operation(
 def _responses(route: Route, schemas: dict[Any, dict[str, Any]]) -> dict[str, Any]:
     responses: dict[str, Any] = {}
     for status in () if route.response is Never else route.statuses:
-        response: dict[str, Any] = {"description": _MEANINGS.get(status, "Done.")}
+        response: dict[str, Any] = {"description": _STATUS_DESCRIPTIONS.get(status, "Done.")}
         if route.response is not None:
             content = {_media(route.response): {"schema": schemas.get(route.response, {})}}
             response["content"] = content | ({route.text: {"schema": {}}} if route.text else {})

@@ -184,7 +184,7 @@ class AutopilotBody(ReadBack, frozen=True):
     remove_server_after: str | None = None
 
 
-_FIXED = {
+_READ_ONLY_FIELDS = {
     "last_contact_threshold": "it is set by liveness.node_ttl in cluster.toml",
     "server_stabilization_time": "a server becomes a voter as soon as it has caught up",
     "redundancy_zone_tag": "redundancy zones are not supported",
@@ -202,12 +202,12 @@ async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web
     Fields that cannot be changed must have their current value.
     """
     body = await body_as(ctx, request, AutopilotBody)
-    present: Mapping[str, Any] = await ask(ctx.backend, AskSettings())
-    for field, reason in _FIXED.items():
+    current: Mapping[str, Any] = await ask(ctx.backend, AskSettings())
+    for field, reason in _READ_ONLY_FIELDS.items():
         name, provided = consul_name(field), getattr(body, field)
-        if provided != present[name] and not is_neutral(provided):
+        if provided != current[name] and not is_neutral(provided):
             raise BadRequest(
-                f"{name} can only be {json.dumps(present[name])} here, not {json.dumps(provided)}: {reason}"
+                f"{name} can only be {json.dumps(current[name])} here, not {json.dumps(provided)}: {reason}"
             )
     trailing = body.max_trailing_logs or DEFAULTS.max_trailing_logs  # Go clients send 0 for an unset field
     config = AutopilotConfig(body.cleanup_dead_servers, trailing, body.min_quorum)
@@ -227,11 +227,11 @@ async def usage(ctx: Context, request: web.Request) -> web.StreamResponse:
         "ServiceInstances": kinds.total(),
         "ConnectServiceInstances": {kind: count for kind, count in kinds.items() if kind},
     }
-    answered: Usage = {
+    body: Usage = {
         "Usage": {ctx.agent.options.datacenter: entry},
         **freshness(ctx.backend.contact(), "leader", index=max(nodes.index, 1)),
     }
-    return json_response(answered)
+    return json_response(body)
 
 
 class Partition(Wire, frozen=True):

@@ -24,13 +24,15 @@ NODES_MAX = 3
 @routes.add("GET", "/v1/mesh/ports", response=list[PortProbe])
 async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Test connections from other hosts to this host's sidecars. No data is sent."""
-    own = ctx.agent.options.node
+    local = ctx.agent.options.node
     proxies = [item.row.proxy for item in ctx.agent.local.services.values() if item.row.kind == KIND_CONNECT_PROXY]
     callees = [
-        (proxy.destination_service_name, own, proxy.destination_service_id) for proxy in proxies if proxy is not None
+        (proxy.destination_service_name, local, proxy.destination_service_id)
+        for proxy in proxies
+        if proxy is not None
     ][:PROBE_TARGETS_MAX]
-    nodes = await _others(ctx) if callees else []
-    replies = await asyncio.gather(*(_try(ctx, node, callees) for node in nodes))
+    nodes = await _other_nodes(ctx) if callees else []
+    replies = await asyncio.gather(*(_probe_from(ctx, node, callees) for node in nodes))
     found = [
         PortProbe(
             From=node, Service=service, Instance=instance, Address=item.address, Cause=item.cause, Text=item.text
@@ -41,16 +43,16 @@ async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     return json_response(found)
 
 
-async def _others(ctx: Context) -> list[str]:
+async def _other_nodes(ctx: Context) -> list[str]:
     """Return nodes of other hosts whose agents are alive."""
-    own = ctx.agent.node_row()
+    local = ctx.agent.node_row()
     checks = (await ctx.backend.query("health.agents", {}, mode="stale")).decode(list[Check])
     alive = {row.node for row in checks if row.status == PASSING}
     nodes = (await ctx.backend.query("catalog.nodes", {}, mode="stale")).decode(list[Node])
-    return sorted(node.node for node in nodes if node.node in alive and node.node != own.node)[:NODES_MAX]
+    return sorted(node.node for node in nodes if node.node in alive and node.node != local.node)[:NODES_MAX]
 
 
-async def _try(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> TrialReply:
+async def _probe_from(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> TrialReply:
     request = TrialRequest(node, "", "", tuple(callees))
     try:
         return msgspec.convert(await ctx.backend.operator(TRY, {"request": to_msgpack(request)}), TrialReply)

@@ -22,15 +22,15 @@ from node.http.respond import empty, freshness, json_response
 from node.http.responses.catalog import HealthRow
 from node.http.responses.common import Created, FreshnessRow, ResponseBody
 from node.http.shapes import health_shape
-from node.http.write_permissions import permit_command
+from node.http.write_permissions import authorize_command
 from node.http.writing import body_as, request_id, write
 from node.queries.prepared_queries import (
     NOT_FOUND,
     backend_for,
-    in_order,
     instances,
     location_near,
-    resolved,
+    resolve_query,
+    shuffled_by_distance,
 )
 from node.server.acl_writes import open_secrets, write_acl
 from node.server.token_secrets import query_name
@@ -144,7 +144,7 @@ async def _row(ctx: Context, body: QueryBody, id: str) -> PreparedQuery:
 async def _write(ctx: Context, request: web.Request, body: QueryBody, command: c.UpsertPreparedQuery) -> str:
     """Write a query. If it has a token, it is sent to a server, which encrypts the secret."""
     if body.token:
-        await permit_command(ctx, request, command)
+        await authorize_command(ctx, request, command)
         written = await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), body.token)
     else:
         written = await write(ctx, request, command)
@@ -197,32 +197,32 @@ async def _query_responses(ctx: Context, request: web.Request, rows: list[Prepar
     """Return the responses for queries. Their tokens are shown only with ``acl:write``."""
     bearer = request.get(BEARER)
     secrets: dict[str, str] = {}
-    if bearer is not None and _manages(bearer):
+    if bearer is not None and _can_write_tokens(bearer):
         sealed = {query_name(row.id): row.sealed_token for row in rows if row.sealed_token}
         secrets = await open_secrets(ctx.unfiltered, request_token(request), sealed)
     return [query_row(row, secrets.get(query_name(row.id), HIDDEN) if row.token_hash else "") for row in rows]
 
 
-def _manages(bearer: Bearer) -> bool:
+def _can_write_tokens(bearer: Bearer) -> bool:
     return bearer.authorizer.allows("acl", "", WRITE)
 
 
 @routes.add("GET", "/v1/query", response=list[PreparedQueryRow])
 async def queries(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All prepared queries."""
-    reading = await read(ctx, request, "prepared_query.list", rows=False)
-    return query_response(reading, await _query_responses(ctx, request, reading.decode(list[PreparedQuery])))
+    result = await read(ctx, request, "prepared_query.list", rows=False)
+    return query_response(result, await _query_responses(ctx, request, result.decode(list[PreparedQuery])))
 
 
 @routes.add("GET", "/v1/query/{id}", response=list[PreparedQueryRow])
 async def query(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A prepared query by id, in a list."""
-    reading = await read(ctx, request, "prepared_query.get", {"id": request.match_info["id"]}, rows=False)
-    row = reading.optional(PreparedQuery)
+    result = await read(ctx, request, "prepared_query.get", {"id": request.match_info["id"]}, rows=False)
+    row = result.optional(PreparedQuery)
     if row is None:
         require_any_read(request, "query")
         raise NotFound(NOT_FOUND)
-    return query_response(reading, await _query_responses(ctx, request, [row]))
+    return query_response(result, await _query_responses(ctx, request, [row]))
 
 
 async def _may_read(ctx: Context, row: PreparedQuery) -> bool:
@@ -237,7 +237,7 @@ def _mode(request: web.Request) -> ReadMode:
 async def explain(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The query that an ID or name resolves to, with its template rendered."""
     mode = _mode(request)
-    row = await resolved(ctx.unfiltered, request.match_info["id"], mode)
+    row = await resolve_query(ctx.unfiltered, request.match_info["id"], mode)
     if not await _may_read(ctx, row):
         require_any_read(request, "query")
         raise NotFound(NOT_FOUND)
@@ -252,18 +252,18 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     limit = _limit(request)
     connect = request.query.get("connect") != "" and query_bool(request, "connect")
     mode = _mode(request)
-    row = await resolved(ctx.unfiltered, request.match_info["id"], mode)
+    row = await resolve_query(ctx.unfiltered, request.match_info["id"], mode)
     backend: Reads = ctx.unfiltered
-    limited = False
+    is_restricted = False
     if ctx.access is not None:
         backend, reader = await backend_for(ctx.unfiltered, ctx.access, row, request[BEARER])
         if not reader.may("service", row.service.service) and not await _may_read(ctx, row):
             raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
-        limited = not reader.can_read_all("service", "node")
+        is_restricted = not reader.can_read_all("service", "node")
     found, result = await instances(backend, row.service, mode, connect=connect)
     near = request.query.get("near", "") or row.service.near
-    here = await location_near(backend, near, ctx.agent.node_row(), request.remote or "")
-    found = in_order(found, here)
+    origin = await location_near(backend, near, ctx.agent.node_row(), request.remote or "")
+    found = shuffled_by_distance(found, origin)
     value: ExecutedRow = {
         "Service": row.service.service,
         "Nodes": [health_shape(item) for item in (found[:limit] if limit else found)],
@@ -272,7 +272,7 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         "PeerName": "",
         "Failovers": 0,
         # The body must not reveal whether hidden data exists; only the header does.
-        **freshness(ctx.backend.contact(), consistency_name(mode), filtered=limited),
+        **freshness(ctx.backend.contact(), consistency_name(mode), filtered=is_restricted),
     }
     return json_response(value, headers=headers_of(result))
 

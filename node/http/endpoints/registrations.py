@@ -116,7 +116,7 @@ class DefinitionBody(Wire, frozen=True):
         return ""
 
 
-_TIMES = ("interval", "timeout")
+_SHARED_FIELDS = ("interval", "timeout")
 """Fields that exist both on a check and in its definition."""
 _DURATIONS = {"TTL", "Interval", "Timeout", "DeregisterCriticalServiceAfter"}
 
@@ -140,7 +140,7 @@ class CheckBody(ReadBack, frozen=True):
     service_tags: tuple[str, ...] = ()
 
     misplaced: ClassVar[Mapping[str, str]] = dict.fromkeys(
-        (name.replace("_", "") for name in ("args", *DefinitionBody.__struct_fields__) if name not in _TIMES),
+        (name.replace("_", "") for name in ("args", *DefinitionBody.__struct_fields__) if name not in _SHARED_FIELDS),
         "move it into the check's Definition",
     )
 

@@ -69,15 +69,15 @@ def _lock_delay_ns(provided: str | int | float | None) -> int:
         raise BadRequest(f"Request decode failed: LockDelay: {error}") from error
 
 
-def _require_ttl(ttl: str, least_s: float) -> None:
+def _require_ttl(ttl: str, min_s: float) -> None:
     if not ttl:
         return
     try:
         seconds = parse_duration_s(ttl)
     except ValueError as error:
         raise BadRequest(f"Request decode failed: TTL: {error}") from None
-    if seconds != 0 and not least_s <= seconds <= TTL_MAX_S:
-        raise HttpError(500, f"Invalid Session TTL '{ttl[:40]}', must be between [{least_s:g}s=24h0m0s]")
+    if seconds != 0 and not min_s <= seconds <= TTL_MAX_S:
+        raise HttpError(500, f"Invalid Session TTL '{ttl[:40]}', must be between [{min_s:g}s=24h0m0s]")
 
 
 def session_row(session: Session) -> SessionRow:
@@ -86,9 +86,9 @@ def session_row(session: Session) -> SessionRow:
 
 
 async def _sessions_response(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
-    reading = await read(ctx, request, query, params, rows=False)
+    result = await read(ctx, request, query, params, rows=False)
     return query_response(
-        reading, [session_row(session) for session in reading.decode(list[Session])] if reading.raw else []
+        result, [session_row(session) for session in result.decode(list[Session])] if result.raw else []
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.http.context import Context, Routes, to_write
+from node.http.context import Context, Routes, requires_write
 from node.http.options import path_part
 from node.http.respond import json_response
 from node.http.responses.connect import SidecarStartup
@@ -15,7 +15,9 @@ AUTOMATIC_PORTS = range(20000, 23000)
 """The ports from which a sidecar picks a free one if none is specified."""
 
 
-@routes.add("GET", "/v1/agent/connect/startup/{service:.*}", access=to_write("service"), response=SidecarStartup)
+@routes.add(
+    "GET", "/v1/agent/connect/startup/{service:.*}", access=requires_write("service"), response=SidecarStartup
+)
 async def startup(ctx: Context, request: web.Request) -> web.StreamResponse:
     """What the sidecar or gateway of ``?instance=ID`` must know before it registers. It needs no server."""
     service = path_part(request, "service", "service name")

@@ -27,8 +27,8 @@ async def save(ctx: Context, request: web.Request) -> web.StreamResponse:
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         archive = ArchiveWriter(spool)
         try:
-            async for piece in ctx.unfiltered.snapshot_save():
-                archive.add(piece)
+            async for data_chunk in ctx.unfiltered.snapshot_save():
+                archive.add(data_chunk)
         except OSError as error:
             raise HttpError(
                 500,
@@ -61,8 +61,8 @@ async def _unpacked(request: web.Request) -> AsyncIterator[bytes]:
     reader = SnapshotReader("the body", advice="nothing was changed")
     try:
         while chunk := await _chunk(request):
-            for piece in reader.feed(chunk):
-                yield piece
+            for data_chunk in reader.feed(chunk):
+                yield data_chunk
         reader.finish()
     except SnapshotDamaged as error:
         raise BadRequest(str(error)) from error

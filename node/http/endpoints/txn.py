@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 
 from node.http.context import BODY, Context, Routes
-from node.http.endpoints.kv import OWN_KEYS, check_writable, decoded_value
+from node.http.endpoints.kv import RESERVED_PREFIX, check_writable, decoded_value
 from node.http.endpoints.registrations import CheckBody, NodeBody, ServiceBody
 from node.http.errors import BadRequest, HttpError
 from node.http.respond import json_response
@@ -84,9 +84,9 @@ class KVOp(Wire, frozen=True):
         """Return the operation. Raises HttpError."""
         if self.verb not in _READS:
             check_writable(self.key)
-        if self.verb == "delete-tree" and OWN_KEYS.startswith(self.key):
+        if self.verb == "delete-tree" and RESERVED_PREFIX.startswith(self.key):
             raise BadRequest(
-                f"cannot delete-tree {self.key!r}: it would delete the reserved keys under {OWN_KEYS}; use "
+                f"cannot delete-tree {self.key!r}: it would delete the reserved keys under {RESERVED_PREFIX}; use "
                 f"DELETE /v1/kv/{self.key}?recurse"
             )
         value = decoded_value(ctx, self.key, self.value or "")

@@ -38,7 +38,7 @@ _OPERATOR = {
 async def left_out(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Reject an unsupported endpoint, and suggest an alternative."""
     family, rest = request.match_info["family"], request.match_info["rest"]
-    what, instead = _REASONS[family]
+    what, alternative = _REASONS[family]
     if family == "operator":
-        instead = _OPERATOR.get(rest.split("/")[1] if rest else "", instead)
-    raise NotSupported(what, instead)
+        alternative = _OPERATOR.get(rest.split("/")[1] if rest else "", alternative)
+    raise NotSupported(what, alternative)

@@ -19,12 +19,12 @@ from node.errors import BadRequest as BadRequestFromServer
 from node.errors import Refused
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
-from node.http.endpoints.intentions import resolved
+from node.http.endpoints.intentions import resolve_reference
 from node.http.endpoints.mesh_status import RESTRICTED
 from node.http.endpoints.why_url import explain_url
 from node.http.errors import BadRequest
 from node.http.evidence import may_diagnose
-from node.http.permit import permit
+from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
 from node.mesh.merge import time_text
@@ -87,18 +87,21 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     path, method = query.get("path", ""), query.get("method", "").upper()
     if path and not path.startswith("/"):
         raise BadRequest("path must begin with /")
-    source, destination = await resolved(ctx, query["source"]), await resolved(ctx, query["destination"])
+    source, destination = (
+        await resolve_reference(ctx, query["source"]),
+        await resolve_reference(ctx, query["destination"]),
+    )
     needs = (Need("service", READ, source[0]), Need("service", READ, destination[0]))
-    permit(request, *needs, intention_need(destination[0], READ))
+    require_permissions(request, *needs, intention_need(destination[0], READ))
     requested = (method or "GET", path or "/") if path or method else None
-    facts, reason = await explained(ctx, source, destination, requested)
-    tried = tuple(
+    facts, reason = await diagnose_calls(ctx, source, destination, requested)
+    probes = tuple(
         from_fields_of(InstanceProbe, callee.tried, instance=callee.id, node=callee.node)
         for callee in facts.callees
         if callee.tried is not None
     )
-    troubles = instance_problems((*facts.callers, *facts.callees), reason.cause)
-    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=tried, troubles=troubles))
+    problems = instance_problems((*facts.callers, *facts.callees), reason.cause)
+    return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=probes, troubles=problems))
 
 
 async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamResponse:
@@ -111,7 +114,7 @@ async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamRespon
         raise BadRequest(f"url is invalid: {error}") from None
 
     async def explain_calls(gateway: str, service: str, target: str) -> tuple[Facts, Reason]:
-        return await explained(ctx, (gateway, ""), (service, ""), (method, target), tokens=False)
+        return await diagnose_calls(ctx, (gateway, ""), (service, ""), (method, target), include_jwt=False)
 
     steps, reason = await explain_url(ctx, url, method, explain_calls)
     return json_response(
@@ -119,25 +122,25 @@ async def _explain_url(ctx: Context, text: str, method: str) -> web.StreamRespon
     )
 
 
-async def explained(
+async def diagnose_calls(
     ctx: Context,
     source: tuple[str, str],
     destination: tuple[str, str],
-    asked: tuple[str, str] | None,
+    request_line: tuple[str, str] | None,
     *,
-    tokens: bool = True,
+    include_jwt: bool = True,
 ) -> tuple[Facts, Reason]:
     """Return the facts about the calls, and the first problem that blocks them.
 
-    ``source`` and ``destination``: a service and, optionally, one of its instances. ``asked``: method and path.
-    ``tokens``: whether recent requests without a valid JWT count as a problem.
+    ``source`` and ``destination``: a service and, optionally, one of its instances. ``request_line``: method and
+    path. ``include_jwt``: whether recent requests without a valid JWT count as a problem.
     """
-    collector = _FactCollector(ctx, source, destination, asked)
+    collector = _FactCollector(ctx, source, destination, request_line)
     facts = await collector.facts()
     reason = explain(facts)
     if reason.cause == NOTHING:
         await ctx.mesh.refresh()
-    facts = await collector.with_calls(facts, tokens=tokens)
+    facts = await collector.with_calls(facts, include_jwt=include_jwt)
     reason = explain(facts)
     if reason.cause in (NOTHING, "errors"):
         reason = await _proxy_failure(ctx, facts, is_failing=reason.cause != NOTHING) or reason
@@ -164,9 +167,13 @@ class _FactCollector:
     """Collects the facts for one diagnosis."""
 
     def __init__(
-        self, ctx: Context, source: tuple[str, str], destination: tuple[str, str], asked: tuple[str, str] | None
+        self,
+        ctx: Context,
+        source: tuple[str, str],
+        destination: tuple[str, str],
+        request_line: tuple[str, str] | None,
     ) -> None:
-        self._ctx, self._source, self._destination, self._asked = ctx, source, destination, asked
+        self._ctx, self._source, self._destination, self._request_line = ctx, source, destination, request_line
         self._revocations: tuple[Revocation, ...] = ()
         self._clocks: dict[str, str] = {}
         """Clock skew warnings by node."""
@@ -178,8 +185,10 @@ class _FactCollector:
         names: dict[str, Any] = (await self._ctx.backend.query("catalog.services")).value
         plan: Plan = await self._rows("discovery.chain", Plan, service=destination, datacenter=datacenter)
         self._revocations = await self._rows("connect.revocations", tuple[Revocation, ...])
-        warned: list[Check] = await self._rows("health.state", list[Check], state=WARNING)
-        self._clocks = {check.node: check.output for check in warned if check.check_id == f"{NODE_WARNING}clock"}
+        warning_checks: list[Check] = await self._rows("health.state", list[Check], state=WARNING)
+        self._clocks = {
+            check.node: check.output for check in warning_checks if check.check_id == f"{NODE_WARNING}clock"
+        }
         callers, sidecars, _ = await self._parties(*self._source)
         splits, routed_by = self._splits(plan)
         # Failover targets come last.
@@ -196,20 +205,20 @@ class _FactCollector:
             parties, proxies, apps = await self._parties(target.service, self._destination[1])
             ports |= {app.service.port for app in apps}
             try:
-                reached = {
+                matching = {
                     (endpoint.node, endpoint.service_id): endpoint for endpoint in endpoints_of(proxies, target)
                 }
             except BadFilter as error:
                 plan = msgspec.structs.replace(plan, error=f"subset {target.subset}: {error}")
                 break
-            endpoints |= reached
-            existing = [party for party in parties if not target.filter or (party.node, party.id) in reached]
+            endpoints |= matching
+            existing = [party for party in parties if not target.filter or (party.node, party.id) in matching]
             callees += existing
             found[target] = frozenset((item.node, item.id) for item in existing)
         services = tuple(dict.fromkeys(target.service for target in targets))
         routed_to = () if destination in services else services  # splits or failover may add other services
         caller, verdict = await self._verdict(services[0] if services else destination, callers, callees)
-        is_gateway, leads = await self._gateway(destination)
+        is_gateway, has_route = await self._gateway(destination)
         callers.sort(key=lambda item: item.id != caller)  # this caller sends the probes
         facts = Facts(
             source,
@@ -217,7 +226,7 @@ class _FactCollector:
             services=tuple(names),
             callers=tuple(callers),
             is_gateway=is_gateway,
-            has_upstream=leads
+            has_upstream=has_route
             if is_gateway
             else not sidecars
             or any(_has_upstream(row, destination, ports) for row in sidecars)
@@ -237,14 +246,14 @@ class _FactCollector:
                 for split in (splits if not self._destination[1] else ())
             ),
             verdict=verdict,
-            request=" ".join(self._asked or ()),
+            request=" ".join(self._request_line or ()),
             uses_envoy=bool(sidecars)
             and all(any(check.notes == ENVOY_NOTE for check in row.checks) for row in sidecars),
         )
-        return await self._tried(facts, endpoints)
+        return await self._with_probes(facts, endpoints)
 
-    async def with_calls(self, facts: Facts, *, tokens: bool) -> Facts:
-        """Return the facts with the results of recent calls added. ``tokens``: include JWT rejections."""
+    async def with_calls(self, facts: Facts, *, include_jwt: bool) -> Facts:
+        """Return the facts with the results of recent calls added. ``include_jwt``: include JWT rejections."""
         traffic = (await self._ctx.mesh.read())[1]
         services = facts.routed_to or (facts.destination,)
         rows = [row for row in traffic["Pairs"] if row["Source"] == facts.source and row["Destination"] in services]
@@ -269,10 +278,10 @@ class _FactCollector:
         # Servers of an older release omit this field.
         reported = (item.get("Tested") for item in traffic["Sidecars"] if item["Service"] in services)
         tested = next(filter(None, reported), "")
-        met = [_recent_calls(row) for row in rows]
-        if not tokens:
-            met = [msgspec.structs.replace(item, token="") for item in met]
-        return msgspec.structs.replace(facts, met=tuple(met), callees=tuple(callees), tested=tested)
+        recent_calls = [_recent_calls(row) for row in rows]
+        if not include_jwt:
+            recent_calls = [msgspec.structs.replace(item, token="") for item in recent_calls]
+        return msgspec.structs.replace(facts, met=tuple(recent_calls), callees=tuple(callees), tested=tested)
 
     async def _rows(self, query: str, kind: Any, **params: Any) -> Any:
         return (await self._ctx.backend.query(query, params)).decode(kind)
@@ -296,8 +305,8 @@ class _FactCollector:
         rows = apps
         if gateways := gateways_among(proxies, service):
             rows = [row for name in gateways for row in await self._instances_of(name)]
-        of_apps = {(row.node.node, row.service.id) for row in rows}
-        proxies = [row for row in proxies if (row.node.node, proxied_id(row)) in of_apps]
+        instance_keys = {(row.node.node, row.service.id) for row in rows}
+        proxies = [row for row in proxies if (row.node.node, proxied_id(row)) in instance_keys]
         revoked = Revoked(self._revocations)
         parties = [
             party_of(
@@ -350,8 +359,8 @@ class _FactCollector:
         from proxy.router.routes import route_of  # imported late: agents do not route requests
 
         requested = (
-            RequestView(self._asked[0].encode(), self._asked[1].encode(), NO_HEADERS)
-            if self._asked is not None
+            RequestView(self._request_line[0].encode(), self._request_line[1].encode(), NO_HEADERS)
+            if self._request_line is not None
             else None
         )
         route = route_of(plan, requested)
@@ -375,31 +384,33 @@ class _FactCollector:
 
         Intentions may name individual instances, so the decision for an instance can differ from its service's.
         """
-        able = [item.id for item in callers if not (item.agent or item.sidecar)] or [item.id for item in callers]
+        capable = [item.id for item in callers if not (item.agent or item.sidecar)] or [item.id for item in callers]
         audited = await self._is_audited(service)
-        refused: tuple[str, Verdict] | None = None
+        first_denial: tuple[str, Verdict] | None = None
         for callee in [item.id for item in callees[:PROBE_TARGETS_MAX]] or [""]:
             rows = await self._rows(
                 "intentions.match", list[Intention], by="destination", name=service, instance=callee or "*"
             )
             policy, older = self._policy(rows), self._policy(map(without_jwt, rows))
-            for caller in able[:PROBE_TARGETS_MAX] or [self._source[1]]:
+            for caller in capable[:PROBE_TARGETS_MAX] or [self._source[1]]:
                 source = Identity(service=self._source[0], instance=caller)
                 decision = policy.decide(source, service, callee)
-                if decision.permissions and self._asked is not None:
-                    request = Request.of(*self._asked)
+                if decision.permissions and self._request_line is not None:
+                    request = Request.of(*self._request_line)
                     decision = policy.decide_request(source, service, callee, request)
                     needs_token = not older.decide_request(source, service, callee, request).allowed
                 else:
                     needs_token = any(permission.action == ALLOW_JWT for permission in decision.permissions)
-                named = described(decision.intention) if decision.intention is not None else ""
+                intention_name = described(decision.intention) if decision.intention is not None else ""
                 reason = decision.reason.rpartition(": ")[2]
-                verdict = Verdict(decision.allowed, named, bool(decision.permissions), reason, needs_token, audited)
+                verdict = Verdict(
+                    decision.allowed, intention_name, bool(decision.permissions), reason, needs_token, audited
+                )
                 if verdict.allowed:
                     return caller, verdict
-                refused = refused or (caller, verdict)
-        assert refused is not None  # there is at least one pair
-        return refused
+                first_denial = first_denial or (caller, verdict)
+        assert first_denial is not None  # there is at least one pair
+        return first_denial
 
     def _policy(self, rows: Iterable[Intention]) -> Policy:
         return compile_policy(rows, self._ctx.agent.options.default_allow, JwtVerifier(assumes_valid=True))
@@ -413,24 +424,24 @@ class _FactCollector:
 
     # Probes
 
-    async def _tried(self, facts: Facts, endpoints: dict[tuple[str, str], Endpoint]) -> Facts:
+    async def _with_probes(self, facts: Facts, endpoints: dict[tuple[str, str], Endpoint]) -> Facts:
         """Return the facts with the results of probes from the first caller that can send them."""
         caller = next((item for item in facts.callers if not (item.agent or item.sidecar)), None)
-        wanted = [
+        targets = [
             endpoints[callee.node, callee.id]
             for callee in facts.callees
             if (callee.node, callee.id) in endpoints and not (callee.agent or callee.sidecar)
         ][:PROBE_TARGETS_MAX]
-        if caller is None or not wanted:
+        if caller is None or not targets:
             return facts
-        outcomes = await self._try(caller, [(item.service, item.node, item.service_id) for item in wanted])
-        tried = {(item.node, item.service_id): outcome for item, outcome in zip(wanted, outcomes, strict=False)}
+        outcomes = await self._probe(caller, [(item.service, item.node, item.service_id) for item in targets])
+        probes = {(item.node, item.service_id): outcome for item, outcome in zip(targets, outcomes, strict=False)}
         callees = [
-            msgspec.structs.replace(callee, tried=tried.get((callee.node, callee.id))) for callee in facts.callees
+            msgspec.structs.replace(callee, tried=probes.get((callee.node, callee.id))) for callee in facts.callees
         ]
         return msgspec.structs.replace(facts, callees=tuple(callees))
 
-    async def _try(self, caller: Party, callees: Sequence[tuple[str, str, str]]) -> Sequence[ProbeResult]:
+    async def _probe(self, caller: Party, callees: Sequence[tuple[str, str, str]]) -> Sequence[ProbeResult]:
         """Ask the caller's agent to probe the instances. Return no results if it cannot be asked."""
         agent, backend = self._ctx.agent, self._ctx.backend
         request = TrialRequest(caller.node, self._source[0], caller.id, tuple(callees))
@@ -457,11 +468,11 @@ def _recent_calls(pair: Mapping[str, Any]) -> RecentCalls:
     calls, errors = pair["CallsPerSecond"], errors_per_s(pair)
     if not calls:
         calls, errors = pair["RecentCalls"], pair["RecentErrors"]
-    refusal = pair["RefusedBy"]
-    limited = refusal["Text"] if refusal["Reason"] == "limited" and refusals_per_s(pair) else ""
+    rejection = pair["RefusedBy"]
+    limited = rejection["Text"] if rejection["Reason"] == "limited" and refusals_per_s(pair) else ""
     recent = pair["LastRefusal"] > max(pair["LastCall"], time_text(time.time() - RECENT_S))
-    of_token = refusal["Reason"] == "token" and (refusals_per_s(pair) or recent)
-    token = refusal["Text"] if of_token else ""
+    is_jwt_rejection = rejection["Reason"] == "token" and (refusals_per_s(pair) or recent)
+    token = rejection["Text"] if is_jwt_rejection else ""
     past = not pair["CallsPerSecond"]
     return RecentCalls(
         pair["Destination"],

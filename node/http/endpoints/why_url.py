@@ -28,14 +28,14 @@ async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> 
     found = []
     for listener in by_gateway.values():
         steps: list[Step] = []
-        found.append((steps, await _follow(ctx, url, method, listener, states, steps, explain)))
+        found.append((steps, await _trace_request(ctx, url, method, listener, states, steps, explain)))
     if not found:
         text = f"no gateway has an {'HTTPS' if url.is_tls else 'HTTP'} listener for {url.host} on port {url.port}"
         return [], Reason("port", text, "to see the listeners: lictor status -all")
     return min(found, key=lambda item: (item[1].cause != NOTHING, -len(item[0])))
 
 
-async def _follow(
+async def _trace_request(
     ctx: Context,
     url: Url,
     method: str,
@@ -115,5 +115,5 @@ async def _handshakes(
     return None
 
 
-def _reason(one: ObjectState) -> Reason:
-    return Reason(one.cause if one.cause in CAUSES else "unclear", one.text, one.remedy)
+def _reason(state: ObjectState) -> Reason:
+    return Reason(state.cause if state.cause in CAUSES else "unclear", state.text, state.remedy)

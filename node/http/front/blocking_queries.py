@@ -47,7 +47,7 @@ class Group:
         self.task: asyncio.Task[None] | None = None
 
 
-class Parking:
+class ParkedQueries:
     """All parked requests of a listener."""
 
     def __init__(self, newer: Newer) -> None:
@@ -59,23 +59,24 @@ class Parking:
     def __len__(self) -> int:
         return len(self._by_reader)
 
-    def enter(self, reader: Client, head: Head, parked: Parked) -> None:
-        """Park a request for ``parked.wait_s`` at most; then ``reader.take`` or ``reader.again`` is called."""
-        self._enter(reader, head, parked, parked.wait_s)
+    def park(self, reader: Client, head: Head, parked: Parked) -> None:
+        """Park a request for ``parked.wait_s`` at most; then ``reader.send_response`` or ``reader.rerun_handler`` is
+        called."""
+        self._park(reader, head, parked, parked.wait_s)
 
-    def enter_at_once(self, reader: Client, head: Head, ask: StaleRead) -> bool:
+    def park_if_unchanged(self, reader: Client, head: Head, stale_read: StaleRead) -> bool:
         """Park a request without running its handler, if that would find nothing newer; else return False."""
         parked = head.parked
         try:
-            result = ask(parked.name, parked.params)
+            result = stale_read(parked.name, parked.params)
         except NodeError:
             return False  # the handler will get the same error and send the response
         if result is None or result.ends_wait(parked.min_index):
             return False
-        self._enter(reader, head, parked, wait_of(head.message.url.query))
+        self._park(reader, head, parked, wait_of(head.message.url.query))
         return True
 
-    def _enter(self, reader: Client, head: Head, parked: Parked, wait_s: float) -> None:
+    def _park(self, reader: Client, head: Head, parked: Parked, wait_s: float) -> None:
         group = self._groups.get(head.raw)
         if group is None:
             group = self._groups[head.raw] = Group(head, parked)
@@ -83,7 +84,7 @@ class Parking:
         group.readers[reader] = asyncio.get_running_loop().call_later(wait_s, self._expire, reader)
         self._by_reader[reader] = group
 
-    def leave(self, reader: Client) -> None:
+    def remove(self, reader: Client) -> None:
         """Forget the parked request of a connection, if it has one."""
         group = self._by_reader.pop(reader, None)
         if group is None:
@@ -97,8 +98,8 @@ class Parking:
     def _expire(self, reader: Client) -> None:
         group = self._by_reader[reader]
         if self._groups.get(group.head.raw) is group:
-            self.leave(reader)
-            reader.again(group.head)
+            self.remove(reader)
+            reader.rerun_handler(group.head)
         else:
             group.expired.append(reader)  # the group's response is being built
 
@@ -106,22 +107,24 @@ class Parking:
         """Wait for a newer result, then respond to the whole group."""
         head, parked = group.head, group.parked
         while group.readers:
-            waits = True
+            may_block = True
             try:
                 await self._newer(parked.name, parked.params, parked.min_index, WAIT_S_MAX)
             except NodeError as error:
                 log.debug("http: waiting for %s: %s", parked.name, error)
-                waits = False
+                may_block = False
             self._groups.pop(head.raw, None)  # any later request needs a later read
             if not group.readers:
                 return
             try:
-                response, ends = await next(iter(group.readers)).make(head, Body(b"", waits=waits))
+                response, close_after = await next(iter(group.readers)).build_response(
+                    head, Body(b"", may_block=may_block)
+                )
             except Parked:
                 if self._resume(group):
                     continue
                 return
-            await self._send_to_all(group, response, ends=ends)
+            await self._send_to_all(group, response, close_after=close_after)
             return
 
     def _resume(self, group: Group) -> bool:
@@ -129,8 +132,8 @@ class Parking:
         expired, group.expired = group.expired, []
         for reader in expired:
             if reader in group.readers:
-                self.leave(reader)
-                reader.again(group.head)
+                self.remove(reader)
+                reader.rerun_handler(group.head)
         other = self._groups.get(group.head.raw)
         if other is None:
             if group.readers:
@@ -142,14 +145,14 @@ class Parking:
         group.readers.clear()
         return False
 
-    async def _send_to_all(self, group: Group, response: bytes, *, ends: bool) -> None:
+    async def _send_to_all(self, group: Group, response: bytes, *, close_after: bool) -> None:
         sent = 0
         status = status_of(response)
         while group.readers:
             reader, timer = group.readers.popitem()
             timer.cancel()
             del self._by_reader[reader]
-            reader.take(response, ends=ends)
+            reader.send_response(response, close_after=close_after)
             if sent:  # the first was counted and logged when its response was made
                 count(group.head.method, group.head.match, status)
                 reader.log_shared(group.head, response)

@@ -24,16 +24,16 @@ class Client(Protocol):
     def task(self) -> asyncio.Task[None] | None:
         """The task that is handling the current request, if any."""
 
-    async def make(self, head: Head, body: Body) -> tuple[bytes, bool]:
+    async def build_response(self, head: Head, body: Body) -> tuple[bytes, bool]:
         """Run a request's handler. Return the response's bytes, and whether to close the connection after them."""
 
-    def take(self, response: bytes, *, ends: bool) -> None:
+    def send_response(self, response: bytes, *, close_after: bool) -> None:
         """Send the response to the current request, then continue with the next request."""
 
     def log_shared(self, head: Head, response: bytes) -> None:
         """Log a request that shares the response of an identical one."""
 
-    def again(self, head: Head) -> None:
+    def rerun_handler(self, head: Head) -> None:
         """Run the handler of a parked request that has timed out."""
 
     def served_by_aiohttp(self) -> bool:

@@ -1,7 +1,7 @@
 """A client's HTTP connection.
 
-This fast path serves plain requests (as :mod:`node.http.front.heads` defines them), one at a time. Any other request
-hands the connection over to aiohttp's protocol permanently.
+This fast path serves plain requests, one at a time: ordinary HTTP/1.1 requests, as :mod:`node.http.front.heads`
+defines them. Any other request hands the connection over to aiohttp's protocol permanently.
 """
 
 from __future__ import annotations
@@ -39,8 +39,21 @@ class Connection(asyncio.Protocol):
     """The protocol of an accepted connection. It also gives aiohttp's request objects their peer and transport."""
 
     __slots__ = (
-        "_aiohttp", "_busy", "_counted", "_discarding", "_head", "_listener", "_peer", "_read_paused", "_received",
-        "_requests", "_searched", "_serving", "_task", "_transport", "_write_paused",
+        "_admitted",
+        "_aiohttp",
+        "_busy",
+        "_discarding",
+        "_head",
+        "_listener",
+        "_peer",
+        "_read_paused",
+        "_received",
+        "_requests",
+        "_searched",
+        "_serving",
+        "_task",
+        "_transport",
+        "_write_paused",
     )  # fmt: skip
 
     def __init__(self, listener: HttpListener) -> None:
@@ -64,7 +77,7 @@ class Connection(asyncio.Protocol):
         """Whether `_serve` is on the stack."""
         self._discarding = False
         """Whether received bytes are dropped, because the connection is about to close."""
-        self._counted = self._read_paused = self._write_paused = False
+        self._admitted = self._read_paused = self._write_paused = False
 
     # Attributes that aiohttp's requests need from their protocol
 
@@ -91,12 +104,14 @@ class Connection(asyncio.Protocol):
         peer = transport.get_extra_info("peername")
         self._peer = peer[0] if isinstance(peer, tuple) and peer else "local"
         local = transport.get_extra_info("sockname")
-        refusal = self._listener.enter(self, self._peer, local[0] if isinstance(local, tuple) and local else "")
-        if refusal is None:
-            self._counted = True
-            self._listener.head_deadlines.begin(self)
+        rejection = self._listener.add_connection(
+            self, self._peer, local[0] if isinstance(local, tuple) and local else ""
+        )
+        if rejection is None:
+            self._admitted = True
+            self._listener.head_deadlines.start(self)
         else:
-            self._reject(*refusal)
+            self._reject(*rejection)
 
     def data_received(self, data: bytes) -> None:
         LOOP.requests += 1
@@ -111,22 +126,22 @@ class Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._write_paused = True
-        self._listener.write_deadlines.begin(self)
+        self._listener.write_deadlines.start(self)
         if self._aiohttp is not None:
             self._aiohttp.pause_writing()
 
     def resume_writing(self) -> None:
         self._write_paused = False
         if not self._discarding:
-            self._listener.write_deadlines.end(self)
+            self._listener.write_deadlines.cancel(self)
         if self._aiohttp is not None:
             self._aiohttp.resume_writing()
         else:
             self._serve()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._listener.left(self, self._peer if self._counted else None)
-        self._listener.parking.leave(self)
+        self._listener.remove_connection(self, self._peer if self._admitted else None)
+        self._listener.parking.remove(self)
         self._transport = None
         self._received = b""
         self._discarding = True
@@ -176,8 +191,8 @@ class Connection(asyncio.Protocol):
             self._searched = 0
             data = received if end == len(received) and isinstance(received, bytes) else bytes(received[:end])
             head = listener.heads.head(data) if end <= HEAD_BYTES_MAX else None
-            listener.head_deadlines.end(self)
-            listener.idle_deadlines.end(self)
+            listener.head_deadlines.cancel(self)
+            listener.idle_deadlines.cancel(self)
             if head is None:
                 self._hand_over()
                 return False
@@ -185,21 +200,24 @@ class Connection(asyncio.Protocol):
         if len(received) < end:
             if self._head is None:
                 self._head = head
-                listener.body_deadlines.begin(self)
+                listener.body_deadlines.start(self)
             return False
         if self._head is not None:
             self._head = None
-            listener.body_deadlines.end(self)
+            listener.body_deadlines.cancel(self)
         body = bytes(received[head.size : end]) if head.body_size else b""
         self._received = received[end:] if end < len(received) else b""
-        if head.memo is not None and (response := repeats.cached_response(head.memo, listener.ask)) is not None:
+        if (
+            head.memo is not None
+            and (response := repeats.cached_response(head.memo, listener.stale_read)) is not None
+        ):
             self.log_shared(head, response)
-            self._send(response, ends=False)
+            self._send(response, close_after=False)
             return True
         self._busy = True
-        if head.parked is not None and listener.parking.enter_at_once(self, head, listener.ask):
+        if head.parked is not None and listener.parking.park_if_unchanged(self, head, listener.stale_read):
             return False
-        if listener.writes is not None and listener.writes.begin(head, body, self):
+        if listener.writes is not None and listener.writes.submit(head, body, self):
             return False
         self._run_handler(head, Body(body))
         return not self._busy
@@ -214,27 +232,27 @@ class Connection(asyncio.Protocol):
             self._reject(431, "Request Header Fields Too Large", "The request headers are too large")
             return
         if not self._searched:
-            self._listener.head_deadlines.begin(self)
-            self._listener.idle_deadlines.end(self)
+            self._listener.head_deadlines.start(self)
+            self._listener.idle_deadlines.cancel(self)
         self._searched = len(self._received)
 
     async def _respond(self, head: Head, body: Body) -> None:
         try:
-            response, ends = await self.make(head, body)
+            response, close_after = await self.build_response(head, body)
         except asyncio.CancelledError:
             self.close()  # a later response must not be mistaken for this one
             raise
         except Parked as parked:
             self._task = None
-            if self._listener.plain and parked.stale:
+            if self._listener.acls_disabled and parked.stale:
                 head.parked = parked
             if not self._discarding:
-                self._listener.parking.enter(self, head, parked)
+                self._listener.parking.park(self, head, parked)
             return
         self._task = None
-        self.take(response, ends=ends)
+        self.send_response(response, close_after=close_after)
 
-    async def make(self, head: Head, body: Body) -> tuple[bytes, bool]:
+    async def build_response(self, head: Head, body: Body) -> tuple[bytes, bool]:
         """Run a request's handler; return the response's bytes, and whether to close the connection after them.
 
         Raises Parked.
@@ -242,9 +260,9 @@ class Connection(asyncio.Protocol):
         listener = self._listener
         try:
             response = await listener.handle(head, listener.request(head, body, self))
-            built = encode(response, closing=listener.closing)
-            if listener.repeats:
-                repeats.store(head, body, cast(web.Response, response), guarded=not listener.plain)
+            encoded = encode(response, closing=listener.closing)
+            if listener.caches_reads:
+                repeats.store(head, body, cast(web.Response, response), acls_enabled=not listener.acls_disabled)
         except Parked:
             raise
         except web.HTTPException as error:
@@ -255,12 +273,12 @@ class Connection(asyncio.Protocol):
             # Like aiohttp: send a short response, log the traceback, and close the connection.
             log.exception("%s %s failed outside its handler", head.method, path_of(head.match))
             return encode(failure(500), closing=True)
-        return built
+        return encoded
 
-    def take(self, response: bytes, *, ends: bool) -> None:
+    def send_response(self, response: bytes, *, close_after: bool) -> None:
         """Send the response to the current request, then continue with the next request."""
         self._busy = False
-        self._send(response, ends=ends)
+        self._send(response, close_after=close_after)
         self._serve()
 
     def log_shared(self, head: Head, response: bytes) -> None:
@@ -269,22 +287,22 @@ class Connection(asyncio.Protocol):
             path, status = head.target.partition("?")[0], int(status_of(response))
             self._listener.request_log.record(Exchange(head.method, path, path_of(head.match), self._peer, status))
 
-    def again(self, head: Head) -> None:
+    def rerun_handler(self, head: Head) -> None:
         """Run the handler of a parked request that has timed out."""
-        self._run_handler(head, Body(b"", waits=False))
+        self._run_handler(head, Body(b"", may_block=False))
 
-    def _send(self, response: bytes, *, ends: bool) -> None:
+    def _send(self, response: bytes, *, close_after: bool) -> None:
         transport = self._transport
         if transport is None or transport.is_closing():
             return
         transport.write(response)
-        if ends:
+        if close_after:
             self._received = b""
             self._discarding = True
-            self._listener.write_deadlines.begin(self)  # bounds the sending of what is still buffered
+            self._listener.write_deadlines.start(self)  # bounds the sending of what is still buffered
             transport.close()
         elif not self._received:
-            self._listener.idle_deadlines.begin(self)
+            self._listener.idle_deadlines.start(self)
 
     def _hand_over(self) -> None:
         """Hand the connection over to aiohttp's protocol, beginning with the request that was not started."""

@@ -15,7 +15,7 @@ from typing import Generic, TypeVar
 log = logging.getLogger("lictor.http")
 
 LOOPBACK_SHARE = 0.8
-_WARN_EVERY_S = 30.0
+_WARN_INTERVAL_S = 30.0
 
 
 @dataclass(frozen=True)
@@ -43,16 +43,16 @@ class Admission:
 
     def __init__(self, options: FrontOptions) -> None:
         files = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        room = files - min(512, files // 4) if files != resource.RLIM_INFINITY else options.connections_max
-        self.connections_max = max(1, min(options.connections_max, room))
+        available = files - min(512, files // 4) if files != resource.RLIM_INFINITY else options.connections_max
+        self.connections_max = max(1, min(options.connections_max, available))
         self._per_client = options.connections_per_client_max
         self._per_loopback = max(1, int(self.connections_max * LOOPBACK_SHARE))
         self._by_client: Counter[str] = Counter()
         self._warned_at = float("-inf")
         self.open = 0
-        self.refused = 0
+        self.rejected = 0
 
-    def enter(self, address: str) -> tuple[int, str, str] | None:
+    def admit(self, address: str) -> tuple[int, str, str] | None:
         """Count a connection and return None, or reject it and return (status, reason, text)."""
         client, loopback = client_of(address)
         if self.open >= self.connections_max:
@@ -63,21 +63,21 @@ class Admission:
             self.open += 1
             self._by_client[client] += 1
             return None
-        self.refused += 1
+        self.rejected += 1
         now = asyncio.get_running_loop().time()
-        if now - self._warned_at >= _WARN_EVERY_S:
+        if now - self._warned_at >= _WARN_INTERVAL_S:
             self._warned_at = now
             log.warning(
                 "http: rejected a connection from %s: %d connections are open, %d of them from that address "
                 "(limits.http_connections_max, limits.http_connections_per_client_max); %d rejected so far",
-                address, self.open, self._by_client[client], self.refused,
+                address, self.open, self._by_client[client], self.rejected,
             )  # fmt: skip
         if not self._by_client[client]:
             del self._by_client[client]
         return reason
 
-    def leave(self, address: str) -> None:
-        """Stop counting a connection that `enter` counted."""
+    def release(self, address: str) -> None:
+        """Stop counting a connection that `admit` counted."""
         client, _ = client_of(address)
         self.open -= 1
         self._by_client[client] -= 1
@@ -110,27 +110,27 @@ class Deadlines(Generic[C]):
 
     def __init__(self, timeout_s: float, on_expired: Callable[[C], None]) -> None:
         self._timeout_s, self._on_expired = timeout_s, on_expired
-        self._due: dict[C, float] = {}
+        self._deadlines: dict[C, float] = {}
         self._loop = asyncio.get_running_loop()  # cached: each lookup costs a system call
         self._timer: asyncio.TimerHandle | None = None
 
     def __len__(self) -> int:
-        return len(self._due)
+        return len(self._deadlines)
 
-    def begin(self, connection: C) -> None:
+    def start(self, connection: C) -> None:
         """Start or restart the connection's deadline."""
-        self._due.pop(connection, None)
-        self._due[connection] = self._loop.time() + self._timeout_s
+        self._deadlines.pop(connection, None)
+        self._deadlines[connection] = self._loop.time() + self._timeout_s
         if self._timer is None:
             self._timer = self._loop.call_later(self._timeout_s, self._expire)
 
-    def end(self, connection: C) -> None:
+    def cancel(self, connection: C) -> None:
         """Cancel the connection's deadline, if it has one."""
-        self._due.pop(connection, None)
+        self._deadlines.pop(connection, None)
 
     def close(self) -> None:
         """Cancel all deadlines."""
-        self._due.clear()
+        self._deadlines.clear()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -139,12 +139,12 @@ class Deadlines(Generic[C]):
         loop = self._loop
         now = loop.time()
         self._timer = None
-        while self._due:
-            connection, due = next(iter(self._due.items()))
-            if due > now:
+        while self._deadlines:
+            connection, deadline = next(iter(self._deadlines.items()))
+            if deadline > now:
                 # Enforce a minimum pause, however close together the deadlines are.
-                pause_s = max(due - now, min(1.0, self._timeout_s / 10))
-                self._timer = loop.call_later(pause_s, self._expire)
+                delay_s = max(deadline - now, min(1.0, self._timeout_s / 10))
+                self._timer = loop.call_later(delay_s, self._expire)
                 return
-            del self._due[connection]
+            del self._deadlines[connection]
             self._on_expired(connection)

@@ -21,7 +21,7 @@ from node.acl_tokens import Bearer
 
 HEAD_BYTES_MAX = 8000
 """Largest plain head; below aiohttp's limit for a single line."""
-FIELDS_MAX = 48
+HEADERS_MAX = 48
 CACHED_BYTES_MAX = 2048
 """Larger heads are parsed each time."""
 BODY_BYTES_MAX = 64 * 1024
@@ -37,7 +37,7 @@ _NOT_PLAIN = frozenset(
 )
 
 
-class Fields:
+class ParsedHeaders:
     """The parsed header lines of a head; requests with the same bytes share one object."""
 
     __slots__ = ("bearer", "body_size", "headers", "looked_up_at", "may_write", "raw", "token_hash")
@@ -59,7 +59,7 @@ class Head:
 
     __slots__ = ("_message", "body_size", "fields", "match", "memo", "method", "parked", "raw", "size", "target")
 
-    def __init__(self, method: str, target: str, fields: Fields, raw: bytes) -> None:
+    def __init__(self, method: str, target: str, fields: ParsedHeaders, raw: bytes) -> None:
         self.method, self.target, self.fields, self.raw = method, target, fields, raw
         self.size = len(raw)
         """Bytes of the head, including the empty line."""
@@ -121,7 +121,7 @@ def parse_head(data: bytes) -> Head | None:
         or not parser.should_keep_alive()
         or parser.should_upgrade()
         or not _TARGET.fullmatch(collector.url)
-        or len(collector.fields) > FIELDS_MAX
+        or len(collector.fields) > HEADERS_MAX
     ):
         return None
     headers: CIMultiDict[str] = CIMultiDict()
@@ -135,7 +135,7 @@ def parse_head(data: bytes) -> Head | None:
     body_size = _body_size(headers.get("Content-Length"))
     if body_size is None or (body_size and method == b"GET"):
         return None
-    fields = Fields(CIMultiDictProxy(headers), tuple(collector.fields), body_size)
+    fields = ParsedHeaders(CIMultiDictProxy(headers), tuple(collector.fields), body_size)
     return Head(method.decode("ascii"), collector.url.decode("ascii"), fields, data)
 
 
@@ -158,25 +158,25 @@ class HeadCache:
     def __init__(self, streams: tuple[str, ...], entries_max: int = 256) -> None:
         self._streams = streams
         self._entries_max = entries_max
-        self._held: dict[bytes, Head] = {}
-        self._fields: dict[bytes, Fields] = {}
+        self._heads: dict[bytes, Head] = {}
+        self._fields: dict[bytes, ParsedHeaders] = {}
 
     def __len__(self) -> int:
-        return len(self._held)
+        return len(self._heads)
 
     def head(self, data: bytes) -> Head | None:
         """Return the parsed head, or None if aiohttp must handle the request."""
-        existing = self._held.pop(data, None)
+        existing = self._heads.pop(data, None)
         if existing is not None:
-            self._held[data] = existing
+            self._heads[data] = existing
             return existing
         head = self._parse(data)
         if head is None or self._streamed(head.target):
             return None
         if head.method == "GET" and len(data) <= CACHED_BYTES_MAX:
-            self._held[data] = head
-            if len(self._held) > self._entries_max:
-                del self._held[next(iter(self._held))]
+            self._heads[data] = head
+            if len(self._heads) > self._entries_max:
+                del self._heads[next(iter(self._heads))]
         return head
 
     def _parse(self, data: bytes) -> Head | None:
@@ -184,8 +184,8 @@ class HeadCache:
         line = _LINE.fullmatch(data, 0, end)
         if line is None or len(data) - end > CACHED_BYTES_MAX:
             return parse_head(data)
-        below = data[end:]
-        fields = self._fields.pop(below, None)
+        header_lines = data[end:]
+        fields = self._fields.pop(header_lines, None)
         if fields is None:
             head = parse_head(data)
             if head is None:
@@ -197,7 +197,7 @@ class HeadCache:
             head = None
         else:
             head = Head(line[1].decode("ascii"), line[2].decode("ascii"), fields, data)
-        self._fields[below] = fields
+        self._fields[header_lines] = fields
         return head
 
     def _streamed(self, target: str) -> bool:

@@ -12,20 +12,20 @@ from aiohttp import web
 from node.backend import QueryResult
 from node.http.body import Body
 from node.http.context import CONTEXT
-from node.http.front.blocking_queries import Newer, Parking
+from node.http.front.blocking_queries import Newer, ParkedQueries
 from node.http.front.client import Client
 from node.http.front.guards import Admission, Deadlines, FrontOptions
 from node.http.front.heads import Head, HeadCache
 from node.http.front.repeated_reads import StaleRead
 from node.http.front.routing import Router
-from node.http.front.writes import Writes
+from node.http.front.writes import FastWrites
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 LINGER_S = 2.0
 LINGERING_MAX = 256
 
 
-def _never(name: str, params: Mapping[str, Any]) -> QueryResult | None:
+def _no_stale_read(name: str, params: Mapping[str, Any]) -> QueryResult | None:
     return None
 
 
@@ -38,21 +38,21 @@ class HttpListener:
         server: web.Server,
         options: FrontOptions,
         streams: tuple[str, ...],
-        ask: StaleRead | None,
+        stale_read: StaleRead | None,
         newer: Newer,
-        writes: Writes | None,
+        writes: FastWrites | None,
         *,
-        plain: bool,
+        acls_disabled: bool,
     ) -> None:
-        self.plain = plain
+        self.acls_disabled = acls_disabled
         """Whether ACLs are disabled, so that a response depends only on the request head."""
         self.loop = asyncio.get_running_loop()
         self.handle = Router(app).handle
         self.make_aiohttp_protocol = server
         self._make_request = cast(Any, server.request_factory)
-        self.repeats = ask is not None
-        self.ask: StaleRead = ask or _never
-        self.parking = Parking(newer)
+        self.caches_reads = stale_read is not None
+        self.stale_read: StaleRead = stale_read or _no_stale_read
+        self.parking = ParkedQueries(newer)
         self.writes = writes
         self.request_log = app[CONTEXT].request_log
         self.heads = HeadCache(streams)
@@ -74,44 +74,44 @@ class HttpListener:
         """Return the request in the form that handlers take."""
         return cast(web.Request, self._make_request(head.message, body, connection, None, None))
 
-    def enter(self, connection: Client, address: str, local: str) -> tuple[int, str, str] | None:
+    def add_connection(self, connection: Client, address: str, local: str) -> tuple[int, str, str] | None:
         """Add a connection from `address` to `local`. Return None, or (status, reason, text) if it is rejected."""
         self.connections.add(connection)
         network = self.networks.get(local) if self.networks else None
         if network is not None and ipaddress.ip_address(address.partition("%")[0]) not in network:
             return 403, "Forbidden", f"Only clients in {network} may use this address"
-        return self.admission.enter(address)
+        return self.admission.admit(address)
 
-    def left(self, connection: Client, address: str | None) -> None:
+    def remove_connection(self, connection: Client, address: str | None) -> None:
         """Remove a connection. ``address``: the address it was counted under; None if it was rejected."""
         self.connections.discard(connection)
         for deadlines in self._deadlines:
-            deadlines.end(connection)
+            deadlines.cancel(connection)
         if address is not None:
-            self.admission.leave(address)
+            self.admission.release(address)
 
     def linger(self, connection: Client) -> bool:
         """Close a rejected connection after `LINGER_S`. Return False if too many are lingering already."""
         if len(self._lingering) >= LINGERING_MAX:
             return False
-        self._lingering.begin(connection)
+        self._lingering.start(connection)
         return True
 
     async def shutdown(self, timeout_s: float) -> None:
         """Close all connections except aiohttp's. Requests in flight get ``timeout_s`` to finish."""
         self.closing = True
         await self.parking.close()
-        own = [item for item in self.connections if not item.served_by_aiohttp()]
-        tasks = [item.task for item in own if item.task is not None]
-        for connection in own:
+        fast_path = [item for item in self.connections if not item.served_by_aiohttp()]
+        tasks = [item.task for item in fast_path if item.task is not None]
+        for connection in fast_path:
             if connection.task is None and not (self.writes and self.writes.pending(connection)):
                 connection.close()
-        ends_at = self.loop.time() + timeout_s
+        deadline = self.loop.time() + timeout_s
         if tasks:
             await asyncio.wait(tasks, timeout=timeout_s)
         if self.writes:
-            await self.writes.settled(ends_at - self.loop.time())
-        for connection in own:
+            await self.writes.drain(deadline - self.loop.time())
+        for connection in fast_path:
             connection.cancel()
         if tasks:
             await asyncio.wait(tasks, timeout=timeout_s)

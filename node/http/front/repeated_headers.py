@@ -1,6 +1,6 @@
 """Handles repeated request headers as Consul does. Pure.
 
-aiohttp rejects a request that repeats a header in `SINGLE`, and llhttp rejects a repeated Content-Length. Real
+aiohttp rejects a request that repeats a header in `SINGLE_VALUED`, and llhttp rejects a repeated Content-Length. Real
 clients send such requests: Terraform's Consul provider sends ``Content-Type`` twice with each write. Consul uses the
 first value, so the others are removed before aiohttp parses the head. A repeated ``Host`` or ``Transfer-Encoding``,
 or a conflicting ``Content-Length``, is kept and rejected, because a proxy may have used the other value.
@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from typing import Literal
 
-SINGLE = frozenset(
+SINGLE_VALUED = frozenset(
     {b"content-length", b"content-location", b"content-range", b"content-type"}
     | {b"etag", b"max-forwards", b"server", b"user-agent"}
 )
@@ -27,7 +27,7 @@ _FRAMING = re.compile(
 _CHUNK = re.compile(rb"([0-9a-fA-F]{1,15})[ \t]*(?:;[^\r\n]*)?\r\n")
 
 
-def without_repeats(head: bytes) -> bytes:
+def without_duplicates(head: bytes) -> bytes:
     """Return a request head without harmless duplicate headers, keeping the first value of each."""
     values: dict[bytes, bytes] = {}
     lines = []
@@ -36,26 +36,26 @@ def without_repeats(head: bytes) -> bytes:
         name, value = name.lower(), value.strip(b" \t")
         if name in values and (name != b"content-length" or values[name] == value):
             continue
-        if name in SINGLE:
+        if name in SINGLE_VALUED:
             values[name] = value
         lines.append(line)
     return b"\r\n".join(lines)
 
 
 class RequestStream:
-    """Filters a connection's request bytes: heads go through `without_repeats`, and bodies pass unchanged.
+    """Filters a connection's request bytes: heads go through `without_duplicates`, and bodies pass unchanged.
 
     It tracks where each body ends. After anything it cannot follow (an upgrade, or malformed input), the rest of the
     connection passes unchanged, for aiohttp to reject.
     """
 
-    __slots__ = ("_body", "_held", "_next")
+    __slots__ = ("_body", "_buffer", "_next")
 
     def __init__(self) -> None:
         self._next: _Next = "head"
         self._body = 0
         """Remaining bytes of the body, or of its current chunk."""
-        self._held = b""
+        self._buffer = b""
         """The incomplete start of the next head or line."""
 
     def feed(self, data: bytes) -> bytes:
@@ -68,7 +68,7 @@ class RequestStream:
             passed.append(data[: self._body])
             data = data[self._body :]
             self._body = 0
-        data = self._held + data
+        data = self._buffer + data
         while data:
             if self._next == "unknown":
                 passed.append(data)
@@ -84,15 +84,15 @@ class RequestStream:
             passed.append(self._consume(part))
             passed.append(data[: self._body])
             data, self._body = data[self._body :], max(0, self._body - len(data))
-        self._held = data
+        self._buffer = data
         return b"".join(passed)
 
     def _end(self, data: bytes) -> int:
         """Return the end offset of the leading head or line, or 0 if it is incomplete."""
         # An empty line before a request is not part of it.
-        mark = b"\r\n\r\n" if self._next == "head" and not data.startswith(b"\r\n") else b"\r\n"
-        at = data.find(mark)
-        return 0 if at < 0 else at + len(mark)
+        delimiter = b"\r\n\r\n" if self._next == "head" and not data.startswith(b"\r\n") else b"\r\n"
+        at = data.find(delimiter)
+        return 0 if at < 0 else at + len(delimiter)
 
     def _consume(self, part: bytes) -> bytes:
         """Update the state from a head, chunk size or trailer. Return the bytes to pass on in its place."""
@@ -108,16 +108,16 @@ class RequestStream:
             else:
                 self._next = "trailers"
         elif part != b"\r\n":
-            self._next, self._body = _after(part)
-            return without_repeats(part)
+            self._next, self._body = _body_framing(part)
+            return without_duplicates(part)
         return part
 
 
-def _after(head: bytes) -> tuple[_Next, int]:
+def _body_framing(head: bytes) -> tuple[_Next, int]:
     """Return the next state after a request head, and the length of the body."""
-    fields = {name.lower(): value.lower() for name, value in _FRAMING.findall(head)}
-    coding, length = fields.get(b"transfer-encoding"), fields.get(b"content-length", b"0")
-    if fields.get(b"upgrade") in (b"websocket", b"tcp") or not length.isdigit() or len(length) > 18:
+    headers = {name.lower(): value.lower() for name, value in _FRAMING.findall(head)}
+    coding, length = headers.get(b"transfer-encoding"), headers.get(b"content-length", b"0")
+    if headers.get(b"upgrade") in (b"websocket", b"tcp") or not length.isdigit() or len(length) > 18:
         return "unknown", 0
     if coding is None:
         return "head", int(length)

@@ -1,8 +1,8 @@
 """Caches responses to repeated stale reads for as long as their rows are unchanged.
 
-A handler records (`node.http.body.note`) which query it ran and which rows it found. The body depends only on the
-request line, the headers and those rows, so an identical request runs just the query, and gets the cached body if the
-rows are the same.
+A handler records (`node.http.body.record_query`) which query it ran and which rows it found. The body depends only on
+the request line, the headers and those rows, so an identical request runs just the query, and gets the cached body if
+the rows are the same.
 
 Only non-blocking `?stale` reads are recorded. With ACLs, a response also depends on the token's permissions, so it
 is cached with a function that checks whether they have changed.
@@ -61,18 +61,18 @@ CACHED_HEADERS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Poli
 """Headers that show how ACLs or compression changed a response."""
 
 
-def store(head: Head, body: Body, response: web.Response, *, guarded: bool) -> None:
-    """Cache a response whose handler recorded its query. ``guarded``: ACLs are enabled."""
-    built = response.body
-    if body.recorded_query is None or (guarded and body.still_authorized is None):
+def store(head: Head, body: Body, response: web.Response, *, acls_enabled: bool) -> None:
+    """Cache a response whose handler recorded its query. ``acls_enabled``: ACLs are enabled."""
+    content = response.body
+    if body.recorded_query is None or (acls_enabled and body.still_authorized is None):
         return
-    if response.status == 200 and isinstance(built, bytes) and len(built) <= BODY_BYTES_MAX:
+    if response.status == 200 and isinstance(content, bytes) and len(content) <= BODY_BYTES_MAX:
         extra_headers = "".join(
             [f"{name}: {response.headers[name]}\r\n" for name in CACHED_HEADERS if name in response.headers]
         )
         head.memo = CachedResponse(
             *body.recorded_query,
-            built,
+            content,
             response_counter(head.method, head.match, "200"),
             body.still_authorized,
             extra_headers,
@@ -82,13 +82,15 @@ def store(head: Head, body: Body, response: web.Response, *, guarded: bool) -> N
 _SERVER = f"\r\nServer: {SERVER_SOFTWARE}\r\n\r\n"
 
 
-def cached_response(memo: CachedResponse, ask: StaleRead) -> bytes | None:
+def cached_response(memo: CachedResponse, stale_read: StaleRead) -> bytes | None:
     """Return the cached response, or None if its rows or the token's permissions changed, or the query must wait."""
     try:
         if memo.still_authorized is not None and not memo.still_authorized():
             return None
         context = memo.context
-        result = ask(memo.name, memo.params) if context is None else context.run(ask, memo.name, memo.params)
+        result = (
+            stale_read(memo.name, memo.params) if context is None else context.run(stale_read, memo.name, memo.params)
+        )
     except NodeError:
         return None  # the handler will get the same error and send the response
     if result is None or not (result.raw is memo.raw or result.raw == memo.raw):

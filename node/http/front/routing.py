@@ -14,7 +14,7 @@ from aiohttp.web_urldispatcher import PlainResource, UrlMappingMatchInfo
 
 from node.http.front.heads import Head
 
-KEYS = "/v1/kv/"
+KV_PREFIX = "/v1/kv/"
 
 
 class Router:
@@ -22,11 +22,11 @@ class Router:
 
     def __init__(self, app: web.Application) -> None:
         self._app = app
-        self._fixed: dict[tuple[str, str], UrlMappingMatchInfo] = {}
-        self._keys: dict[str, web.AbstractRoute] = {}
+        self._static_routes: dict[tuple[str, str], UrlMappingMatchInfo] = {}
+        self._kv_routes: dict[str, web.AbstractRoute] = {}
         for resource in app.router.resources():
-            if resource.canonical == KEYS + "{key}":
-                self._keys |= {route.method: route for route in resource}
+            if resource.canonical == KV_PREFIX + "{key}":
+                self._kv_routes |= {route.method: route for route in resource}
         self._chains: dict[Any, Any] = {}
 
     async def handle(self, head: Head, request: web.Request) -> web.StreamResponse:
@@ -40,31 +40,31 @@ class Router:
         handler = match.handler
         chain = self._chains.get(handler)
         if chain is None:
-            chain = self._chain(handler, keep=match.http_exception is None)
+            chain = self._chain(handler, cache=match.http_exception is None)
         return cast(web.StreamResponse, await chain(request))
 
     async def match(self, request: web.Request) -> UrlMappingMatchInfo:
         """Return the request's route with its parameters, or the route that returns 404 or 405."""
         method, path = request.method, request.rel_url.raw_path
-        found = self._fixed.get((method, path))
+        found = self._static_routes.get((method, path))
         if found is not None:
             return found
-        route = self._keys.get(method) if path.startswith(KEYS) and "%" not in path else None
+        route = self._kv_routes.get(method) if path.startswith(KV_PREFIX) and "%" not in path else None
         if route is not None:
-            found = UrlMappingMatchInfo({"key": path[len(KEYS) :]}, route)
+            found = UrlMappingMatchInfo({"key": path[len(KV_PREFIX) :]}, route)
         else:
             found = await self._app.router.resolve(request)
         found.add_app(self._app)
         found.freeze()
         if found.http_exception is None and isinstance(found.route.resource, PlainResource):
-            self._fixed[method, path] = found
+            self._static_routes[method, path] = found
         return found
 
-    def _chain(self, handler: Any, *, keep: bool) -> Any:
+    def _chain(self, handler: Any, *, cache: bool) -> Any:
         """Wrap the handler in the middlewares, with the first one outermost."""
         chain = handler
         for middleware in reversed(self._app.middlewares):
             chain = functools.partial(cast(Any, middleware), handler=chain)
-        if keep:
+        if cache:
             self._chains[handler] = chain
         return chain

@@ -12,7 +12,7 @@ from node.http.context import CONTEXT
 from node.http.front.connection import Connection
 from node.http.front.guards import FrontOptions
 from node.http.front.listener import HttpListener
-from node.http.front.writes import CommandBuilder, Writes
+from node.http.front.writes import CommandBuilder, FastWrites
 from node.http.middleware import guard
 
 AIOHTTP_IDLE_S = 120.0
@@ -27,7 +27,7 @@ class FrontRunner(web.AppRunner):
         app: web.Application,
         options: FrontOptions,
         streams: tuple[str, ...],
-        makers: Mapping[tuple[str, str], CommandBuilder],
+        builders: Mapping[tuple[str, str], CommandBuilder],
     ) -> None:
         # A handler is cancelled when its client hangs up: a blocking query ends, and the end of a sidecar's stream
         # is seen at once.
@@ -39,7 +39,7 @@ class FrontRunner(web.AppRunner):
             keepalive_timeout=AIOHTTP_IDLE_S,
             auto_decompress=False,  # done by `read_body`; here a corrupt body would cause a 500
         )
-        self._options, self._streams, self._makers = options, streams, makers
+        self._options, self._streams, self._builders = options, streams, builders
         self._listener: HttpListener | None = None
         self._factory: Any = None
 
@@ -61,14 +61,21 @@ class FrontRunner(web.AppRunner):
         # middleware is known. With ACLs, a cached response is used only after its token has been checked again.
         ctx = self.app[CONTEXT]
         backend = ctx.unfiltered
-        own = [guard] if ctx.access is None else [guard, ctx.enforcer]
-        known = list(self.app.middlewares) == own
-        plain = known and ctx.access is None
-        ask = backend.query_now if known else None
-        writes = Writes(ctx, self._makers) if known else None
+        expected = [guard] if ctx.access is None else [guard, ctx.enforcer]
+        is_standard = list(self.app.middlewares) == expected
+        acls_disabled = is_standard and ctx.access is None
+        stale_read = backend.query_now if is_standard else None
+        writes = FastWrites(ctx, self._builders) if is_standard else None
         server = cast(web.Server, super().server)
         self._listener = HttpListener(
-            self.app, server, self._options, self._streams, ask, backend.newer, writes, plain=plain
+            self.app,
+            server,
+            self._options,
+            self._streams,
+            stale_read,
+            backend.newer,
+            writes,
+            acls_disabled=acls_disabled,
         )
         self._factory = partial(Connection, self._listener)
 

@@ -25,7 +25,7 @@ from node.errors import NodeError
 from node.http.context import Context
 from node.http.errors import HttpError
 from node.http.front.client import Client
-from node.http.front.heads import Fields, Head
+from node.http.front.heads import Head, ParsedHeaders
 from node.http.front.responses import encode, json_ok
 from node.http.middleware import cross_site_error, node_error
 from node.http.request_log import Exchange, logs_every_request
@@ -33,7 +33,7 @@ from node.http.request_metrics import count_path, status_of
 from node.http.respond import JSON_TYPE
 from node.http.writing import REQUEST_ID_HEADER
 from node.input.consul_json import BadJson
-from node.tasks import set_in_time
+from node.tasks import wait_for_event
 from raftstate.loop_load import LOOP
 from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.wire import to_json
@@ -48,25 +48,26 @@ Raises HttpError or BadJson, in which case the handler takes the request and sen
 """
 
 
-class Writes:
+class FastWrites:
     """The pending fast writes of a listener.
 
-    ``makers`` has the functions that make commands, by method and path; a path may end in ``{key}``.
+    ``builders`` has the functions that build commands, by method and path; a path may end in ``{key}``.
     """
 
-    def __init__(self, ctx: Context, makers: Mapping[tuple[str, str], CommandBuilder]) -> None:
+    def __init__(self, ctx: Context, builders: Mapping[tuple[str, str], CommandBuilder]) -> None:
         self._ctx = ctx
-        self._fixed = {at: make for at, make in makers.items() if "{" not in at[1]}
-        self._below = [
-            (method, path, path.partition("{")[0], make) for (method, path), make in makers.items() if "{" in path
+        self._exact = {route: build for route, build in builders.items() if "{" not in route[1]}
+        self._by_prefix = [
+            (method, path, path.partition("{")[0], build) for (method, path), build in builders.items() if "{" in path
         ]
-        self._methods = frozenset(method for method, _ in makers)
+        self._methods = frozenset(method for method, _ in builders)
         self._loop = asyncio.get_running_loop()
         self._pending: set[Client] = set()
         self._idle = asyncio.Event()
 
-    def begin(self, head: Head, body: bytes, connection: Client) -> bool:
-        """Propose a request's command; ``connection.take`` gets the response later. False: nothing was proposed."""
+    def submit(self, head: Head, body: bytes, connection: Client) -> bool:
+        """Propose a request's command; ``connection.send_response`` gets the response later. False: nothing was
+        proposed."""
         if head.method not in self._methods:
             return False
         found = self._find(head)
@@ -75,18 +76,18 @@ class Writes:
         ctx = self._ctx
         if len(body) > ctx.options.body_bytes_max:
             return False
-        make, path, key = found
+        build, path, key = found
         warnings: list[str] = []
         try:
             with WarningsTo(warnings.append):
-                command = make(ctx, key, body)
+                command = build(ctx, key, body)
         except (HttpError, BadJson):
             return False
         if warnings:
             return False  # the handler reports them
         if ctx.access is not None and not self._is_permitted(ctx.access, head.fields, command):
             return False
-        if not ctx.unfiltered.submit(command, partial(self._done, connection, head, path, body)):
+        if not ctx.unfiltered.submit(command, partial(self._on_applied, connection, head, path, body)):
             return False
         self._pending.add(connection)
         LOOP.requests -= 1  # a pending write is not load: it waits for raft
@@ -95,23 +96,23 @@ class Writes:
     def _find(self, head: Head) -> tuple[CommandBuilder, str, str] | None:
         """Return the function that builds a request's command, the route's path, and the path parameter."""
         target = head.target
-        make = self._fixed.get((head.method, target))
-        if make is not None:
-            return make, target, ""
+        build = self._exact.get((head.method, target))
+        if build is not None:
+            return build, target, ""
         if "%" not in target and "?" not in target:
-            for method, path, prefix, make in self._below:
+            for method, path, prefix, build in self._by_prefix:
                 if target.startswith(prefix) and head.method == method:
-                    return make, path, target[len(prefix) :]
+                    return build, path, target[len(prefix) :]
         return None
 
-    def _may_write(self, fields: Fields) -> bool:
+    def _may_write(self, fields: ParsedHeaders) -> bool:
         if fields.may_write is None:
             headers = fields.headers
             allowed = self._ctx.options.allowed_hosts
             fields.may_write = REQUEST_ID_HEADER not in headers and not cross_site_error("PUT", headers, allowed)
         return fields.may_write
 
-    def _is_permitted(self, access: AccessControl, fields: Fields, command: Command) -> bool:
+    def _is_permitted(self, access: AccessControl, fields: ParsedHeaders, command: Command) -> bool:
         """Whether the request's own token is known to permit the command."""
         if fields.token_hash is None:
             secret = bearer_token(fields.headers)
@@ -123,17 +124,19 @@ class Writes:
             fields.bearer, fields.looked_up_at = access.tokens.resolve_nowait(fields.token_hash), now
         return fields.bearer is not None and always_permits(fields.bearer.authorizer, command)
 
-    def _done(self, connection: Client, head: Head, path: str, body: bytes, outcome: Applied | NodeError) -> None:
+    def _on_applied(
+        self, connection: Client, head: Head, path: str, body: bytes, outcome: Applied | NodeError
+    ) -> None:
         self._pending.discard(connection)
         if not self._pending:
             self._idle.set()
-        response, ends = self._encode(outcome, closing=connection.closing)
+        response, close_after = self._encode(outcome, closing=connection.closing)
         status = status_of(response)
         count_path(head.method, path, status)
         if status != "200" or logs_every_request():
             exchange = Exchange(head.method, head.target, path, connection.peer, int(status), body)
             self._ctx.request_log.record(exchange, response.partition(b"\r\n\r\n")[2].decode(errors="replace"))
-        connection.take(response, ends=ends)
+        connection.send_response(response, close_after=close_after)
 
     @staticmethod
     def _encode(outcome: Applied | NodeError, *, closing: bool) -> tuple[bytes, bool]:
@@ -151,9 +154,9 @@ class Writes:
         """Whether the connection has a write in progress."""
         return connection in self._pending
 
-    async def settled(self, timeout_s: float) -> None:
+    async def drain(self, timeout_s: float) -> None:
         """Return when no write is in progress, or after ``timeout_s``."""
         if not self._pending:
             return
         self._idle.clear()
-        await set_in_time(self._idle, timeout_s)
+        await wait_for_event(self._idle, timeout_s)

@@ -17,7 +17,7 @@ from node.agent.external import ExternalChecker
 from node.agent.options import AgentOptions
 from node.backend import Applied
 from node.errors import Refused
-from node.external.sharing import NODE_HEALTH, OFFER_META
+from node.external.sharing import CAPABILITIES_META, NODE_HEALTH
 from node.external.verbs import ExternalCheck, ListExternal, RemoveInstance, TellResult
 from node.server import external_checks
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node, ServiceInstance
@@ -48,7 +48,7 @@ class Server(LocalBackend):
 
     async def join(self, name: str, offers: str = "checks,ping,local", external_checks: str = "local") -> None:
         """Have an agent join, and send heartbeats from then on."""
-        await self.register(name, Check(name, SERF_HEALTH, status=PASSING), meta={OFFER_META: offers})
+        await self.register(name, Check(name, SERF_HEALTH, status=PASSING), meta={CAPABILITIES_META: offers})
         options = AgentOptions(name, "127.0.0.1", Path(), external_checks=external_checks)
         self.agents[name] = ExternalChecker(self, options)
 
@@ -179,7 +179,7 @@ async def test_agents_make_no_checks_while_consul_esm_is_healthy(server: Server)
     await server.join("one")
     monitor = ServiceInstance("one", "esm:1", "monitor", meta={"external-source": "consul-esm"})
     alive = Check("one", "esm:1:agent-ttl", status=PASSING, service_id="esm:1")
-    await server.register("one", alive, meta={OFFER_META: "checks"}, service=monitor)
+    await server.register("one", alive, meta={CAPABILITIES_META: "checks"}, service=monitor)
     await server.register("db", tcp(1))
     assert server.external.version("one") == ""
     assert (await server.checks())["tcp"].why == "the service monitor runs it"

@@ -56,11 +56,11 @@ def test_an_agent_that_waits_for_its_founders_is_ready(tmp_path: Path, monkeypat
     """Else systemd ends it after a time in which nobody sets up two more hosts."""
     told: list[str] = []
 
-    async def gather(*ignored: object) -> None:
+    async def discover(*ignored: object) -> None:
         raise NodeError(f"waiting, {told}")
 
     monkeypatch.setattr("node.consul_start.notify_ready", lambda: told.append("ready"))
-    monkeypatch.setattr(JoinPort, "gather", gather)
+    monkeypatch.setattr(JoinPort, "discover", discover)
     (port,) = free_ports(1)
     config = {"server": True, "bootstrap_expect": 3, "encrypt": "A" * 43 + "=", "bind_addr": "127.0.0.1",
               "data_dir": str(tmp_path), "ports": {"serf_lan": port}, "retry_join": ["127.0.0.1:1"]}  # fmt: skip

@@ -11,12 +11,12 @@ from node.config_file import load_config
 from node.host.data_dir import DataDir, DataDirBusy
 from node.state_ownership import (
     WrongState,
+    adopt_state,
     certified_name,
-    keep_certified_name,
     load_config_of,
     open_data_dir,
     reject_foreign_data,
-    take_over,
+    store_certified_name,
 )
 
 FILE = """
@@ -53,10 +53,10 @@ def test_the_only_state_is_the_nodes_whatever_its_name(tmp_path: Path) -> None:
     state(tmp_path, "old")
     (tmp_path / "new").mkdir()
     (tmp_path / "new" / "lock").touch()  # a start that failed
-    take_over(tmp_path, "new", server=True)
+    adopt_state(tmp_path, "new", server=True)
     assert node_id(tmp_path, "new") == "old"
     assert not (tmp_path / "old").exists()
-    take_over(tmp_path, "newer", server=True)
+    adopt_state(tmp_path, "newer", server=True)
     assert certified_name(tmp_path / "newer") == "old", "a server keeps its id in raft"
 
 
@@ -64,18 +64,18 @@ def test_of_several_states_none_is_guessed(tmp_path: Path) -> None:
     for name in ("one", "two"):
         state(tmp_path, name)
     with pytest.raises(WrongState, match="holds the state of one, two, but not of three"):
-        take_over(tmp_path, "three", server=True)
-    take_over(tmp_path, "two", server=True)
-    take_over(tmp_path, "three", server=True, others=["two"])
+        adopt_state(tmp_path, "three", server=True)
+    adopt_state(tmp_path, "two", server=True)
+    adopt_state(tmp_path, "three", server=True, others=["two"])
     assert node_id(tmp_path, "three") == "one"
 
 
 def test_neither_a_running_nodes_state_nor_that_of_the_other_role_is_taken(tmp_path: Path) -> None:
     held = DataDir(state(tmp_path, "old"))
     held.open()
-    take_over(tmp_path, "web", server=False)
+    adopt_state(tmp_path, "web", server=False)
     with pytest.raises(DataDirBusy, match="another process"):
-        take_over(tmp_path, "new", server=True)
+        adopt_state(tmp_path, "new", server=True)
     held.close()
     assert node_id(tmp_path, "old") == "old"
 
@@ -85,7 +85,7 @@ def test_what_lies_in_the_way_stays(tmp_path: Path) -> None:
     (tmp_path / "new").mkdir()
     (tmp_path / "new" / "notes").touch()
     with pytest.raises(WrongState, match="cannot move the state of old to new: Directory not empty"):
-        take_over(tmp_path, "new", server=True)
+        adopt_state(tmp_path, "new", server=True)
     assert node_id(tmp_path, "old") == "old"
 
 
@@ -141,5 +141,5 @@ def test_a_cluster_on_one_host_keeps_its_nodes_apart(tmp_path: Path) -> None:
 
 def test_the_name_in_a_certificate_is_kept(tmp_path: Path) -> None:
     assert not certified_name(tmp_path)
-    keep_certified_name(tmp_path, "s1")
+    store_certified_name(tmp_path, "s1")
     assert certified_name(tmp_path) == "s1"

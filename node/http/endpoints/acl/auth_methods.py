@@ -71,14 +71,14 @@ async def _method_from_body(
 
 
 async def _methods(
-    ctx: Context, request: web.Request, rows: Sequence[AuthMethod], listed: bool
+    ctx: Context, request: web.Request, rows: Sequence[AuthMethod], is_list: bool
 ) -> list[AuthMethodRow]:
     return [
         from_fields_of(
             AuthMethodRow,
             row,
             max_token_ttl=format_duration(row.max_token_ttl_s) if row.max_token_ttl_s else "",
-            config=UNSET if listed else await _config(ctx, request, row),
+            config=UNSET if is_list else await _config(ctx, request, row),
         )
         for row in rows
     ]
@@ -108,9 +108,9 @@ async def _rule_from_body(
 
 
 async def _rules(
-    ctx: Context, request: web.Request, rows: Sequence[BindingRule], listed: bool
+    ctx: Context, request: web.Request, rows: Sequence[BindingRule], is_list: bool
 ) -> list[BindingRuleRow]:
-    method = request.query.get("authmethod", "") if listed else ""
+    method = request.query.get("authmethod", "") if is_list else ""
     found = [row for row in rows if method in ("", row.auth_method)]
     return [from_fields_of(BindingRuleRow, row, bind_vars=row.bind_vars or UNSET) for row in found]
 
@@ -123,8 +123,8 @@ add_endpoints(
         AuthMethod,
         AuthMethodBody,
         AuthMethodRow,
-        make=_method_from_body,
-        show=_methods,
+        from_body=_method_from_body,
+        render=_methods,
         upsert=c.UpsertAuthMethod,
         delete=c.DeleteAuthMethod,
         key="name",
@@ -140,8 +140,8 @@ add_endpoints(
         BindingRule,
         BindingRuleBody,
         BindingRuleRow,
-        make=_rule_from_body,
-        show=_rules,
+        from_body=_rule_from_body,
+        render=_rules,
         upsert=c.UpsertBindingRule,
         delete=c.DeleteBindingRule,
     ),

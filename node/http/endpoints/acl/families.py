@@ -27,12 +27,12 @@ DISABLED = "ACL support disabled"
 def when_enabled(handler: Handler) -> Handler:
     """Wrap a handler so that it returns Consul's error when ACLs are disabled."""
 
-    async def guarded(ctx: Context, request: web.Request) -> web.StreamResponse:
+    async def wrapper(ctx: Context, request: web.Request) -> web.StreamResponse:
         if ctx.access is None:
             raise HttpError(401, DISABLED)
         return await handler(ctx, request)
 
-    return guarded
+    return wrapper
 
 
 async def write(ctx: Context, request: web.Request, command: AclCommand, secret: str = "") -> Any:
@@ -93,15 +93,15 @@ class Family(Generic[Row, Body]):
     body: type[Body]
     response: Any
     """The type of a row in responses."""
-    make: Callable[[Context, Body, str, Row | None], Awaitable[tuple[Row, str]]]
+    from_body: Callable[[Context, Body, str, Row | None], Awaitable[tuple[Row, str]]]
     """Builds a row and its secret from a body, a key and the existing row. Raises BadRequest."""
-    show: Callable[[Context, web.Request, Sequence[Row], bool], Awaitable[Sequence[Any]]]
+    render: Callable[[Context, web.Request, Sequence[Row], bool], Awaitable[Sequence[Any]]]
     """Converts rows to responses. For a list request (True), it also applies the request's filters."""
     upsert: Callable[..., AclCommand]
     delete: Callable[[str], AclCommand]
     key: str = "id"
     """The field that identifies a row: ``id``, or ``name`` for rows without an ID."""
-    named: bool = False
+    readable_by_name: bool = False
     """Whether rows with an id can be read by their names too."""
 
     def _key_params(self, request: web.Request) -> dict[str, str]:
@@ -116,18 +116,16 @@ class Family(Generic[Row, Body]):
 
     async def read_all(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Return all rows."""
-        reading = await read(ctx, request, f"acl.{self.plural.replace(' ', '_')}", rows=False)
-        rows: list[Row] = reading.decode(list[self.row])  # type: ignore[name-defined]
-        return query_response(reading, await self.show(ctx, request, rows, True))
+        result = await read(ctx, request, f"acl.{self.plural.replace(' ', '_')}", rows=False)
+        rows: list[Row] = result.decode(list[self.row])  # type: ignore[name-defined]
+        return query_response(result, await self.render(ctx, request, rows, True))
 
     async def read(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Return one row by key or name."""
-        reading = await read(
-            ctx, request, f"acl.{self.what.replace(' ', '_')}", self._key_params(request), rows=False
-        )
-        if reading.raw is None:
-            raise HttpError(404, f"Requested {self.what} does not exist: ACL not found", reading.headers)
-        return query_response(reading, (await self.show(ctx, request, [reading.decode(self.row)], False))[0])
+        result = await read(ctx, request, f"acl.{self.what.replace(' ', '_')}", self._key_params(request), rows=False)
+        if result.raw is None:
+            raise HttpError(404, f"Requested {self.what} does not exist: ACL not found", result.headers)
+        return query_response(result, (await self.render(ctx, request, [result.decode(self.row)], False))[0])
 
     async def create(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Create a row. If rows are identified by name, this replaces any row with the same name."""
@@ -155,29 +153,43 @@ class Family(Generic[Row, Body]):
         return json_response(True)
 
     async def _put(self, ctx: Context, request: web.Request, body: Body, key: str, old: Any) -> web.Response:
-        row, secret = await self.make(ctx, body, key, old)
+        row, secret = await self.from_body(ctx, body, key, old)
         command = self.upsert(row, cas_index=old.modify_index if old else 0)
         await replace(ctx, request, f"{self.what.capitalize()} {key}", command, secret)
         written = await self._stored_row(ctx, key)
         assert written is not None
-        return json_response((await self.show(ctx, request, [written], False))[0])
+        return json_response((await self.render(ctx, request, [written], False))[0])
 
 
 def add_endpoints(routes: Routes, family: Family[Any, Any], *, listing: str, deletion: str) -> None:
     """Add a family's endpoints. ``listing`` and ``deletion`` are the summaries of the list and delete endpoints."""
     what, path = family.what, f"/v1/acl/{family.what.replace(' ', '-')}"
-    item, a_row = f"{path}/{{{family.key}}}", f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
+    item, with_article = f"{path}/{{{family.key}}}", f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
 
-    def add(methods: str, path: str, handler: Handler, name: str, summary: str, **described: Any) -> None:
-        routes.add(methods, path, name=name.replace(" ", "_"), summary=summary, **described)(handler)
+    def add(methods: str, path: str, handler: Handler, name: str, summary: str, **options: Any) -> None:
+        routes.add(methods, path, name=name.replace(" ", "_"), summary=summary, **options)(handler)
 
-    written = {"body": family.body, "response": family.response}
-    listed = list[family.response]  # type: ignore[name-defined]
-    add("GET", f"/v1/acl/{family.plural.replace(' ', '-')}", family.read_all, family.plural, listing, response=listed)
-    add("PUT", path, family.create, f"create {what}", f"Create {a_row}", **written)
-    if family.named:
+    write_types = {"body": family.body, "response": family.response}
+    list_type = list[family.response]  # type: ignore[name-defined]
+    add(
+        "GET",
+        f"/v1/acl/{family.plural.replace(' ', '-')}",
+        family.read_all,
+        family.plural,
+        listing,
+        response=list_type,
+    )
+    add("PUT", path, family.create, f"create {what}", f"Create {with_article}", **write_types)
+    if family.readable_by_name:
         by_name = f"{path}/name/{{name:.+}}"
-        add("GET", by_name, family.read, f"{what} by name", f"{a_row.capitalize()} by name", response=family.response)
-    add("GET", item, family.read, what, f"{a_row.capitalize()} by {family.key}", response=family.response)
-    add("PUT", item, family.update, f"update {what}", f"Replace {a_row}", **written)
+        add(
+            "GET",
+            by_name,
+            family.read,
+            f"{what} by name",
+            f"{with_article.capitalize()} by name",
+            response=family.response,
+        )
+    add("GET", item, family.read, what, f"{with_article.capitalize()} by {family.key}", response=family.response)
+    add("PUT", item, family.update, f"update {what}", f"Replace {with_article}", **write_types)
     add("DELETE", item, family.remove, f"delete {what}", deletion, response=bool)

@@ -8,7 +8,7 @@ from node.acl_tokens import using_token
 from node.http.acl.middleware import request_token
 from node.http.context import OPEN_UNFILTERED, Context, Routes
 from node.http.endpoints.acl.families import when_enabled
-from node.http.endpoints.acl.tokens import show_token
+from node.http.endpoints.acl.tokens import respond_with_token
 from node.http.respond import json_response
 from node.http.responses.acl import AuthUrlRow, TokenRow
 from node.http.writing import body_as
@@ -47,7 +47,7 @@ class CallbackBody(Wire, frozen=True):
 async def _token(ctx: Context, request: web.Request, verb: Verb[NewToken]) -> web.Response:
     token = await ask(ctx.backend, verb)
     with using_token(token["secret"]):
-        return await show_token(ctx, request, token["accessor_id"], token["secret"])
+        return await respond_with_token(ctx, request, token["accessor_id"], token["secret"])
 
 
 @routes.add("POST", "/v1/acl/login", body=LoginBody, response=TokenRow)

@@ -30,8 +30,8 @@ async def _policy_and_secret(ctx: Context, body: PolicyBody, id: str, old: Polic
     return policy_from_body(id, body), ""
 
 
-async def _policies(ctx: Context, request: web.Request, rows: Sequence[Policy], listed: bool) -> list[PolicyRow]:
-    return [policy_row(row, listed=listed) for row in rows]
+async def _policies(ctx: Context, request: web.Request, rows: Sequence[Policy], is_list: bool) -> list[PolicyRow]:
+    return [policy_row(row, listed=is_list) for row in rows]
 
 
 async def _role_and_secret(ctx: Context, body: RoleBody, id: str, old: Role | None) -> tuple[Role, str]:
@@ -40,8 +40,8 @@ async def _role_and_secret(ctx: Context, body: RoleBody, id: str, old: Role | No
     return role_from_body(id, body, await policy_names(ctx)), ""
 
 
-async def _roles(ctx: Context, request: web.Request, rows: Sequence[Role], listed: bool) -> list[RoleRow]:
-    names, policy = await policy_names(ctx), request.query.get("policy", "").lower() if listed else ""
+async def _roles(ctx: Context, request: web.Request, rows: Sequence[Role], is_list: bool) -> list[RoleRow]:
+    names, policy = await policy_names(ctx), request.query.get("policy", "").lower() if is_list else ""
     return [role_row(row, names) for row in rows if policy in ("", *row.policies)]
 
 
@@ -53,11 +53,11 @@ add_endpoints(
         Policy,
         PolicyBody,
         PolicyRow,
-        make=_policy_and_secret,
-        show=_policies,
+        from_body=_policy_and_secret,
+        render=_policies,
         upsert=c.UpsertPolicy,
         delete=c.DeletePolicy,
-        named=True,
+        readable_by_name=True,
     ),
     listing="All policies, without their rules",
     deletion="Delete a policy: its tokens lose the permissions that it granted",
@@ -70,11 +70,11 @@ add_endpoints(
         Role,
         RoleBody,
         RoleRow,
-        make=_role_and_secret,
-        show=_roles,
+        from_body=_role_and_secret,
+        render=_roles,
         upsert=c.UpsertRole,
         delete=c.DeleteRole,
-        named=True,
+        readable_by_name=True,
     ),
     listing="All roles; ``?policy=`` filters by policy",
     deletion="Delete a role: its tokens lose the permissions that it granted",

@@ -110,7 +110,7 @@ def service_identities(provided: tuple[ServiceIdentity, ...] | None) -> tuple[Se
     return provided or ()
 
 
-def templated(provided: tuple[TemplatedPolicyBody, ...] | None) -> tuple[TemplatedPolicy, ...]:
+def templated_policies_from(provided: tuple[TemplatedPolicyBody, ...] | None) -> tuple[TemplatedPolicy, ...]:
     """Return the templated policies of a token or role. Raises BadRequest that names the template."""
     rows: dict[TemplatedPolicy, None] = {}
     for item in provided or ():
@@ -129,7 +129,7 @@ def templated(provided: tuple[TemplatedPolicyBody, ...] | None) -> tuple[Templat
     return tuple(rows)
 
 
-def linked(what: str, links: Sequence[Link] | None, names: dict[str, str]) -> tuple[str, ...]:
+def resolve_links(what: str, links: Sequence[Link] | None, names: dict[str, str]) -> tuple[str, ...]:
     """Return the IDs of linked rows. Raises BadRequest if a linked row does not exist."""
     by_name = {name: id for id, name in names.items()}
     ids: dict[str, None] = {}
@@ -157,10 +157,10 @@ def role_from_body(id: str, body: RoleBody, policies: dict[str, str]) -> Role:
         id,
         body.name,
         body.description,
-        linked("Policy", body.policies, policies),
+        resolve_links("Policy", body.policies, policies),
         service_identities(body.service_identities),
         body.node_identities or (),
-        templated_policies=templated(body.templated_policies),
+        templated_policies=templated_policies_from(body.templated_policies),
     )
 
 
@@ -180,7 +180,7 @@ def _identities(row: Token | Role) -> dict[str, Any]:
     }
 
 
-def _plain(fields: dict[str, Any]) -> dict[str, Any]:
+def _to_builtins(fields: dict[str, Any]) -> dict[str, Any]:
     return {consul_name(name): msgspec.to_builtins(value) for name, value in fields.items() if value}
 
 
@@ -197,14 +197,14 @@ def policy_row(row: Policy, *, listed: bool = False) -> PolicyRow:
 
 def role_row(row: Role, policies: Mapping[str, str]) -> RoleRow:
     """Return the response for a role. ``policies`` maps IDs to names."""
-    granted = _identities(row)
-    digest = _hash(row.name, row.description, row.policies, _plain(granted))
-    return from_fields_of(RoleRow, row, policies=_links(row.policies, policies), hash=digest, **granted)
+    identities = _identities(row)
+    digest = _hash(row.name, row.description, row.policies, _to_builtins(identities))
+    return from_fields_of(RoleRow, row, policies=_links(row.policies, policies), hash=digest, **identities)
 
 
 def token_row(row: Token, policies: Mapping[str, str], roles: Mapping[str, str], secret: str = "") -> TokenRow:
     """Return the response for a token. ``policies`` and ``roles`` map IDs to names."""
-    granted = _identities(row)
+    identities = _identities(row)
     return from_fields_of(
         TokenRow,
         row,
@@ -212,6 +212,6 @@ def token_row(row: Token, policies: Mapping[str, str], roles: Mapping[str, str],
         policies=_links(row.policies, policies),
         roles=_links(row.roles, roles),
         create_time=row.create_time or "0001-01-01T00:00:00Z",
-        hash=_hash(row.description, row.policies, row.roles, _plain(granted), row.local),
-        **granted,
+        hash=_hash(row.description, row.policies, row.roles, _to_builtins(identities), row.local),
+        **identities,
     )

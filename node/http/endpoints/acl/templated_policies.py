@@ -20,7 +20,7 @@ from raftstate.model.acl import Policy, TemplateVariables
 routes = Routes("templated policies", when_enabled, read=ACL_READ, write=ACL_READ)
 
 
-def _shape(name: str, row: PolicyTemplate) -> PolicyTemplateRow:
+def _template_row(name: str, row: PolicyTemplate) -> PolicyTemplateRow:
     return PolicyTemplateRow(
         template_name=name,
         schema=NAME_SCHEMA if row.named else "",
@@ -39,14 +39,14 @@ def _template(name: str) -> PolicyTemplate:
 @routes.add("GET", "/v1/acl/templated-policies", response=dict[str, PolicyTemplateRow])
 async def templated_policies(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All policy templates by name."""
-    return json_response({name: _shape(name, row) for name, row in TEMPLATES.items()})
+    return json_response({name: _template_row(name, row) for name, row in TEMPLATES.items()})
 
 
 @routes.add("GET", "/v1/acl/templated-policy/name/{name:.+}", response=PolicyTemplateRow)
 async def templated_policy(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A policy template by name."""
     name = request.match_info["name"]
-    return json_response(_shape(name, _template(name)))
+    return json_response(_template_row(name, _template(name)))
 
 
 @routes.add("POST", "/v1/acl/templated-policy/preview/{name:.+}", body=TemplateVariables, response=PolicyRow)

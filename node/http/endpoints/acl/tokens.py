@@ -27,17 +27,17 @@ from node.http.endpoints.acl.families import (
 from node.http.endpoints.acl.shapes import (
     HIDDEN,
     TokenBody,
-    linked,
     policy_row,
+    resolve_links,
     role_row,
     service_identities,
-    templated,
+    templated_policies_from,
     token_row,
 )
 from node.http.errors import BadRequest, HttpError, NotFound, NotSupported
 from node.http.ids import new_id
 from node.http.reading import query_response, read
-from node.http.respond import in_parts, json_list, json_response
+from node.http.respond import in_slices, json_list, json_response
 from node.http.responses.acl import Replication, TokenRow
 from node.http.writing import body_as
 from raftstate.clock import utc_now
@@ -71,7 +71,7 @@ async def bootstrap(ctx: Context, request: web.Request) -> web.StreamResponse:
             403, "Permission denied: ACL bootstrap is allowed only over loopback; run it on an agent's host"
         )
     body = await body_as(ctx, request, BootstrapBody, optional=True)
-    secret = _uuid(body.bootstrap_secret, "BootstrapSecret") if body.bootstrap_secret else str(uuid.uuid4())
+    secret = _validate_uuid(body.bootstrap_secret, "BootstrapSecret") if body.bootstrap_secret else str(uuid.uuid4())
     row = Token(
         new_id(request, "acl token"),
         hash_secret(secret),
@@ -84,7 +84,7 @@ async def bootstrap(ctx: Context, request: web.Request) -> web.StreamResponse:
             403, f"Permission denied: ACL bootstrap no longer allowed (reset index: {existing.modify_index})"
         )
     with using_token(secret):
-        return await show_token(ctx, request, row.accessor_id, secret)
+        return await respond_with_token(ctx, request, row.accessor_id, secret)
 
 
 def _from_this_host(request: web.Request) -> bool:
@@ -97,27 +97,27 @@ def _from_this_host(request: web.Request) -> bool:
         return False
 
 
-def _uuid(provided: str, what: str) -> str:
+def _validate_uuid(provided: str, what: str) -> str:
     """Validate a UUID and return it in its original case, which clients match on. Raises BadRequest."""
     try:
-        plain = str(uuid.UUID(provided))
+        normalized = str(uuid.UUID(provided))
     except ValueError:
         raise BadRequest(f"{what} must be a UUID; omit it to have one generated") from None
-    if plain.startswith(RESERVED):
+    if normalized.startswith(RESERVED):
         raise BadRequest(f"Invalid Token: {what} - UUIDs with the prefix {RESERVED!r} are reserved")
-    return provided if provided.lower() == plain else plain
+    return provided if provided.lower() == normalized else normalized
 
 
-async def show_token(ctx: Context, request: web.Request, accessor_id: str, secret: str = "") -> web.Response:
+async def respond_with_token(ctx: Context, request: web.Request, accessor_id: str, secret: str = "") -> web.Response:
     """Respond with a token that was just written. Unless ``secret`` is passed, showing it requires ``acl:write``."""
     return json_response(await _token_response(ctx, request, await _token(ctx, accessor_id), secret))
 
 
 async def _read_token(ctx: Context, request: web.Request, accessor_id: str, secret: str = "") -> web.Response:
     """Respond with a token, honoring the request's query options."""
-    reading = await read(ctx, request, "acl.token", {"accessor_id": accessor_id}, rows=False)
-    row = _live(reading.optional(Token), reading.headers)
-    return query_response(reading, await _token_response(ctx, request, row, secret))
+    result = await read(ctx, request, "acl.token", {"accessor_id": accessor_id}, rows=False)
+    row = _require_unexpired(result.optional(Token), result.headers)
+    return query_response(result, await _token_response(ctx, request, row, secret))
 
 
 async def _token_response(ctx: Context, request: web.Request, row: Token, secret: str) -> TokenRow:
@@ -159,10 +159,10 @@ def _services(row: Token) -> Iterator[str]:
 
 async def _token(ctx: Context, accessor_id: str) -> Token:
     found = await ctx.backend.query("acl.token", {"accessor_id": accessor_id})
-    return _live(found.decode(Token) if found.raw is not None else None)
+    return _require_unexpired(found.decode(Token) if found.raw is not None else None)
 
 
-def _live(row: Token | None, headers: dict[str, str] | None = None) -> Token:
+def _require_unexpired(row: Token | None, headers: dict[str, str] | None = None) -> Token:
     """Return the token if it exists and has not expired. Otherwise raise HttpError with these headers."""
     if row is None or (row.expiration_time and expired(row.expiration_time, utc_now())):
         raise HttpError(403, NOT_FOUND, headers)  # Consul's status and text
@@ -172,26 +172,26 @@ def _live(row: Token | None, headers: dict[str, str] | None = None) -> Token:
 @routes.add("GET", "/v1/acl/tokens", response=list[TokenRow])
 async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All tokens, optionally filtered by ``?policy=``, ``?role=``, ``?authmethod=`` and ``?servicename=``."""
-    reading = await read(ctx, request, "acl.list", rows=False)
+    result = await read(ctx, request, "acl.list", rows=False)
     policies, roles, now = await policy_names(ctx), await role_names(ctx), utc_now()
-    wanted = {name: request.query.get(name, "").lower() for name in ("policy", "role")}
-    wanted |= {name: request.query.get(name, "") for name in ("authmethod", "servicename")}
+    filters = {name: request.query.get(name, "").lower() for name in ("policy", "role")}
+    filters |= {name: request.query.get(name, "") for name in ("authmethod", "servicename")}
     rows: list[Token] = []
     secrets: dict[str, str] = {}
-    async for part in in_parts(reading.decode(list[Token])):
+    async for part in in_slices(result.decode(list[Token])):
         found = [
             row
             for row in part
             if not (row.expiration_time and expired(row.expiration_time, now))
-            and wanted["policy"] in ("", *row.policies)
-            and wanted["role"] in ("", *row.roles)
-            and wanted["authmethod"] in ("", row.auth_method)
-            and wanted["servicename"] in ("", *_services(row))
+            and filters["policy"] in ("", *row.policies)
+            and filters["role"] in ("", *row.roles)
+            and filters["authmethod"] in ("", row.auth_method)
+            and filters["servicename"] in ("", *_services(row))
         ]
         rows += found
         secrets |= await _secrets(ctx, request, found)
     rendered = await json_list(rows, lambda row: token_row(row, policies, roles, secrets.get(row.accessor_id, "")))
-    return query_response(reading, rendered)
+    return query_response(result, rendered)
 
 
 @routes.add("PUT", "/v1/acl/token", body=TokenBody, response=TokenRow)
@@ -199,20 +199,20 @@ async def create(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Create a token."""
     body = await body_as(ctx, request, TokenBody, optional=True)
     if body.accessor_id:
-        accessor = _uuid(body.accessor_id, "AccessorID")
+        accessor = _validate_uuid(body.accessor_id, "AccessorID")
         existing = await ctx.backend.query("acl.token", {"accessor_id": accessor})
         if existing.raw is not None and existing.decode(Token).accessor_id != accessor:  # differs only in case
             raise BadRequest(f"Invalid Token: AccessorID {accessor} is already in use")
     else:
         accessor = new_id(request, "acl token")
-    secret = _uuid(body.secret_id, "SecretID") if body.secret_id else str(uuid.uuid4())
+    secret = _validate_uuid(body.secret_id, "SecretID") if body.secret_id else str(uuid.uuid4())
     if body.auth_method:
         raise BadRequest("AuthMethod field is disallowed outside of login: POST /v1/acl/login")
     row = await _row(ctx, body, accessor, hash_secret(secret), local=body.local is True)
     row = msgspec.structs.replace(row, expiration_time=_expiration(body))
     if not await write(ctx, request, c.UpsertToken(row, cas_index=0), secret):
         raise HttpError(400, f"Invalid Token: AccessorID {accessor} is already in use")
-    return await show_token(ctx, request, accessor, secret)
+    return await respond_with_token(ctx, request, accessor, secret)
 
 
 async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *, local: bool) -> Token:
@@ -222,12 +222,12 @@ async def _row(ctx: Context, body: TokenBody, accessor: str, secret_hash: str, *
         accessor,
         secret_hash,
         description=body.description or "",
-        policies=linked("Policy", body.policies, await policy_names(ctx)),
-        roles=linked("Role", body.roles, await role_names(ctx)),
+        policies=resolve_links("Policy", body.policies, await policy_names(ctx)),
+        roles=resolve_links("Role", body.roles, await role_names(ctx)),
         service_identities=service_identities(body.service_identities),
         node_identities=body.node_identities or (),
         local=local,
-        templated_policies=templated(body.templated_policies),
+        templated_policies=templated_policies_from(body.templated_policies),
     )
 
 
@@ -244,8 +244,8 @@ def _require_unchanged(body: TokenBody, old: Token) -> None:
 
 def _same_time(provided: str, old: Token) -> bool:
     try:
-        wanted = datetime.datetime.fromisoformat(provided)
-        return bool(old.expiration_time) and wanted == datetime.datetime.fromisoformat(old.expiration_time)
+        requested = datetime.datetime.fromisoformat(provided)
+        return bool(old.expiration_time) and requested == datetime.datetime.fromisoformat(old.expiration_time)
     except ValueError:
         return False
 
@@ -312,7 +312,7 @@ async def clone(ctx: Context, request: web.Request) -> web.StreamResponse:
         modify_index=0,
     )
     await replace(ctx, request, f"Token {row.accessor_id}", c.UpsertToken(row, cas_index=0), secret)
-    return await show_token(ctx, request, row.accessor_id, secret)
+    return await respond_with_token(ctx, request, row.accessor_id, secret)
 
 
 @routes.add("GET", "/v1/acl/token/{id}", response=TokenRow)
@@ -334,14 +334,18 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         raise BadRequest("Changing a token's SecretID is not permitted")
     _require_unchanged(body, old)
     row = await _row(ctx, body, accessor, old.secret_hash, local=old.local)
-    kept = {"expiration_time": old.expiration_time, "create_time": old.create_time, "auth_method": old.auth_method}
-    row = msgspec.structs.replace(row, **kept)
+    immutable = {
+        "expiration_time": old.expiration_time,
+        "create_time": old.create_time,
+        "auth_method": old.auth_method,
+    }
+    row = msgspec.structs.replace(row, **immutable)
     stored = accessor != ANONYMOUS_ID or old.create_index > 1
     # If the request includes the secret of a token written by an older version, it is stored encrypted and can be
     # shown in later reads.
     command = c.UpsertToken(row, cas_index=old.modify_index if stored else 0)
     await replace(ctx, request, f"Token {accessor}", command, secret)
-    return await show_token(ctx, request, accessor)
+    return await respond_with_token(ctx, request, accessor)
 
 
 @routes.add("DELETE", "/v1/acl/token/{id}", response=bool)

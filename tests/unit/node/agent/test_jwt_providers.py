@@ -143,10 +143,10 @@ async def test_a_file_is_read_anew_and_one_that_is_damaged_changes_nothing(tmp_p
 
 def test_keys_are_fetched_anew_a_few_times_in_a_row_then_once_in_a_while() -> None:
     now = [0.0]
-    allowance = fetch.Allowance(lambda: now[0])
-    assert [allowance.take() for _ in range(fetch.AGAIN_MAX + 1)] == [True] * fetch.AGAIN_MAX + [False]
-    now[0] += fetch.AGAIN_S
-    assert [allowance.take(), allowance.take()] == [True, False]
+    limiter = fetch.RefetchLimiter(lambda: now[0])
+    assert [limiter.try_acquire() for _ in range(fetch.REFETCH_BURST + 1)] == [True] * fetch.REFETCH_BURST + [False]
+    now[0] += fetch.REFETCH_INTERVAL_S
+    assert [limiter.try_acquire(), limiter.try_acquire()] == [True, False]
 
 
 async def test_status_reports_keys_that_cannot_be_refreshed(tmp_path: Path) -> None:

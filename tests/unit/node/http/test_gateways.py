@@ -136,10 +136,10 @@ async def test_why_advises_no_route_to_a_service_that_a_gateway_only_mirrors_to_
 async def test_a_route_is_blocked_by_its_authentication_service(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def explained(ctx: Any, source: Any, to: tuple[str, str], *_: Any, **__: Any) -> tuple[None, Reason]:
+    async def diagnose_calls(ctx: Any, source: Any, to: tuple[str, str], *_: Any, **__: Any) -> tuple[None, Reason]:
         return None, Reason("denied", "login denies edge", "") if to[0] == "login" else Reason(NOTHING, "", "")
 
-    monkeypatch.setattr(ingress, "explained", explained)
+    monkeypatch.setattr(ingress, "diagnose_calls", diagnose_calls)
     shop = {"Services": [{"Name": "shop"}]}
     admin = {"Matches": [{"Path": {"Match": "prefix", "Value": "/admin"}}], **shop}
     rules = [shop, {**admin, "Filters": {"ForwardAuth": {"Service": "login"}}}]

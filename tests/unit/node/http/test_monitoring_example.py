@@ -14,8 +14,8 @@ import pytest
 import node.host_services
 import node.http.endpoints.table
 import node.server.node
-from node.http.endpoints.exposition import Sample, flat, prometheus
-from node.http.endpoints.metrics import HELPS
+from node.http.endpoints.exposition import Sample, prometheus, prometheus_name
+from node.http.endpoints.metrics import HELP_TEXTS
 from proxy.telemetry.metric_names import HELP
 from raftstate.metrics import COUNTERS, TIMINGS
 
@@ -25,7 +25,7 @@ EXAMPLE = Path(__file__).parents[4] / "examples" / "monitoring"
 def _known() -> set[str]:
     node.http.endpoints.table.all_routes()
     own = {*COUNTERS, *(f"{name}_{part}" for name in TIMINGS for part in ("bucket", "sum", "count"))}
-    return own | {flat(name) for name in HELPS} | set(HELP)
+    return own | {prometheus_name(name) for name in HELP_TEXTS} | set(HELP)
 
 
 @pytest.mark.parametrize("file", ["rules.yml", "grafana-dashboard.json"])
@@ -46,7 +46,7 @@ CONSUL = {
 
 
 def test_consuls_dashboard_has_its_metrics_from_the_start() -> None:
-    page = prometheus(HELPS, [Sample(name, 0.0) for name in HELPS])
+    page = prometheus(HELP_TEXTS, [Sample(name, 0.0) for name in HELP_TEXTS])
     assert set(re.findall(r"^[A-Za-z_]+", page, re.MULTILINE)) >= CONSUL
 
 

@@ -37,7 +37,9 @@ async def follow(
     ctx: Any = Fake(agent=Fake(options=Fake(datacenter="dc1")), unfiltered=Fake(query=query))
     listener: Any = Fake(name="web", state=WORKING, parents=["edge"], details={"Certificates": []})
     states: Any = {"edge": Fake(name="edge", state=WORKING, details={"Instances": []})}
-    reason = await why_url._follow(ctx, parse_url(f"http://shop{path}"), "GET", listener, states, steps, explain)
+    reason = await why_url._trace_request(
+        ctx, parse_url(f"http://shop{path}"), "GET", listener, states, steps, explain
+    )
     return targets, next(step.text for step in steps if step.name == "filters"), reason
 
 

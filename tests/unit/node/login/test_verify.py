@@ -10,7 +10,7 @@ import pytest
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from node.errors import Refused
-from node.login.verify import BadToken, key_id, keys_of, pem_key, verified
+from node.login.verify import BadToken, key_id, keys_of, pem_key, verify_token
 from raftstate.model.auth_method import MethodConfig
 from tests.support.provider import Signer
 
@@ -20,7 +20,7 @@ PLAIN = MethodConfig()
 
 def check(token: str, config: MethodConfig = PLAIN, **options: Any) -> dict[str, Any]:
     keys = [pem_key(one.pem()) for one in (OTHER, SIGNER)]
-    return verified(token, keys, config, now_s=time.time(), **options)
+    return verify_token(token, keys, config, now_s=time.time(), **options)
 
 
 def test_a_signed_token_gives_its_claims() -> None:
@@ -86,10 +86,10 @@ def test_keys_of_other_kinds_sign_too() -> None:
         Signer("PS256"),
     ):
         keys = [pem_key(OTHER.pem()), pem_key(signer.pem())]
-        assert verified(signer.token(), keys, PLAIN, now_s=time.time())["sub"] == "jo"
+        assert verify_token(signer.token(), keys, PLAIN, now_s=time.time())["sub"] == "jo"
         ((id, key),) = keys_of({"keys": [signer.jwk()]})
         assert id == signer.id
-        assert verified(signer.token(), [key], PLAIN, now_s=time.time())["sub"] == "jo"
+        assert verify_token(signer.token(), [key], PLAIN, now_s=time.time())["sub"] == "jo"
 
 
 def test_a_key_set_without_a_public_key_for_signatures_is_refused() -> None:

@@ -31,7 +31,7 @@ def test_connections_are_taken_first_in_first_out_servers_first() -> None:
 def test_agents_wait_while_enough_handshakes_are_in_progress_and_servers_do_not(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(admission, "AT_ONCE_MAX", 2)
+    monkeypatch.setattr(admission, "CONCURRENT_MAX", 2)
     queue = HandshakeQueue[str](waiting_max=9)
     for name in ("a1", "a2", "a3"):
         queue.offer(name, Lane.AGENT, 0.0)
@@ -47,18 +47,18 @@ def test_agents_wait_while_enough_handshakes_are_in_progress_and_servers_do_not(
 
 
 def test_a_slow_handshake_stops_counting_as_in_progress(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(admission, "AT_ONCE_MAX", 1)
+    monkeypatch.setattr(admission, "CONCURRENT_MAX", 1)
     queue = HandshakeQueue[str](waiting_max=9)
     for name in ("slow", "next", "last"):
         queue.offer(name, Lane.AGENT, 0.0)
     _, slow = queue.next(0.0) or ()
-    assert queue.next(admission.COUNTED_S - 0.01) is None
-    name, ticket = queue.next(admission.COUNTED_S) or ()
+    assert queue.next(admission.STALLED_AFTER_S - 0.01) is None
+    name, ticket = queue.next(admission.STALLED_AFTER_S) or ()
     assert name == "next"
     queue.ended(slow)
-    assert queue.next(admission.COUNTED_S + 0.1) is None, "its place was given back already"
+    assert queue.next(admission.STALLED_AFTER_S + 0.1) is None, "its place was given back already"
     queue.ended(ticket)
-    assert all_of(queue, admission.COUNTED_S + 0.1) == ["last"]
+    assert all_of(queue, admission.STALLED_AFTER_S + 0.1) == ["last"]
 
 
 def test_an_agent_that_would_wait_too_long_is_refused() -> None:

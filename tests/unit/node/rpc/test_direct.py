@@ -128,12 +128,12 @@ async def test_the_callback_of_a_call_is_called_once(tmp_path: Path) -> None:
     told: list[bytes | NodeError] = []
     async with rpc_ends(tmp_path, served.methods) as ends:
         connection = await ends.dial()
-        connection.begin("write", b"1", 5, told.append)
+        connection.start_call("write", b"1", 5, told.append)
         await eventually(lambda: len(served.replies) == 1)
         assert told == []
         served.replies[0].send(b"done")
         await eventually(lambda: bool(told))
-        connection.begin("write", b"refuse", 5, told.append)
+        connection.start_call("write", b"refuse", 5, told.append)
         await eventually(lambda: len(told) == 2)
         assert told[0] == b"done"
         assert isinstance(told[1], Refused)
@@ -148,20 +148,20 @@ async def test_a_call_with_a_callback_ends_with_its_timeout_or_its_connection(tm
     lost: list[bytes | NodeError] = []
     async with rpc_ends(tmp_path, served.methods, limits=Limits(rpc_inflight_max=1)) as ends:
         connection = await ends.dial()
-        connection.begin("write", b"1", 0.05, late.append)
+        connection.start_call("write", b"1", 0.05, late.append)
         await eventually(lambda: bool(late))
         assert isinstance(late[0], TimedOut)
         # The server was told: the place among the calls in progress is free.
-        connection.begin("write", b"2", 5, lost.append)
+        connection.start_call("write", b"2", 5, lost.append)
         await eventually(lambda: len(served.replies) == 2)
         served.replies[0].send(b"too late")
         connection.abort()
         await eventually(lambda: bool(lost))
         assert isinstance(lost[0], Unreachable)
         with pytest.raises(Unreachable):
-            connection.begin("write", b"3", 5, lost.append)
+            connection.start_call("write", b"3", 5, lost.append)
         other = await ends.dial()
         with pytest.raises(BadRequest):
-            other.begin("write", bytes(10 << 20), 5, lost.append)
+            other.start_call("write", bytes(10 << 20), 5, lost.append)
         other.close()
     assert (len(late), len(lost)) == (1, 1)

@@ -12,7 +12,7 @@ import pytest
 
 from node.config import Limits
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, TimedOut, UnknownOutcome, Unreachable
-from node.rpc.listener import Joining
+from node.rpc.listener import JoinEndpoint
 from node.rpc.server import Call, Methods, Upload
 from node.simulated_partitions import FaultFilter
 from node.tls.contexts import ALPN_JOIN, joining_context
@@ -57,7 +57,7 @@ class Served:
         return b"released"
 
     async def left(self, call: Call) -> bytes:
-        return str(call.left_s()).encode()
+        return str(call.remaining_s()).encode()
 
     async def sum(self, call: Call) -> bytes:
         return str([len(piece) async for piece in call.upload()]).encode()
@@ -330,7 +330,7 @@ async def test_a_connection_that_is_left_ends_with_its_last_call(tmp_path: Path)
         await eventually(lambda: served.started)
         async with aclosing(connection.stream("count", b"1", resumable=True)) as followed:
             assert await anext(followed) == b"0"
-            connection.leave()
+            connection.drain()
             with pytest.raises(Unreachable):
                 await anext(followed)
         with pytest.raises(Unreachable):
@@ -347,7 +347,7 @@ async def test_a_client_hello_in_several_segments_joins_as_a_whole_one(
 ) -> None:
     """As that of OpenSSL 3.5, whose post-quantum key fills the first segment."""
     async with rpc_ends(tmp_path, Methods()) as ends:
-        ends.listener.joining = Joining(joining_context(ends.files, "server-1"), Methods())
+        ends.listener.joining = JoinEndpoint(joining_context(ends.files, "server-1"), Methods())
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
         context.set_alpn_protocols([ALPN_JOIN])

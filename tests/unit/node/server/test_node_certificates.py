@@ -19,9 +19,9 @@ from node.protocol import JoinReply, JoinRequest, decode, encode
 from node.rpc.server import Call
 from node.server.agent_reports import LaggingNodes
 from node.server.node_certificates import NodeCertificates
-from node.tls.certificates import create_node_ca, make_request
+from node.tls.certificates import create_csr, create_node_ca
 from node.tls.contexts import Peer
-from node.tls.join_tokens import make_token
+from node.tls.join_tokens import create_token
 from node.verbs import AskNodeCa, MakeJoinToken, RotateNodeCa
 from raftstate.model.kv import KVEntry
 from raftstate.state.commands import KVCas
@@ -60,8 +60,8 @@ async def test_a_join_token_is_made_as_soon_as_the_first_server_has_started(tmp_
 
 async def test_a_host_joins_as_soon_as_the_first_server_has_started(tmp_path: Path) -> None:
     create_node_ca(tmp_path)
-    token = make_token(CLUSTER_KEY, "client", int(time.time()) + 60)
-    _, csr = make_request("c")
+    token = create_token(CLUSTER_KEY, "client", int(time.time()) + 60)
+    _, csr = create_csr("c")
     request = JoinRequest(token.public_part, "c", csr, token.host_proof(b"", "c", csr))
     reply = await certificates(tmp_path).join(Call(Peer("c", "", ""), encode(request), math.inf))
     assert "BEGIN CERTIFICATE" in decode(reply, JoinReply).certificate

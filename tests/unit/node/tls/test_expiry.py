@@ -17,9 +17,9 @@ NOW = datetime.datetime(2026, 1, 2, 3, 4, 5, tzinfo=datetime.UTC)
 
 @pytest.mark.parametrize("year", [2026, 2049, 2050, 2110])
 def test_validity_and_names_are_read_as_cryptography_reads_them(year: int) -> None:
-    certificate, _ = pki.make_ca(NOW.replace(year=year))
+    certificate, _ = pki.generate_ca(NOW.replace(year=year))
     found = parse(certificate.public_bytes(pki.Encoding.DER))
-    assert (found.begin, found.end) == (certificate.not_valid_before_utc, certificate.not_valid_after_utc)
+    assert (found.not_before, found.not_after) == (certificate.not_valid_before_utc, certificate.not_valid_after_utc)
     assert found.issuer == found.subject
     assert certificate.subject.public_bytes()[2:] == found.subject, "without its tag and length"
 
@@ -37,7 +37,7 @@ def test_a_node_follows_a_list_of_cas_once_the_first_has_signed_its_certificate(
     files = pki.create_node_ca(tmp_path)
     pki.issue_node_cert(tmp_path, "client-1", "client", "dc1")
     before = adopted_trust_version(files, "client-1")
-    own, other = files.ca.read_text(), pki.certificate_pem(pki.make_ca(NOW)[0]).decode()
+    own, other = files.ca.read_text(), pki.certificate_pem(pki.generate_ca(NOW)[0]).decode()
     files.ca.write_text(own + other)
     assert adopted_trust_version(files, "client-1") not in ("", before)
     assert len(read_certificates(files.ca)) == 2
@@ -61,6 +61,6 @@ def test_a_warning_begins_thirty_days_before_the_expiry(days: float, warning: st
 
 
 def test_the_hostname_of_a_certificate_request_is_the_nodes() -> None:
-    key, csr = pki.make_request("web-host")
+    key, csr = pki.create_csr("web-host")
     assert x509.load_pem_x509_csr(csr.encode()).subject.rfc4514_string() == "CN=web-host"
     assert b"PRIVATE KEY" in key

@@ -9,12 +9,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from node.errors import PkiError
-from node.tls.join_tokens import PREFIX, JoinToken, make_token, parse_token, token_of
+from node.tls.join_tokens import PREFIX, JoinToken, create_token, derive_token, parse_token
 
 KEY, OTHER_KEY = b"k" * 32, b"o" * 32
-TOKEN = make_token(KEY, "client", 2_000_000_000)
+TOKEN = create_token(KEY, "client", 2_000_000_000)
 tokens = st.builds(
-    make_token, st.binary(min_size=32, max_size=32), st.sampled_from(["client", "server"]), st.integers(1, 2**32 - 1)
+    create_token,
+    st.binary(min_size=32, max_size=32),
+    st.sampled_from(["client", "server"]),
+    st.integers(1, 2**32 - 1),
 )
 
 
@@ -33,20 +36,20 @@ def test_any_other_text_is_refused_cleanly(text: str) -> None:
 
 
 def test_a_server_derives_the_same_secret_from_the_public_part() -> None:
-    assert token_of(KEY, TOKEN.public_part, now=0) == TOKEN
-    assert token_of(OTHER_KEY, TOKEN.public_part, now=0).secret != TOKEN.secret
+    assert derive_token(KEY, TOKEN.public_part, now=0) == TOKEN
+    assert derive_token(OTHER_KEY, TOKEN.public_part, now=0).secret != TOKEN.secret
     with pytest.raises(PkiError, match="has expired"):
-        token_of(KEY, TOKEN.public_part, now=2_000_000_000)
+        derive_token(KEY, TOKEN.public_part, now=2_000_000_000)
 
 
 def test_a_token_under_the_hosts_secret_is_checked_with_that_alone() -> None:
-    shared = make_token(OTHER_KEY, "server", 2_000_000_000, shared=True)
+    shared = create_token(OTHER_KEY, "server", 2_000_000_000, shared=True)
     assert parse_token(shared.text()) == shared
-    assert token_of(KEY, shared.public_part, 0, OTHER_KEY) == shared
-    assert token_of(KEY, shared.public_part, 0, KEY).secret != shared.secret
-    assert token_of(KEY, TOKEN.public_part, 0, OTHER_KEY) == TOKEN
+    assert derive_token(KEY, shared.public_part, 0, OTHER_KEY) == shared
+    assert derive_token(KEY, shared.public_part, 0, KEY).secret != shared.secret
+    assert derive_token(KEY, TOKEN.public_part, 0, OTHER_KEY) == TOKEN
     with pytest.raises(PkiError, match="has no `encrypt` key"):
-        token_of(KEY, shared.public_part, 0)
+        derive_token(KEY, shared.public_part, 0)
 
 
 def test_a_proof_holds_for_one_certificate_one_request_and_one_side() -> None:

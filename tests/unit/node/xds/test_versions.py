@@ -7,7 +7,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from node.version import ENVOY_LOWEST, ENVOY_VERSIONS, unsupported_envoy
+from node.version import ENVOY_VERSION_MIN, ENVOY_VERSIONS, unsupported_envoy
 from node.xds import messages, types
 from node.xds.server import METHOD_SERVICE, XdsServer
 from tests.support.http_api import eventually, serving
@@ -18,7 +18,7 @@ SIDECAR = {"ID": "web-1", "Name": "web", "Port": 80, "Connect": {"SidecarService
 
 def test_only_those_that_an_agent_names_are_supported() -> None:
     assert not any(unsupported_envoy(tuple(map(int, one.split(".")))) for one in ENVOY_VERSIONS)
-    assert [unsupported_envoy(one) for one in ((), (0, 0, 0), ENVOY_LOWEST, (1, 40, 0), (2, 0, 0))] == [""] * 5
+    assert [unsupported_envoy(one) for one in ((), (0, 0, 0), ENVOY_VERSION_MIN, (1, 40, 0), (2, 0, 0))] == [""] * 5
     assert unsupported_envoy((1, 38, 3)).startswith("Envoy 1.38.3 is not supported")
 
 

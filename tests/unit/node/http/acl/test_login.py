@@ -99,9 +99,9 @@ async def test_keys_are_fetched_and_fetched_again_when_the_provider_changes_them
         fresh = {"AuthMethod": "ci", "BearerToken": idp.signer.token(iss=idp.url, team="web")}
         assert (await post(node, "login", fresh))[0] == 200
         assert idp.asked == ["discovery", "keys", "keys"]
-        for _ in range(2 * fetch.AGAIN_MAX):
+        for _ in range(2 * fetch.REFETCH_BURST):
             assert (await post(node, "login", body))[0] == 403, "its key has gone"
-        assert len(idp.asked) <= 3 + fetch.AGAIN_MAX, "anybody may send such a token"
+        assert len(idp.asked) <= 3 + fetch.REFETCH_BURST, "anybody may send such a token"
         assert (await post(node, "login", fresh))[0] == 200
         elsewhere = {"AuthMethod": "ci", "BearerToken": idp.signer.token(iss="http://elsewhere", team="web")}
         assert (await post(node, "login", elsewhere))[0] == 403

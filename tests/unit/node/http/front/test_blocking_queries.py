@@ -15,10 +15,10 @@ from aiohttp import web
 from node.errors import NodeError
 from node.http.body import Body, Parked
 from node.http.front import blocking_queries as parking
-from node.http.front.blocking_queries import Parking
+from node.http.front.blocking_queries import ParkedQueries
 from node.http.front.connection import Connection
 from node.http.front.heads import Head, parse_head
-from node.http.reading import Reading
+from node.http.reading import ReadResult
 from tests.support.http_api import Node, eventually, serving
 from tests.support.raw_http import RawClient
 
@@ -50,9 +50,9 @@ async def test_requests_with_the_same_head_share_one_run_of_the_handler(
     tmp_path: Path, mode: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     runs = 0
-    decode = Reading.decode
+    decode = ReadResult.decode
 
-    def counted(self: Reading, kind: Any) -> Any:
+    def counted(self: ReadResult, kind: Any) -> Any:
         nonlocal runs
         runs += 1
         return decode(self, kind)
@@ -64,7 +64,7 @@ async def test_requests_with_the_same_head_share_one_run_of_the_handler(
         (other,) = await park(node, stack, get(path + "&filter=Service.Port==80"), 1)
         front = node.runner.listener
         assert not [one for one in front.connections if one.task is not None], "a request that waits has no task"
-        monkeypatch.setattr(Reading, "decode", counted)
+        monkeypatch.setattr(ReadResult, "decode", counted)
         await node.put("/v1/catalog/register", register(7))
         answers = [await client.answer() for client in clients]
         assert {json.loads(answer.body)[0]["Service"]["Port"] for answer in answers} == {7}
@@ -166,8 +166,8 @@ class Reader:
     def __init__(self, name: str, log: list[str], outcomes: list[bytes | Parked]) -> None:
         self.name, self.log, self.outcomes = name, log, outcomes
 
-    async def make(self, head: Head, body: Body) -> tuple[bytes, bool]:
-        self.log.append("made" if body.waits else "made as it stands")
+    async def build_response(self, head: Head, body: Body) -> tuple[bytes, bool]:
+        self.log.append("made" if body.may_block else "made as it stands")
         await asyncio.sleep(0)
         outcome = self.outcomes.pop(0)
         if isinstance(outcome, Parked):
@@ -177,10 +177,10 @@ class Reader:
     def log_shared(self, head: object, answer: bytes) -> None:
         pass
 
-    def take(self, answer: bytes, *, ends: bool) -> None:
+    def send_response(self, answer: bytes, *, close_after: bool) -> None:
         self.log.append(f"{self.name} {answer.decode()}")
 
-    def again(self, head: Head) -> None:
+    def rerun_handler(self, head: Head) -> None:
         self.log.append(f"{self.name} again")
 
 
@@ -208,12 +208,12 @@ def parked(wait_s: float = 60.0) -> Parked:
 async def test_a_wake_without_news_keeps_requests_parked_until_their_timeout() -> None:
     query, log = Query(), list[str]()
     outcomes: list[bytes | Parked] = [parked(), b"new"]
-    lot, head = Parking(query.newer), head_of()
+    lot, head = ParkedQueries(query.newer), head_of()
     patient, hasty = (cast(Connection, Reader(name, log, outcomes)) for name in ("patient", "hasty"))
-    lot.enter(patient, head, parked())
-    lot.enter(hasty, head, parked(0.0))
+    lot.park(patient, head, parked())
+    lot.park(hasty, head, parked(0.0))
     await eventually(lambda: "hasty again" in log)
-    lot.enter(hasty, head, parked(0.02))
+    lot.park(hasty, head, parked(0.02))
     await eventually(lambda: query.calls)
     query.calls[0].set_result(None)
     await eventually(lambda: len(query.calls) == 2)
@@ -230,8 +230,8 @@ async def test_an_error_while_waiting_is_answered_and_not_retried() -> None:
     async def fails(name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         raise NodeError("planted")
 
-    lot = Parking(fails)
-    lot.enter(cast(Connection, Reader("one", log, [b"told"])), head_of(), parked())
+    lot = ParkedQueries(fails)
+    lot.park(cast(Connection, Reader("one", log, [b"told"])), head_of(), parked())
     await eventually(lambda: "one told" in log)
     assert log == ["made as it stands", "one told"]
     await lot.close()
@@ -239,15 +239,15 @@ async def test_an_error_while_waiting_is_answered_and_not_retried() -> None:
 
 async def test_a_request_that_comes_while_an_answer_is_made_waits_for_the_next() -> None:
     query, log = Query(), list[str]()
-    lot, head = Parking(query.newer), head_of()
+    lot, head = ParkedQueries(query.newer), head_of()
     late = cast(Connection, Reader("late", log, [b"second"]))
 
     class Slow(Reader):
-        async def make(self, head: Head, body: Body) -> tuple[bytes, bool]:
-            lot.enter(late, head, parked())
-            return await super().make(head, body)
+        async def build_response(self, head: Head, body: Body) -> tuple[bytes, bool]:
+            lot.park(late, head, parked())
+            return await super().build_response(head, body)
 
-    lot.enter(cast(Connection, Slow("early", log, [b"first"])), head, parked())
+    lot.park(cast(Connection, Slow("early", log, [b"first"])), head, parked())
     await eventually(lambda: query.calls)
     query.calls[0].set_result(None)
     await eventually(lambda: "early first" in log and len(query.calls) == 2)
@@ -259,10 +259,10 @@ async def test_a_request_that_comes_while_an_answer_is_made_waits_for_the_next()
 
 async def test_the_event_loop_runs_between_batches_of_answers() -> None:
     query, log = Query(), list[str]()
-    lot, head = Parking(query.newer), head_of()
+    lot, head = ParkedQueries(query.newer), head_of()
     count = parking.RESPONSES_PER_ITERATION * 10
     for number in range(count):
-        lot.enter(cast(Connection, Reader(str(number), log, [b"x"] * 2)), head, parked())
+        lot.park(cast(Connection, Reader(str(number), log, [b"x"] * 2)), head, parked())
     await eventually(lambda: query.calls)
     most = 0
     query.calls[0].set_result(None)

@@ -143,7 +143,7 @@ async def test_the_handler_reports_an_error_of_a_repeated_read(tmp_path: Path) -
             raise BadRequest("planted")
 
         async with await RawClient.open(fast) as client:
-            node.runner.listener.ask = broken
+            node.runner.listener.stale_read = broken
             for _ in range(3):
                 client.send(READ)
                 assert (await client.answer()).status == 200

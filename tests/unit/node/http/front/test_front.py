@@ -182,7 +182,7 @@ async def test_a_stored_answer_is_repeated_only_while_its_token_has_the_right(
         shown, hidden = (200, True, ""), (200, False, "true")
         for token, expected in (("", (200, False, "")), (ROOT, shown), (seeing, shown), (other, shown)) * 3:
             assert await told(token) == expected
-        heads = node.runner.listener.heads._held.values()
+        heads = node.runner.listener.heads._heads.values()
         assert sum(head.memo is not None for head in heads) == 4
         await node.backend.apply(UpsertPolicy(Policy(row_of(seeing).policies[0], "narrower", rules="")))
         assert await told(seeing) == hidden
@@ -199,7 +199,7 @@ async def test_an_unknown_middleware_turns_off_repeated_answers(tmp_path: Path) 
     from aiohttp import web
 
     from node.agent.agent import LocalAgent
-    from node.http.app import create_app, make_runner
+    from node.http.app import create_app, create_runner
     from tests.support.http_api import SigningBackend, TestCa, options
 
     backend, seen = SigningBackend(TestCa()), 0
@@ -215,7 +215,7 @@ async def test_an_unknown_middleware_turns_off_repeated_answers(tmp_path: Path) 
     await agent.start()
     app = create_app(backend, agent)
     app.middlewares.insert(0, count)
-    runner = make_runner(app)
+    runner = create_runner(app)
     await runner.setup()
     try:
         await web.TCPSite(runner, "127.0.0.1", 0).start()

@@ -13,7 +13,7 @@ from aiohttp import web
 
 from node.backend import Applied, Rejection
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, TimedOut, UnknownOutcome
-from node.http.app import create_app, make_runner
+from node.http.app import create_app, create_runner
 from node.http.context import HttpOptions
 from node.http.endpoints.plain_writes import PLAIN_WRITES
 from node.http.endpoints.table import all_routes
@@ -206,7 +206,7 @@ async def test_a_write_is_applied_although_its_client_disconnects(tmp_path: Path
         await eventually(lambda: not front.connections)
         waiting.pop()(Applied(1, True))
         assert front.writes is not None
-        await asyncio.wait_for(front.writes.settled(3600), PATIENCE_S)
+        await asyncio.wait_for(front.writes.drain(3600), PATIENCE_S)
 
 
 async def test_a_write_in_progress_is_answered_during_shutdown(tmp_path: Path) -> None:
@@ -243,7 +243,7 @@ async def test_the_fast_path_of_writes_is_off_behind_an_unknown_middleware(tmp_p
         assert node.runner.listener.writes is not None
         app = create_app(node.backend, node.agent)
         app.middlewares.append(asks_for_tokens)
-        runner = make_runner(app)
+        runner = create_runner(app)
         await runner.setup()
         assert runner.listener.writes is None
         await runner.cleanup()
