@@ -35,8 +35,8 @@ from node.tasks import Tasks
 from node.tls.https import grpc_context, grpc_key_pair, https_context, https_key_pair
 from node.tls.node_warnings import NodeWarnings
 from node.version import LICTOR_VERSION
-from node.xds.envoy_health_checks import Checks
-from node.xds.lazy_listener import Inner, LazyXdsListener
+from node.xds.envoy_health_checks import HealthChecks
+from node.xds.lazy_listener import GrpcServer, LazyXdsListener
 
 log = logging.getLogger("lictor.node")
 
@@ -189,12 +189,12 @@ class HostServices:
                 log.info("xDS is not served on port %s; to use Envoy, run: %s", ports, envoy_install_command())
             return
 
-        async def make() -> Inner:
+        async def make() -> GrpcServer:
             module = await asyncio.to_thread(importlib.import_module, "node.xds.server")
-            xds: Inner = module.XdsServer(agent, access, checks)
+            xds: GrpcServer = module.XdsServer(agent, access, checks)
             return xds
 
-        checks = Checks()
+        checks = HealthChecks()
         listener = LazyXdsListener(make, checks)
         self._undo.append(listener.stop)
         for key, (port, tls) in served.items():

@@ -26,10 +26,10 @@ from raftstate.model.sidecar import settings_of
 
 GRPC_PORT = 8502
 """Default port of an agent's xDS (Consul's)."""
-PUBLIC_PORT, UPSTREAM_PORT, OWN_PORT = 20000, 21000, 22000
+MESH_PORT, UPSTREAM_PORT, SELF_UPSTREAM_PORT = 20000, 21000, 22000
 """The first ports to try, the same as for the built-in sidecar."""
 ADMIN_PORT = 19000
-_held: list[socket.socket] = []
+_port_reservations: list[socket.socket] = []
 """Sockets that reserve the chosen ports for the lifetime of this process."""
 
 
@@ -58,7 +58,7 @@ def find_binary(provided: str) -> str:
     return found
 
 
-def grpc_authority(args: Args) -> str:
+def grpc_ca(args: Args) -> str:
     """Return the CA certificates (PEM) for the agent's xDS if it uses TLS, and "" otherwise.
 
     As in Consul, TLS is used for ``https://…``, and whenever a CA is given unless the address is ``http://…``.
@@ -105,14 +105,14 @@ def grpc_address(api: Api, provided: str, *, tls: bool = False) -> tuple[str, in
             raise
         return LOOPBACK, GRPC_PORT  # the token may lack agent:read; -grpc-addr selects another port
     ports = (agent.get("xDS") or {}).get("Ports") or {}
-    served = int(ports.get("TLS" if tls else "Plaintext") or 0)
-    if not served:
+    xds_port = int(ports.get("TLS" if tls else "Plaintext") or 0)
+    if not xds_port:
         key = "grpc_tls_port" if tls else "grpc_port"
         raise CliError(
             f"this agent serves no xDS: set {key} for its node. If that is set, the agent lacks the xDS libraries,"
             " and its log has the command that installs them"
         )
-    return LOOPBACK, served
+    return LOOPBACK, xds_port
 
 
 def _registered_proxy(api: Api, args: Args) -> tuple[str, dict[str, Any]]:
@@ -136,7 +136,7 @@ def _registered_proxy(api: Api, args: Args) -> tuple[str, dict[str, Any]]:
     return instance, found[0] if found else {}
 
 
-def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup]:
+def sidecar_registration(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup]:
     """Return the sidecar's registration, its listen address, whether it was already registered, and its startup data.
 
     The registration is the existing one with the flags applied, or a new one.
@@ -168,19 +168,19 @@ def definition(api: Api, args: Args) -> tuple[dict[str, Any], str, bool, Startup
     }
     if args.given("upstreams") or "Upstreams" not in proxy:
         proxy["Upstreams"] = _upstreams(merge(parse_upstreams(args.text("upstreams"))), int(app["Port"]), reserved)
-    row = {
+    registration = {
         **kept(existing),
         "ID": existing.get("ID") or f"{instance}-sidecar-proxy",
         "Name": existing.get("Service") or f"{app['Service']}-sidecar-proxy",
         "Kind": "connect-proxy",
         "Port": args.number("public-port")
         or existing.get("Port")
-        or free_port(mesh_address.host, PUBLIC_PORT, reserved),
+        or free_port(mesh_address.host, MESH_PORT, reserved),
         "Proxy": proxy,
     }
     if mesh_address.registered_host:
-        row["Address"] = mesh_address.registered_host
-    return row, mesh_address.host, bool(existing), startup
+        registration["Address"] = mesh_address.registered_host
+    return registration, mesh_address.host, bool(existing), startup
 
 
 def _startup(api: Api, service: str, instance: str) -> Startup:
@@ -192,31 +192,32 @@ def _startup(api: Api, service: str, instance: str) -> Startup:
         return Startup()  # printing a bootstrap needs no write permission
 
 
-def central_config(api: Api, row: dict[str, Any], cached: dict[str, Any] | None = None) -> dict[str, Any]:
+def central_config(api: Api, registration: dict[str, Any], cached: dict[str, Any] | None = None) -> dict[str, Any]:
     """Return the proxy's configuration merged over ``proxy-defaults``, if the token may read that entry.
 
     ``cached`` is the agent's cached ``proxy-defaults``, used while no server is reachable.
     """
-    general: dict[str, Any] = {}
+    defaults: dict[str, Any] = {}
     try:
         response = (api if cached is None else with_short_timeout(api)).get(
             "/v1/config/proxy-defaults/global", allow_404=True
         )
-        general = response.json().get("Config") or {} if response.status == 200 else {}
+        defaults = response.json().get("Config") or {} if response.status == 200 else {}
     except CliError as error:
         if cached is not None and is_temporary(error):
             note_cached("proxy-defaults")
-            general = cached
+            defaults = cached
         elif is_temporary(error) or not (isinstance(error, Rejected) and error.status == 403):
             raise
-    return {**settings_of(general), **settings_of(row["Proxy"]["Config"])}
+    return {**settings_of(defaults), **settings_of(registration["Proxy"]["Config"])}
 
 
 def _upstreams(specs: tuple[UpstreamSpec, ...], app_port: int, reserved: Container[int]) -> list[dict[str, Any]]:
     rows = []
     for spec in specs:
-        own = not spec.service and spec.port and spec.port == app_port  # see cli/sidecar/run.py on these ports
-        number = spec.bind_port or free_port(LOOPBACK, OWN_PORT if own else UPSTREAM_PORT, reserved)
+        calls_itself = not spec.service and spec.port and spec.port == app_port
+        first_port = SELF_UPSTREAM_PORT if calls_itself else UPSTREAM_PORT  # cli/sidecar/run.py explains these
+        number = spec.bind_port or free_port(LOOPBACK, first_port, reserved)
         rows.append(spec.registration(number))
     return rows
 
@@ -230,20 +231,20 @@ def free_port(host: str, first: int, reserved: Container[int] = ()) -> int:
     for number in range(first, first + 1000):
         if number in reserved:
             continue
-        holder = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
+        reservation = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_STREAM)
         try:
-            holder.bind((host, number))
-            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            reservation.bind((host, number))
+            reservation.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
         except OSError:
-            holder.close()
+            reservation.close()
             continue
-        _held.append(holder)
+        _port_reservations.append(reservation)
         return number
     raise CliError(f"no port is free on {host} from {first} to {first + 999}")
 
 
-def _admin(args: Args, *, known: bool) -> Admin:
-    """Return the admin endpoint from the flags. With ``known``, the port is chosen before Envoy starts."""
+def _admin(args: Args, *, fixed_port: bool) -> Admin:
+    """Return the admin endpoint from the flags. With ``fixed_port``, the port is chosen before Envoy starts."""
     host, number = LOOPBACK, args.number("admin-port")
     if bind := args.text("admin-bind"):
         name, _, text = bind.rpartition(":")
@@ -251,10 +252,10 @@ def _admin(args: Args, *, known: bool) -> Admin:
         if not is_ip(host) or not text.isdigit() or int(text) > 65535:
             raise UsageError(f"-admin-bind {bind!r}: expected IP:PORT, or localhost:PORT")
         number = int(text)
-    chosen = known and not number
+    chosen = fixed_port and not number
     if chosen:
         number = free_port(host, ADMIN_PORT)
-    return Admin(host, number, args.text("admin-access-log-path"), held=chosen and not args.on("bootstrap"))
+    return Admin(host, number, args.text("admin-access-log-path"), reserved=chosen and not args.on("bootstrap"))
 
 
 def envoy(args: Args) -> int:
@@ -264,7 +265,7 @@ def envoy(args: Args) -> int:
 
         return gateway_as_consul(args)
     if gateway_only := next((name for name in _GATEWAY_FLAGS if args.given(name)), ""):
-        raise UsageError(f"lictor connect envoy: -{gateway_only} requires -gateway. {_REGISTERED}")
+        raise UsageError(f"lictor connect envoy: -{gateway_only} requires -gateway. {_SIDECAR_HINT}")
     api = Api.of(args)
     if not args.on("bootstrap"):  # printing a bootstrap should fail rather than wait
         api = RetryingApi.waiting(api, args)
@@ -273,10 +274,10 @@ def envoy(args: Args) -> int:
         from cli.sidecar.gateway import gateway_as_consul
 
         return gateway_as_consul(args, kind)
-    row, mesh_address, stays_registered, startup = definition(api, args)
-    authority = grpc_authority(args)
-    agent = grpc_address(api, args.text("grpc-addr"), tls=bool(authority))
-    config = central_config(api, row, startup.proxy_defaults)
+    registration, mesh_address, stays_registered, startup = sidecar_registration(api, args)
+    ca_pem = grpc_ca(args)
+    agent = grpc_address(api, args.text("grpc-addr"), tls=bool(ca_pem))
+    config = central_config(api, registration, startup.proxy_defaults)
     metrics = MetricsEndpoint(
         path=args.text("prometheus-scrape-path") or "/metrics",
         backend_port=args.number("prometheus-backend-port"),
@@ -285,21 +286,21 @@ def envoy(args: Args) -> int:
         cert_file=args.text("prometheus-cert-file"),
         key_file=args.text("prometheus-key-file"),
     )
-    only_print = args.on("bootstrap")
-    admin = _admin(args, known=only_print or needs_admin_port(config))
-    built = bootstrap(row, agent, admin, api.token, config, metrics, authority)
-    if only_print:
-        print(json.dumps(built, indent=2))
+    print_only = args.on("bootstrap")
+    admin = _admin(args, fixed_port=print_only or needs_admin_port(config))
+    envoy_config = bootstrap(registration, agent, admin, api.token, config, metrics, ca_pem)
+    if print_only:
+        print(json.dumps(envoy_config, indent=2))
         return 0
     from cli.sidecar.envoy_run import EnvoyPlan, run_envoy
 
     return run_envoy(
         EnvoyPlan(
             binary=find_binary(args.text("envoy-binary")),
-            row=row,
+            registration=registration,
             mesh_address=mesh_address,
             stays_registered=stays_registered,
-            bootstrap=built,
+            bootstrap=envoy_config,
             drain_s=args.seconds("drain", 5.0),
             arguments=tuple(args.rest),
         ),
@@ -308,7 +309,7 @@ def envoy(args: Args) -> int:
 
 
 _GATEWAY_FLAGS = ("register", "service", "bind-address", "deregister-after-critical")
-_REGISTERED = "A sidecar is part of its service's registration (Connect.SidecarService)"
+_SIDECAR_HINT = "A sidecar is part of its service's registration (Connect.SidecarService)"
 _DETAILS = """
 Envoy gets all its configuration from the agent over xDS (delta ADS, gRPC on port 8502): listeners, upstreams and
 their instances, certificates, and intentions as RBAC rules. It interoperates with Lictor's built-in sidecar, and

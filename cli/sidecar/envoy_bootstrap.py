@@ -46,7 +46,7 @@ class Admin:
     port: int = 0
     """0 lets the operating system choose."""
     access_log: str = ""
-    held: bool = False
+    reserved: bool = False
     """Whether this process reserves the port with an SO_REUSEPORT socket. If so, Envoy must set that option too."""
 
 
@@ -56,25 +56,25 @@ def needs_admin_port(config: Mapping[str, Any]) -> bool:
 
 
 def bootstrap(
-    row: Mapping[str, Any],
+    registration: Mapping[str, Any],
     agent: tuple[str, int] | str,
     admin: Admin,
     token: str,
     config: Mapping[str, Any] = {},
     metrics: MetricsEndpoint = MetricsEndpoint(),
-    authority: str = "",
+    ca_pem: str = "",
 ) -> dict[str, Any]:
     """Return the bootstrap configuration. Raises CliError naming an invalid key of ``config``.
 
     ``agent`` is the xDS host and port, or a Unix socket path. ``config`` is the proxy's configuration merged over
-    ``proxy-defaults``; only Consul's bootstrap keys apply here. ``authority`` holds the CA certificates (PEM) if xDS
+    ``proxy-defaults``; only Consul's bootstrap keys apply here. ``ca_pem`` holds the CA certificates (PEM) if xDS
     uses TLS.
     """
-    plain = not isinstance(agent, str) and not authority
+    plaintext_tcp = not isinstance(agent, str) and not ca_pem
     source = {"ads": {}, "resource_api_version": "V3"}
     static: dict[str, Any] = {
         "clusters": [
-            _agent_cluster(agent, token, authority),
+            _agent_cluster(agent, token, ca_pem),
             *_json_list(config, "envoy_extra_static_clusters_json"),
         ],
         "listeners": [*_metrics_listeners(config, metrics), *_json_list(config, "envoy_extra_static_listeners_json")],
@@ -84,15 +84,15 @@ def bootstrap(
         static["clusters"].append(_static_cluster(ADMIN_CLUSTER, admin.host, admin.port))
     if metrics.backend_port:
         static["clusters"].append(_static_cluster(METRICS_CLUSTER, LOOPBACK, metrics.backend_port))
-    built: dict[str, Any] = {
+    result: dict[str, Any] = {
         "node": {
-            "id": row["ID"],
-            "cluster": row["Proxy"]["DestinationServiceName"],
+            "id": registration["ID"],
+            "cluster": registration["Proxy"]["DestinationServiceName"],
             # Envoy resends this after an agent restart, and the agent needs nothing else to identify the sidecar. It
             # also has the address for Envoy's health checks of upstream instances.
             "metadata": {
-                "lictor.definition": json.dumps(row, sort_keys=True),
-                **({"lictor.agent": host_port(_resolved(agent[0]), int(agent[1]))} if plain else {}),
+                "lictor.definition": json.dumps(registration, sort_keys=True),
+                **({"lictor.agent": host_port(_resolve_host(agent[0]), int(agent[1]))} if plaintext_tcp else {}),
             },
         },
         "admin": {"address": _address(admin.host, admin.port), **_admin_log(admin), **_admin_socket(admin)},
@@ -101,7 +101,7 @@ def bootstrap(
         "layered_runtime": {"layers": [{"name": "lictor", "static_layer": RUNTIME}]},
         "static_resources": {name: value for name, value in static.items() if value},
     }
-    return built | _statistics(config) | _tracing(config)
+    return result | _statistics(config) | _tracing(config)
 
 
 def _ads() -> dict[str, Any]:
@@ -122,7 +122,7 @@ def _ads() -> dict[str, Any]:
     }
 
 
-def _agent_cluster(agent: tuple[str, int] | str, token: str, authority: str) -> dict[str, Any]:
+def _agent_cluster(agent: tuple[str, int] | str, token: str, ca_pem: str) -> dict[str, Any]:
     keepalive = {"interval": "30s", "timeout": "10s"}
     options: dict[str, Any] = _typed(
         HTTP_OPTIONS, explicit_http_config={"http2_protocol_options": {"connection_keepalive": keepalive}}
@@ -133,13 +133,13 @@ def _agent_cluster(agent: tuple[str, int] | str, token: str, authority: str) -> 
         cluster = _single_endpoint_cluster(AGENT_CLUSTER, "STATIC", {"pipe": {"path": agent}})
     else:
         cluster = _static_cluster(AGENT_CLUSTER, *agent)
-    if authority:
+    if ca_pem:
         # As in Consul's bootstrap, the name is not verified: server certificates are for server.dc1.consul.
         context = _typed(
             "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
             common_tls_context={
                 "alpn_protocols": ["h2"],
-                "validation_context": {"trusted_ca": {"inline_string": authority}},
+                "validation_context": {"trusted_ca": {"inline_string": ca_pem}},
             },
         )
         cluster["transport_socket"] = {"name": "envoy.transport_sockets.tls", "typed_config": context}
@@ -204,7 +204,7 @@ def _admin_log(admin: Admin) -> dict[str, Any]:
 
 def _admin_socket(admin: Admin) -> dict[str, Any]:
     option = {"level": socket.SOL_SOCKET, "name": socket.SO_REUSEPORT, "int_value": 1, "state": "STATE_PREBIND"}
-    return {"socket_options": [option]} if admin.held else {}
+    return {"socket_options": [option]} if admin.reserved else {}
 
 
 # Statistics and tracing
@@ -248,7 +248,7 @@ def _sink_address(key: str, url: str) -> dict[str, Any]:
         host = port = None
     if parts.scheme != "udp" or not host or not port:
         raise CliError(f"{key}: {url!r} is neither udp://HOST:PORT nor unix:///PATH")
-    return {"socket_address": {"protocol": "UDP", "address": _resolved(host), "port_value": port}}
+    return {"socket_address": {"protocol": "UDP", "address": _resolve_host(host), "port_value": port}}
 
 
 def _tracing(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -262,14 +262,14 @@ def _metrics_listeners(config: Mapping[str, Any], metrics: MetricsEndpoint) -> l
         cluster = METRICS_CLUSTER if metrics.backend_port else ADMIN_CLUSTER
         path = metrics.path if metrics.backend_port else "/stats/prometheus"
         address = _bind_address("envoy_prometheus_bind_addr", str(bind))
-        found.append(_page_listener("prometheus", address, metrics.path, path, cluster, _server_tls(metrics)))
+        found.append(_single_path_listener("prometheus", address, metrics.path, path, cluster, _server_tls(metrics)))
     if bind := config.get("envoy_stats_bind_addr"):
         address = _bind_address("envoy_stats_bind_addr", str(bind))
-        found.append(_page_listener("stats", address, "/stats", "/stats", ADMIN_CLUSTER, {}))
+        found.append(_single_path_listener("stats", address, "/stats", "/stats", ADMIN_CLUSTER, {}))
     return found
 
 
-def _page_listener(
+def _single_path_listener(
     name: str, address: dict[str, Any], path: str, target: str, cluster: str, tls: dict[str, Any]
 ) -> dict[str, Any]:
     """Return a listener that exposes a single path of a cluster."""
@@ -337,14 +337,14 @@ def _json_object(config: Mapping[str, Any], key: str) -> dict[str, Any]:
 
 
 def _bind_address(key: str, text: str) -> dict[str, Any]:
-    host, _, number = text.rpartition(":")
+    host, _, port = text.rpartition(":")
     host = host.strip("[]")
-    if not is_ip(host) or not number.isdigit() or not 0 < int(number) < 65536:
+    if not is_ip(host) or not port.isdigit() or not 0 < int(port) < 65536:
         raise CliError(f"{key}: {text!r} is not IP:PORT")
-    return _address(host, int(number))
+    return _address(host, int(port))
 
 
-def _resolved(host: str) -> str:
+def _resolve_host(host: str) -> str:
     """Return a host's IP address. Raises CliError."""
     try:
         return str(ipaddress.ip_address(host))
@@ -360,5 +360,5 @@ def _typed(name: str, **fields: Any) -> dict[str, Any]:
     return {"@type": f"type.googleapis.com/{name}", **fields}
 
 
-def _address(host: str, number: int) -> dict[str, Any]:
-    return {"socket_address": {"address": host, "port_value": number}}
+def _address(host: str, port: int) -> dict[str, Any]:
+    return {"socket_address": {"address": host, "port_value": port}}

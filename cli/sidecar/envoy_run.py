@@ -33,7 +33,7 @@ LISTENER_DRAIN_S = 1
 """Envoy's drain time: how long the connections of a replaced listener stay open, and so how long a revocation takes.
 """
 ADMIN_TIMEOUT_S = 2.0
-POLL_S = 0.05
+POLL_INTERVAL_S = 0.05
 PR_SET_PDEATHSIG = 1
 
 
@@ -42,7 +42,7 @@ class EnvoyPlan:
     """How to run an Envoy."""
 
     binary: str
-    row: dict[str, Any]
+    registration: dict[str, Any]
     """The sidecar's registration."""
     mesh_address: str
     """The address of the mTLS listener."""
@@ -64,7 +64,7 @@ def _bootstrap_file(config: dict[str, Any]) -> Iterator[tuple[str, int]]:
         yield f"/dev/fd/{file.fileno()}", file.fileno()
 
 
-def _end_with_parent() -> None:
+def _exit_with_parent() -> None:
     """In the child (Linux): request SIGTERM if the parent is killed, since nothing would deregister the sidecar."""
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
@@ -84,7 +84,7 @@ class EnvoyRun:
     def __init__(self, plan: EnvoyPlan, api: Api) -> None:
         self.plan, self.api = plan, api
         self._stopping = asyncio.Event()
-        self._signals = 0
+        self._signal_count = 0
         self._ready = False
         self._in_maintenance = False
         """Whether this run put the sidecar into maintenance."""
@@ -106,7 +106,7 @@ class EnvoyRun:
             try:
                 # Use a separate session, so that Ctrl-C in a terminal does not stop Envoy before it has drained.
                 process = await asyncio.create_subprocess_exec(
-                    *command, pass_fds=(descriptor,), start_new_session=True, preexec_fn=_end_with_parent,
+                    *command, pass_fds=(descriptor,), start_new_session=True, preexec_fn=_exit_with_parent,
                     stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE,
                 )  # fmt: skip
             except OSError as error:
@@ -114,21 +114,21 @@ class EnvoyRun:
             output = asyncio.gather(
                 _relay_output(process.stdout, sys.stdout), _relay_output(process.stderr, sys.stderr)
             )
-            ended = asyncio.ensure_future(process.wait())
+            exited = asyncio.ensure_future(process.wait())
             stopped = asyncio.ensure_future(self._stopping.wait())
             try:
                 async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=ADMIN_TIMEOUT_S)) as admin:
                     ready = asyncio.ensure_future(self._print_ready(admin))
-                    await asyncio.wait({ended, stopped}, return_when=asyncio.FIRST_COMPLETED)
+                    await asyncio.wait({exited, stopped}, return_when=asyncio.FIRST_COMPLETED)
                     ready.cancel()
-                    if not ended.done():
-                        await self._drain(admin, ended)
+                    if not exited.done():
+                        await self._drain(admin, exited)
             finally:
                 stopped.cancel()
-                if not ended.done():
+                if not exited.done():
                     with suppress(ProcessLookupError):
                         process.terminate()
-                code = await ended
+                code = await exited
                 await output
                 await asyncio.to_thread(self._end_maintenance if self.plan.stays_registered else self._deregister)
         if self._stopping.is_set():
@@ -138,27 +138,27 @@ class EnvoyRun:
         return code if code > 0 else 128 - code
 
     def _on_signal(self) -> None:
-        self._signals += 1
+        self._signal_count += 1
         self._stopping.set()
 
     async def _print_ready(self, admin: aiohttp.ClientSession) -> None:
         """Wait until Envoy is ready, and print its ports."""
         while not await self._mesh_listener_is_up(admin):  # noqa: ASYNC110 - another process' state
-            await asyncio.sleep(POLL_S)
+            await asyncio.sleep(POLL_INTERVAL_S)
         self._ready = True
-        row = self.plan.row
-        proxy = row["Proxy"]
+        registration = self.plan.registration
+        proxy = registration["Proxy"]
         service, instance = proxy["DestinationServiceName"], proxy["DestinationServiceID"]
         say(f"Envoy of {service} ({instance}) {READY}, pid {os.getpid()}")
-        say(f"  public    {host_port(self.plan.mesh_address, row['Port'])}")
+        say(f"  public    {host_port(self.plan.mesh_address, registration['Port'])}")
         for upstream in proxy["Upstreams"] or ():
             name = upstream.get("UpstreamName") or upstream["DestinationName"]
             host = upstream.get("LocalBindAddress") or LOOPBACK
             address = host_port("localhost" if host == LOOPBACK else host, upstream["LocalBindPort"])
             say(f"  upstream  {name} -> {address}")
         say(f"  admin     http://{self._admin_address()}/")
-        if remark := unsupported_envoy(await self._version(admin)):
-            say(f"Warning: {remark}: {envoy_install_command()}")
+        if warning := unsupported_envoy(await self._version(admin)):
+            say(f"Warning: {warning}: {envoy_install_command()}")
 
     async def _version(self, admin: aiohttp.ClientSession) -> tuple[int, ...]:
         """Return Envoy's version; empty if it does not report one."""
@@ -184,15 +184,15 @@ class EnvoyRun:
         except (aiohttp.ClientError, TimeoutError, OSError):
             return ""
 
-    async def _drain(self, admin: aiohttp.ClientSession, ended: asyncio.Future[int]) -> None:
+    async def _drain(self, admin: aiohttp.ClientSession, exited: asyncio.Future[int]) -> None:
         """Report that the sidecar is draining, and wait for the calls in flight to finish."""
         with suppress(CliError):
             await asyncio.to_thread(self._begin_maintenance)
         await self._admin_request(admin, "post", "drain_listeners?graceful&skip_exit")
         with suppress(TimeoutError):
             async with asyncio.timeout(self.plan.drain_s):
-                while not ended.done() and self._signals < 2 and await self._active_connections(admin):  # noqa: ASYNC110
-                    await asyncio.sleep(POLL_S)
+                while not exited.done() and self._signal_count < 2 and await self._active_connections(admin):  # noqa: ASYNC110
+                    await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _active_connections(self, admin: aiohttp.ClientSession) -> int:
         # listener.<address>.downstream_cx_active; not the admin listener's own.
@@ -200,13 +200,13 @@ class EnvoyRun:
         rows = [line.rpartition(": ") for line in text.splitlines()]
         return sum(int(count) for name, _, count in rows if "admin" not in name and count.isdigit())
 
-    def _short_api(self) -> Api:
+    def _api_with_short_timeout(self) -> Api:
         return replace(self.api, wait_s=DEREGISTER_WAIT_S)
 
     def _begin_maintenance(self) -> None:
         """Enable maintenance mode to stop new calls, unless an operator already has."""
-        checks = self._short_api().get("/v1/agent/checks").json()
-        if f"_service_maintenance:{self.plan.row['ID']}" not in checks:
+        checks = self._api_with_short_timeout().get("/v1/agent/checks").json()
+        if f"_service_maintenance:{self.plan.registration['ID']}" not in checks:
             self._put_maintenance({"enable": "true", "reason": ENVOY_DRAIN_REASON})
             self._in_maintenance = True
 
@@ -216,12 +216,14 @@ class EnvoyRun:
                 self._put_maintenance({"enable": "false"})
 
     def _put_maintenance(self, query: dict[str, str]) -> None:
-        self._short_api().put(f"/v1/agent/service/maintenance/{quote(self.plan.row['ID'])}", None, query)
+        self._api_with_short_timeout().put(
+            f"/v1/agent/service/maintenance/{quote(self.plan.registration['ID'])}", None, query
+        )
 
     def _deregister(self) -> None:
-        sidecar_id = self.plan.row["ID"]
+        sidecar_id = self.plan.registration["ID"]
         try:
-            self._short_api().put(f"/v1/agent/service/deregister/{quote(sidecar_id)}")
+            self._api_with_short_timeout().put(f"/v1/agent/service/deregister/{quote(sidecar_id)}")
         except CliError as error:
             if not (isinstance(error, Rejected) and error.status == 404):
                 say(f"cannot deregister the sidecar {sidecar_id}, which stays registered as critical: {error}")

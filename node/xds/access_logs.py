@@ -11,7 +11,7 @@ from raftstate.model.sidecar import SidecarSelf
 
 SETTING = "access_logs"
 """The entry's field in a sidecar's configuration."""
-_FIELDS = {
+_DEFAULT_FORMAT = {
     "start_time": "%START_TIME%",
     "route_name": "%ROUTE_NAME%",
     "method": "%REQ(:METHOD)%",
@@ -36,46 +36,46 @@ _FIELDS = {
     "upstream_transport_failure_reason": "%UPSTREAM_TRANSPORT_FAILURE_REASON%",
 }
 """Consul's default format. The query string is omitted from the path, because it may contain secrets."""
-_KINDS = {
+_LOGGER_TYPES = {
     "file": "envoy.extensions.access_loggers.file.v3.FileAccessLog",
     "stderr": "envoy.extensions.access_loggers.stream.v3.StderrAccessLog",
 }
 _STDOUT = "envoy.extensions.access_loggers.stream.v3.StdoutAccessLog"
 
 
-def requests_log(me: SidecarSelf) -> list[Rule]:
+def http_access_log(sidecar: SidecarSelf) -> list[Rule]:
     """Return the access log of an HTTP connection manager: one line per request."""
-    return _log(me, {})
+    return _access_log(sidecar, {})
 
 
-def connections_log(me: SidecarSelf) -> list[Rule]:
+def tcp_access_log(sidecar: SidecarSelf) -> list[Rule]:
     """Return the access log of a TCP proxy: one line per closed connection."""
-    return _log(me, {"filter": {"log_type_filter": {"types": ["TcpConnectionEnd"]}}})
+    return _access_log(sidecar, {"filter": {"log_type_filter": {"types": ["TcpConnectionEnd"]}}})
 
 
-def listener_log(me: SidecarSelf) -> list[Rule]:
+def listener_access_log(sidecar: SidecarSelf) -> list[Rule]:
     """Return the access log of a listener: one line per connection that matches no filter chain."""
-    if _settings(me).get("DisableListenerLogs"):
+    if _settings(sidecar).get("DisableListenerLogs"):
         return []
-    return _log(me, {"filter": {"response_flag_filter": {"flags": ["NR"]}}})
+    return _access_log(sidecar, {"filter": {"response_flag_filter": {"flags": ["NR"]}}})
 
 
-def _settings(me: SidecarSelf) -> Mapping[str, Any]:
-    settings = me.config.get(SETTING)
+def _settings(sidecar: SidecarSelf) -> Mapping[str, Any]:
+    settings = sidecar.config.get(SETTING)
     return settings if isinstance(settings, Mapping) and settings.get("Enabled") else {}
 
 
-def _log(me: SidecarSelf, more: Rule) -> list[Rule]:
-    settings = _settings(me)
+def _access_log(sidecar: SidecarSelf, extra: Rule) -> list[Rule]:
+    settings = _settings(sidecar)
     if not settings:
         return []
     kind = str(settings.get("Type") or "")
     if text := settings.get("TextFormat"):
-        form: Rule = {"text_format_source": {"inline_string": f"{text}".rstrip("\n") + "\n"}}
+        log_format: Rule = {"text_format_source": {"inline_string": f"{text}".rstrip("\n") + "\n"}}
     else:
         provided = settings.get("JSONFormat")
-        form = {"json_format": json.loads(provided) if provided else _FIELDS}
-    config = typed(_KINDS.get(kind, _STDOUT), log_format=form)
+        log_format = {"json_format": json.loads(provided) if provided else _DEFAULT_FORMAT}
+    config = typed(_LOGGER_TYPES.get(kind, _STDOUT), log_format=log_format)
     if kind == "file":
         config["path"] = str(settings.get("Path") or "")
-    return [{"name": "access", "typed_config": config, **more}]
+    return [{"name": "access", "typed_config": config, **extra}]

@@ -24,11 +24,11 @@ from raftstate.model.intention import WILDCARD
 
 CHAINS_MAX = 256
 """Maximum number of callers with their own chain. Others share their service's chain, or the common one."""
-GONE_MAX = 64
+DEREGISTERED_CHAINS_MAX = 64
 """How many of those may be instances that no longer exist."""
 STATE_BYTES_MAX = 1 << 20
 """Maximum uncompressed size of the state that an Envoy may send from an earlier stream."""
-_EVERYTHING = frozenset({'{"any": true}'})
+_ALLOW_ALL = frozenset({'{"any": true}'})
 
 
 class Caller(NamedTuple):
@@ -40,10 +40,10 @@ class Caller(NamedTuple):
     """Empty for all instances of the service without a chain of their own."""
 
 
-EVERYONE_ELSE = Caller("", "")
+DEFAULT_CALLER = Caller("", "")
 
 
-class Chain(NamedTuple):
+class CallerChain(NamedTuple):
     """One filter chain of the mesh listener."""
 
     caller: Caller
@@ -56,47 +56,47 @@ class CallerAccess:
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._rules: dict[rbac.Source, tuple[int, frozenset[str]]] = {}
-        self._named: dict[str, set[str]] = {}
+        self._named_instances: dict[str, set[str]] = {}
         """Instances named by intentions or revocations, by service."""
         for rank, decision in enumerate(rbac.decisions(snapshot)):
             self._rules[decision.source] = (
                 rank,
                 frozenset(json.dumps(rule, sort_keys=True) for rule in decision.allowed),
             )
-            self._named.setdefault(decision.source[0], set()).add(decision.source[1])
+            self._named_instances.setdefault(decision.source[0], set()).add(decision.source[1])
         self._revoked = {(row.service, row.value) for row in snapshot.revocations if row.kind == "instance"}
         for service, instance in self._revoked:
-            self._named.setdefault(service, set()).add(instance)
+            self._named_instances.setdefault(service, set()).add(instance)
         self._revoked |= {(row.value, "") for row in snapshot.revocations if row.kind == "service"}
         self.serials = frozenset(row.value for row in snapshot.revocations if row.kind == "serial")
         self.roots = frozenset(snapshot.roots)
-        self._common = json.dumps([sorted(self.serials), sorted(self.roots)])
+        self._trust_state = json.dumps([sorted(self.serials), sorted(self.roots)])
 
-    def may(self, service: str, instance: str) -> frozenset[str]:
+    def permissions(self, service: str, instance: str) -> frozenset[str]:
         """Return what an identity may do; ``*`` stands for services that no intention names."""
         if self._revoked and not self._revoked.isdisjoint(((service, ""), (service, instance), ("", instance))):
             return frozenset()
         sources = ((service, instance), (service, ""), rbac.ANY_CALLER)
         return min((self._rules[source] for source in sources if source in self._rules), default=(0, frozenset()))[1]
 
-    def within(self, caller: Caller, before: CallerAccess | None = None) -> Iterable[rbac.Source]:
+    def identities(self, caller: Caller, before: CallerAccess | None = None) -> Iterable[rbac.Source]:
         """Return a caller's identities that intentions or revocations may treat differently, now or in ``before``.
 
         An instance ID without a service applies to every service, so the names in both snapshots are combined.
         """
         if caller.instance:
             return [(caller.service, caller.instance)]
-        both = [self] if before is None else [self, before]
+        versions = [self] if before is None else [self, before]
 
         def named(service: str) -> set[str]:
-            return {""}.union(*(item._named.get(service, ()) for item in both))
+            return {""}.union(*(item._named_instances.get(service, ()) for item in versions))
 
-        anywhere = named("")
+        unscoped = named("")
         if caller.service:
-            return [(caller.service, item) for item in anywhere | named(caller.service)]
-        services = {WILDCARD}.union(*(item._named for item in both))
-        services.update(service for item in both for service, _ in item._revoked)
-        return [(name, item) for name in services - {""} for item in anywhere | named(name)]
+            return [(caller.service, item) for item in unscoped | named(caller.service)]
+        services = {WILDCARD}.union(*(item._named_instances for item in versions))
+        services.update(service for item in versions for service, _ in item._revoked)
+        return [(name, item) for name in services - {""} for item in unscoped | named(name)]
 
     def services(self) -> list[str]:
         """Return the services that an intention allows by name, in full or for some instances."""
@@ -104,31 +104,34 @@ class CallerAccess:
         return sorted(item for item in named - {WILDCARD} if self.admits(item))
 
     @property
-    def anyone(self) -> bool:
+    def allows_unnamed(self) -> bool:
         """Whether services that no intention names are allowed."""
-        return bool(self.may(WILDCARD, ""))
+        return bool(self.permissions(WILDCARD, ""))
 
     def admits(self, service: str) -> bool:
         """Whether some instance of a service is allowed."""
-        return any(self.may(*item) for item in self.within(Caller(service, "")))
+        return any(self.permissions(*item) for item in self.identities(Caller(service, "")))
 
     def revokes_from(self, before: CallerAccess, caller: Caller) -> bool:
         """Whether the caller has lost any access since ``before``. If in doubt, return True."""
         if not self.serials <= before.serials or not before.roots <= self.roots:
             return True  # a serial number cannot be mapped to a caller here
-        return any(_is_less(self.may(*item), before.may(*item)) for item in self.within(caller, before))
+        return any(
+            _is_reduced(self.permissions(*item), before.permissions(*item))
+            for item in self.identities(caller, before)
+        )
 
     def digest(self, caller: Caller) -> str:
         """Return a short hash of the caller's permissions."""
-        allowed = [[*item, *sorted(self.may(*item))] for item in sorted(self.within(caller))]
-        return hashlib.sha256((json.dumps(allowed) + self._common).encode()).hexdigest()[:12]
+        allowed = [[*item, *sorted(self.permissions(*item))] for item in sorted(self.identities(caller))]
+        return hashlib.sha256((json.dumps(allowed) + self._trust_state).encode()).hexdigest()[:12]
 
 
-def _is_less(now: frozenset[str], before: frozenset[str]) -> bool:
-    return now != _EVERYTHING and not before <= now
+def _is_reduced(now: frozenset[str], before: frozenset[str]) -> bool:
+    return now != _ALLOW_ALL and not before <= now
 
 
-class Chains:
+class FilterChains:
     """Tracks the mesh listener's filter chains across configuration changes."""
 
     def __init__(self) -> None:
@@ -140,12 +143,14 @@ class Chains:
         self.access_unchanged = False
         """Whether no caller has lost access since that stream."""
 
-    def all(self) -> list[Chain]:
+    def all(self) -> list[CallerChain]:
         """Return all chains, the common one last."""
-        named = [Chain(caller, generation) for caller, generation in sorted(self._chains.items()) if caller.service]
-        return [*named, Chain(EVERYONE_ELSE, self._chains.get(EVERYONE_ELSE, self._counter))]
+        named = [
+            CallerChain(caller, generation) for caller, generation in sorted(self._chains.items()) if caller.service
+        ]
+        return [*named, CallerChain(DEFAULT_CALLER, self._chains.get(DEFAULT_CALLER, self._counter))]
 
-    def follow(
+    def update(
         self, access: CallerAccess, instances: Mapping[str, Sequence[str]], services: Iterable[str] = ()
     ) -> None:
         """Update the chains from the callers' current permissions.
@@ -155,10 +160,10 @@ class Chains:
         before, self._access = self._access, access
         if before is not None:
             self._drain(chain for chain in self._chains if access.revokes_from(before, chain))
-        self._compare()
+        self._drain_changed_since_resume()
         wanted = self._callers_with_chains(access, instances, services)
-        if gone := self._chains.keys() - wanted:
-            for item in gone:
+        if removed := self._chains.keys() - wanted:
+            for item in removed:
                 del self._chains[item]
             self._counter += 1  # a caller that comes back must not reuse the chain that is draining
         for item in wanted:
@@ -172,17 +177,19 @@ class Chains:
         An existing chain stays while any instance of its service is allowed. That includes instances that are no
         longer known: their agent may be down while their calls continue.
         """
-        everyone = sorted(services) if access.anyone else ()
-        admitted = dict.fromkeys([*access.services(), *(item for item in everyone if access.admits(item))])
-        here = dict.fromkeys(Caller(item, "") for item in admitted)
-        here |= dict.fromkeys(Caller(item, name) for item in admitted for name in sorted(instances.get(item, ())))
-        kept, gone = [], []
+        wildcard_services = sorted(services) if access.allows_unnamed else ()
+        admitted = dict.fromkeys([*access.services(), *(item for item in wildcard_services if access.admits(item))])
+        current = dict.fromkeys(Caller(item, "") for item in admitted)
+        current |= dict.fromkeys(Caller(item, name) for item in admitted for name in sorted(instances.get(item, ())))
+        retained, removed = [], []
         for chain in self._chains:
-            if chain in here or (chain.service and chain.service not in instances and access.admits(chain.service)):
-                kept.append(chain)
+            if chain in current or (
+                chain.service and chain.service not in instances and access.admits(chain.service)
+            ):
+                retained.append(chain)
             elif chain.service and access.admits(chain.service):
-                gone.append(chain)
-        found = dict.fromkeys([EVERYONE_ELSE, *kept, *here, *gone[-GONE_MAX:]])
+                removed.append(chain)
+        found = dict.fromkeys([DEFAULT_CALLER, *retained, *current, *removed[-DEREGISTERED_CHAINS_MAX:]])
         return dict.fromkeys(list(found)[:CHAINS_MAX])
 
     def _drain(self, callers: Iterable[Caller]) -> None:
@@ -209,16 +216,16 @@ class Chains:
         if found is None:
             return False
         counter, rows = found
-        mine = self._chains
+        existing = self._chains
         self._counter = max(counter, self._counter)
         self._chains = {Caller(service, instance): generation for service, instance, generation, _ in rows}
         self._digests = {Caller(service, instance): digest for service, instance, _, digest in rows}
-        for item in mine:
+        for item in existing:
             self._chains.setdefault(item, self._counter)
-        self._compare()
+        self._drain_changed_since_resume()
         return True
 
-    def _compare(self) -> None:
+    def _drain_changed_since_resume(self) -> None:
         access = self._access
         if access is None or not self._digests:
             return

@@ -69,15 +69,15 @@ def edits_after_verification(snapshot: Snapshot) -> bool:
 
 
 def filters(snapshot: Snapshot) -> dict[str, Rule]:
-    """Return the configurations of the filters that are needed, by name."""
-    found: dict[str, Rule] = {}
+    """Return the configurations of the Lua filters that are needed, by name."""
+    configs: dict[str, Rule] = {}
     if removes_headers(snapshot):
         names, matched = protected(snapshot), rbac.matched_headers(snapshot)
         gateways = snapshot.trust.gateways if snapshot.trust is not None else ()
         allowed = [
-            (gateway.name.lower(), lua.set_of(own))
+            (gateway.name.lower(), lua.set_of(trusted))
             for gateway in gateways
-            if (own := names & set(gateway.claim_headers))
+            if (trusted := names & set(gateway.claim_headers))
         ]
         tables = (
             lua.set_of(names),
@@ -85,7 +85,7 @@ def filters(snapshot: Snapshot) -> dict[str, Rule]:
             lua.set_of(matched),
             lua.set_of(set(map(folded_name, matched))),
         )
-        found[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % tables)
+        configs[types.REMOVE_CLAIMS] = lua.filter_config(_REMOVE % tables)
     if edits_after_verification(snapshot):
-        found[types.RESTORE_CLAIMS] = lua.filter_config(jwt_forwarding.code(snapshot.jwt_providers) + _RESTORE)
-    return found
+        configs[types.RESTORE_CLAIMS] = lua.filter_config(jwt_forwarding.code(snapshot.jwt_providers) + _RESTORE)
+    return configs

@@ -7,10 +7,17 @@ from typing import Any
 from urllib.parse import quote
 
 from node.xds import http1, plan, rbac, types, withdrawn_endpoints
-from node.xds.settings import ClusterSettings, bounds, own_bounds, own_json, own_timeout, seconds
+from node.xds.settings import (
+    ClusterSettings,
+    circuit_breakers,
+    configured_timeout,
+    custom_message,
+    local_app_circuit_breakers,
+    seconds,
+)
 from node.xds.snapshot import Snapshot
 from node.xds.types import Rule, address, extension, is_http, typed
-from node.xds.withdrawn_endpoints import Checked, Gone, cluster_name
+from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoint, cluster_name
 from raftstate.model.caller_name import caller_name
 from raftstate.model.expose import ExposedPath
 from raftstate.model.plan import CONNECT_TIMEOUT_S
@@ -20,60 +27,62 @@ UNMATCHABLE_SERVICE = ""
 """A placeholder service that no certificate matches."""
 WEIGHT_MAX = 1_000_000
 """Maximum endpoint weight. Envoy rejects endpoints whose total weight exceeds 32 bits."""
-EJECTED_AFTER = 3
+EJECTION_FAILURES_MIN = 3
 """Consecutive connection failures before ejection, in clusters where ejection closes an instance's connections."""
-CHECK_PAUSE_S = 0.5
+CHECK_INTERVAL_S = 0.5
 """Delay between a health check response and the next request, which the agent holds open."""
 
 
 def local_app(snapshot: Snapshot) -> Rule:
     """Return the local app's cluster. It has no endpoints if the app has no port."""
-    own = snapshot.self
-    timeout = {"connect_timeout": own_timeout(own, "local_connect_timeout_ms", CONNECT_TIMEOUT_S)}
-    if (provided := own_json(own, "envoy_local_cluster_json")) is not None:
+    sidecar = snapshot.self
+    timeout = {"connect_timeout": configured_timeout(sidecar, "local_connect_timeout_ms", CONNECT_TIMEOUT_S)}
+    if (provided := custom_message(sidecar, "envoy_local_cluster_json")) is not None:
         return {**timeout, **provided, "name": types.LOCAL_APP}
-    cluster = _static(types.LOCAL_APP, own.local_address, own.local_port, http=True)
-    return {**cluster, **timeout, "circuit_breakers": own_bounds(own)}
+    cluster = _static_cluster(types.LOCAL_APP, sidecar.local_address, sidecar.local_port, http=True)
+    return {**cluster, **timeout, "circuit_breakers": local_app_circuit_breakers(sidecar)}
 
 
-def exposed_cluster(own: SidecarSelf, path: ExposedPath) -> str:
+def exposed_cluster(sidecar: SidecarSelf, path: ExposedPath) -> str:
     """Return the name of the cluster that an exposed path routes to."""
-    return types.LOCAL_APP if path.local_path_port == own.local_port else f"{types.EXPOSED}{path.local_path_port}"
+    return types.LOCAL_APP if path.local_path_port == sidecar.local_port else f"{types.EXPOSED}{path.local_path_port}"
 
 
 def exposed_clusters(snapshot: Snapshot) -> dict[str, Rule]:
     """Return the clusters for exposed paths on ports other than the app's service port."""
-    own = snapshot.self
-    ports = {exposed_cluster(own, item): item.local_path_port for item in own.exposed}
+    sidecar = snapshot.self
+    ports = {exposed_cluster(sidecar, item): item.local_path_port for item in sidecar.exposed}
     return {
-        name: _static(name, own.local_address, port, http=True)
+        name: _static_cluster(name, sidecar.local_address, port, http=True)
         for name, port in ports.items()
         if name != types.LOCAL_APP
     }
 
 
 def upstream_clusters(
-    upstream: SidecarUpstream, snapshot: Snapshot, checked: Checked | None = None
+    upstream: SidecarUpstream, snapshot: Snapshot, check_address: HealthCheckAddress | None = None
 ) -> dict[str, Rule]:
     """Return an upstream's clusters: one, or one per resolver if it has a plan.
 
-    ``checked`` is where Envoy sends health checks, or None for no checks (see :mod:`node.xds.withdrawn_endpoints`).
+    ``check_address`` is where Envoy sends health checks, if any (see :mod:`node.xds.withdrawn_endpoints`).
     """
     name = cluster_name(upstream)
     if upstream.loopback_port:
         http = is_http(upstream.protocol)
-        return {name: _static(name, snapshot.self.local_address, upstream.loopback_port, http=http)}
+        return {name: _static_cluster(name, snapshot.self.local_address, upstream.loopback_port, http=http)}
     if upstream.plan is None:
         settings = ClusterSettings(upstream, snapshot.self)
         return {
-            name: _cluster(name, [upstream.service or UNMATCHABLE_SERVICE], upstream, snapshot, settings, checked)
+            name: _cluster(
+                name, [upstream.service or UNMATCHABLE_SERVICE], upstream, snapshot, settings, check_address
+            )
         }
     found = {}
     for node_name, node in plan.resolvers(upstream.plan).items():
         item = plan.node_cluster(name, node_name)
         services = plan.services(upstream.plan, node) or [UNMATCHABLE_SERVICE]
         settings = ClusterSettings(upstream, snapshot.self, node)
-        found[item] = _cluster(item, services, upstream, snapshot, settings, checked)
+        found[item] = _cluster(item, services, upstream, snapshot, settings, check_address)
     return found
 
 
@@ -83,7 +92,7 @@ def _cluster(
     upstream: SidecarUpstream,
     snapshot: Snapshot,
     settings: ClusterSettings,
-    checked: Checked | None,
+    check_address: HealthCheckAddress | None,
 ) -> Rule:
     """Return a cluster. Each endpoint must present a certificate for its own service."""
     cluster: Rule = {
@@ -91,107 +100,110 @@ def _cluster(
         "type": "EDS",
         "eds_cluster_config": {"eds_config": types.ADS},
         **settings.cluster(),
-        "transport_socket": _tls_to(services[0], snapshot),
+        "transport_socket": _upstream_tls(services[0], snapshot),
     }
     matches: list[Rule] = []
     if len(services) > 1:
         matches = [
-            {"name": service, "match": {"service": service}, "transport_socket": _tls_to(service, snapshot)}
+            {"name": service, "match": {"service": service}, "transport_socket": _upstream_tls(service, snapshot)}
             for service in services
         ]
-    if checked is not None:
-        cluster |= _checks(checked, cluster["outlier_detection"])
+    if check_address is not None:
+        cluster |= _health_check_fields(check_address, cluster["outlier_detection"])
         matches = [
-            {"name": "check", "match": {"check": True}, "transport_socket": _PLAIN},
+            {"name": "check", "match": {"check": True}, "transport_socket": _PLAINTEXT},
             {
                 "name": "withdrawn",
                 "match": {"withdrawn": True},
-                "transport_socket": _tls_to(UNMATCHABLE_SERVICE, snapshot),
+                "transport_socket": _upstream_tls(UNMATCHABLE_SERVICE, snapshot),
             },
             *matches,
         ]
     if matches:
         cluster["transport_socket_matches"] = matches
     if is_http(upstream.protocol):
-        cluster["typed_extension_protocol_options"] = _protocols()
+        cluster["typed_extension_protocol_options"] = _protocol_options()
     return cluster
 
 
-def _checks(checked: Checked, ejection: Rule) -> Rule:
+def _health_check_fields(check_address: HealthCheckAddress, outlier_detection: Rule) -> Rule:
     """Return the cluster fields that close an endpoint's connections only when its health check fails."""
     failures = "consecutive_local_origin_failure"
     check = {
         "timeout": "86400s",  # the agent responds sooner
-        "interval": seconds(CHECK_PAUSE_S),
-        "no_traffic_interval": seconds(CHECK_PAUSE_S),
+        "interval": seconds(CHECK_INTERVAL_S),
+        "no_traffic_interval": seconds(CHECK_INTERVAL_S),
         "unhealthy_interval": "0.05s",
         # A missing response is not a failure, because the agent may be down. Any status but 200 fails immediately.
         "unhealthy_threshold": 2**32 - 1,
         "healthy_threshold": 1,
-        "http_health_check": {"path": f"/{quote(checked.envoy, safe='')}"},
+        "http_health_check": {"path": f"/{quote(check_address.envoy, safe='')}"},
         "transport_socket_match_criteria": {"check": True},
     }
     return {
         "health_checks": [check],
         "close_connections_on_host_health_failure": True,
         # Ejection also closes an instance's connections, so it requires more than one or two failures. A call has
-        # enough attempts to get past an instance that is being ejected (listeners.ATTEMPTS).
-        "outlier_detection": ejection | {failures: max(ejection[failures], EJECTED_AFTER)},
+        # enough attempts to get past an instance that is being ejected (listeners.CONNECT_ATTEMPTS_MAX).
+        "outlier_detection": outlier_detection | {failures: max(outlier_detection[failures], EJECTION_FAILURES_MIN)},
     }
 
 
 def upstream_endpoints(
     upstream: SidecarUpstream,
     snapshot: Snapshot,
-    checked: Checked | None = None,
-    gone: Mapping[str, Mapping[Key, Gone]] = {},
+    check_address: HealthCheckAddress | None = None,
+    withdrawn_by_key: Mapping[str, Mapping[Key, WithdrawnEndpoint]] = {},
 ) -> dict[str, Rule]:
     """Return the endpoints of each of an upstream's clusters.
 
-    ``gone`` holds, by cluster, removed instances that are still listed but receive no calls.
+    ``withdrawn_by_key`` holds, by cluster, removed instances that are still listed but receive no calls.
     """
     if upstream.loopback_port:
         return {}
     nodes = {} if upstream.plan is None else plan.resolvers(upstream.plan)
     by_cluster = {plan.node_cluster(cluster_name(upstream), item): node for item, node in nodes.items()}
     return {
-        name: _assignment(
+        name: _load_assignment(
             name,
             rows,
             snapshot,
             ClusterSettings(upstream, snapshot.self, by_cluster.get(name)),
-            checked,
-            gone.get(name, {}),
+            check_address,
+            withdrawn_by_key.get(name, {}),
         )
         for name, rows in withdrawn_endpoints.groups(upstream).items()
     }
 
 
-def _assignment(
+def _load_assignment(
     name: str,
     groups: Sequence[Sequence[Endpoint]],
     snapshot: Snapshot,
     settings: ClusterSettings,
-    checked: Checked | None,
-    gone: Mapping[Key, Gone],
+    check_address: HealthCheckAddress | None,
+    withdrawn_by_key: Mapping[Key, WithdrawnEndpoint],
 ) -> Rule:
     """Return a cluster's endpoints in descending priority, without revoked instances."""
     found: Rule = {"cluster_name": name}
     rows: list[Rule] = []
-    kept = [
+    usable = [
         [
             item
             for item in group
-            if key_of(item) not in gone and not rbac.is_revoked(item.service, item.service_id, snapshot.revocations)
+            if key_of(item) not in withdrawn_by_key
+            and not rbac.is_revoked(item.service, item.service_id, snapshot.revocations)
         ]
         for group in groups
     ]
-    for item in gone.values():
-        kept[min(item.group, len(kept) - 1)].append(item.endpoint)
-    parts, factor = settings.nearest_first(kept)
-    for part in parts:
+    for item in withdrawn_by_key.values():
+        usable[min(item.group, len(usable) - 1)].append(item.endpoint)
+    priorities, factor = settings.priorities(usable)
+    for part in priorities:
         if part:  # Envoy requires consecutive priorities
-            endpoints = [_endpoint(item, name, checked, withdrawn=key_of(item) in gone) for item in part]
+            endpoints = [
+                _endpoint(item, name, check_address, withdrawn=key_of(item) in withdrawn_by_key) for item in part
+            ]
             rows.append({"priority": len(rows), "lb_endpoints": endpoints})
     if rows:
         found["endpoints"] = rows
@@ -200,19 +212,19 @@ def _assignment(
     return found
 
 
-def _endpoint(one: Endpoint, cluster: str, checked: Checked | None, *, withdrawn: bool) -> Rule:
-    identity = {"instance": one.service_id, "node": one.node}
-    endpoint: Rule = {"address": address(one.address, one.port)}
-    if checked is not None:
+def _endpoint(instance: Endpoint, cluster: str, check_address: HealthCheckAddress | None, *, withdrawn: bool) -> Rule:
+    identity = {"instance": instance.service_id, "node": instance.node}
+    endpoint: Rule = {"address": address(instance.address, instance.port)}
+    if check_address is not None:
         endpoint["health_check_config"] = {
-            "address": address(checked.address, checked.port),
-            "hostname": withdrawn_endpoints.label(cluster, key_of(one)),
+            "address": address(check_address.address, check_address.port),
+            "hostname": withdrawn_endpoints.label(cluster, key_of(instance)),
         }
-    matched: Rule = {"withdrawn": True} if withdrawn else {"service": one.service}
+    matched: Rule = {"withdrawn": True} if withdrawn else {"service": instance.service}
     return {
         "endpoint": endpoint,
-        "health_status": "HEALTHY" if one.healthy and not withdrawn else "UNHEALTHY",
-        "load_balancing_weight": min(max(one.weight, 1), WEIGHT_MAX),
+        "health_status": "HEALTHY" if instance.healthy and not withdrawn else "UNHEALTHY",
+        "load_balancing_weight": min(max(instance.weight, 1), WEIGHT_MAX),
         "metadata": {"filter_metadata": {"lictor": identity, "envoy.transport_socket_match": matched}},
     }
 
@@ -223,9 +235,9 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
     TCP callers without an intention are rejected during the handshake. Envoy evaluates RBAC only on the caller's
     first byte, and with a server-first protocol the app would already have sent data.
     """
-    leaf, own = snapshot.leaf, snapshot.self
+    leaf, sidecar = snapshot.leaf, snapshot.self
     bundle: Rule = {"trusted_ca": {"inline_string": "\n".join(snapshot.roots)}}
-    names: list[Rule] = [{"prefix": f"spiffe://{own.trust_domain}/"}]
+    names: list[Rule] = [{"prefix": f"spiffe://{sidecar.trust_domain}/"}]
     if not http and access.sources is not None:
         # If no caller is allowed, use a name that no certificate has: an empty list would match every name.
         names = [{"exact": uri} for uri in access.sources] or [{"exact": _unmatchable_name(snapshot)}]
@@ -240,7 +252,7 @@ def secrets(snapshot: Snapshot, access: rbac.Access, *, http: bool) -> dict[str,
         types.TRUST_SECRET: {"name": types.TRUST_SECRET, "validation_context": bundle},
         types.INBOUND_TRUST_SECRET: {
             "name": types.INBOUND_TRUST_SECRET,
-            "validation_context": {**bundle, "match_typed_subject_alt_names": _uris(names)},
+            "validation_context": {**bundle, "match_typed_subject_alt_names": _uri_sans(names)},
         },
     }
 
@@ -264,38 +276,40 @@ def _unmatchable_name(snapshot: Snapshot) -> str:
     return f"spiffe://{snapshot.self.trust_domain}/nobody"
 
 
-def peer_of(service: str, snapshot: Snapshot) -> Rule:
+def peer_validation(service: str, snapshot: Snapshot) -> Rule:
     """Return the validation context that requires a peer's certificate to be for this service."""
     uri = rbac.spiffe_uri(service, snapshot) if service else _unmatchable_name(snapshot)
     return {
         "combined_validation_context": {
-            "default_validation_context": {"match_typed_subject_alt_names": _uris([{"exact": uri}])},
+            "default_validation_context": {"match_typed_subject_alt_names": _uri_sans([{"exact": uri}])},
             "validation_context_sds_secret_config": secret(types.TRUST_SECRET),
         }
     }
 
 
-_PLAIN = extension("envoy.transport_sockets.raw_buffer", "envoy.extensions.transport_sockets.raw_buffer.v3.RawBuffer")
+_PLAINTEXT = extension(
+    "envoy.transport_sockets.raw_buffer", "envoy.extensions.transport_sockets.raw_buffer.v3.RawBuffer"
+)
 
 
-def _tls_to(service: str, snapshot: Snapshot) -> Rule:
-    own = snapshot.self
+def _upstream_tls(service: str, snapshot: Snapshot) -> Rule:
+    sidecar = snapshot.self
     return extension(
         "envoy.transport_sockets.tls",
         "envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
-        common_tls_context=common_tls(peer_of(service, snapshot)),
-        sni=caller_name(own.service, own.service_id),
+        common_tls_context=common_tls(peer_validation(service, snapshot)),
+        sni=caller_name(sidecar.service, sidecar.service_id),
         # As a client, Envoy verifies the certificate of a resumed session again, and drops sessions with their
         # context. As a server it does not: see listeners.py and docs/design/identity.md.
         max_session_keys=4,
     )
 
 
-def _uris(matchers: list[Rule]) -> list[Rule]:
+def _uri_sans(matchers: list[Rule]) -> list[Rule]:
     return [{"san_type": "URI", "matcher": matcher} for matcher in matchers]
 
 
-def _static(name: str, host: str, port: int, *, http: bool) -> Rule:
+def _static_cluster(name: str, host: str, port: int, *, http: bool) -> Rule:
     assignment: Rule = {"cluster_name": name}
     if port:
         assignment["endpoints"] = [{"lb_endpoints": [{"endpoint": {"address": address(host, port)}}]}]
@@ -304,20 +318,20 @@ def _static(name: str, host: str, port: int, *, http: bool) -> Rule:
         "type": "STATIC",
         "connect_timeout": seconds(CONNECT_TIMEOUT_S),
         "load_assignment": assignment,
-        "circuit_breakers": bounds(),
+        "circuit_breakers": circuit_breakers(),
     }
     if http:
-        cluster["typed_extension_protocol_options"] = _protocols()
+        cluster["typed_extension_protocol_options"] = _protocol_options()
     return cluster
 
 
-def _protocols() -> dict[str, Any]:
+def _protocol_options() -> dict[str, Any]:
     """Return the options to forward HTTP/1.1 as HTTP/1.1, and HTTP/2 as HTTP/2."""
     options = typed(
         "envoy.extensions.upstreams.http.v3.HttpProtocolOptions",
         common_http_protocol_options={
             "max_headers_count": http1.RESPONSE_HEADERS_MAX,
-            "max_response_headers_kb": http1.HEAD_KB_MAX,
+            "max_response_headers_kb": http1.HEADERS_KB_MAX,
         },
         use_downstream_protocol_config={
             "http_protocol_options": {"enable_trailers": True},

@@ -36,7 +36,7 @@ class SubscriptionLimitError(Exception):
 
 
 @dataclass(slots=True)
-class _Type:
+class _Subscription:
     """Subscription to one type."""
 
     wildcard: bool = False
@@ -45,7 +45,7 @@ class _Type:
     """Versions that the subscriber has, by name."""
     absent: set[str] = field(default_factory=set)
     """Subscribed names that were reported as missing."""
-    asked: bool = False
+    needs_response: bool = False
     """Whether the first request still needs a response."""
 
 
@@ -61,7 +61,7 @@ class Subscriber:
     """Subscriptions of one stream."""
 
     def __init__(self) -> None:
-        self._types: dict[str, _Type] = {}
+        self._subscriptions: dict[str, _Subscription] = {}
         self._nonces = 0
         self._pending: dict[tuple[str, str], tuple[str, ...]] = {}
 
@@ -77,60 +77,60 @@ class Subscriber:
         ``initial`` holds the versions that the subscriber has from an earlier stream.
         """
         subscribe = list(subscribe)
-        item = self._types.get(type_url)
-        if len(self._types) >= TYPES_MAX and item is None:
+        subscription = self._subscriptions.get(type_url)
+        if len(self._subscriptions) >= TYPES_MAX and subscription is None:
             raise SubscriptionLimitError(f"subscribed to more than {TYPES_MAX} resource types")
-        known = 0 if item is None else len(item.names)
+        known = 0 if subscription is None else len(subscription.names)
         if max(known + len(subscribe), len(initial)) > NAMES_MAX:
             raise SubscriptionLimitError(f"subscribed to more than {NAMES_MAX} resources of one type")
-        if item is None:
+        if subscription is None:
             # A first request without names is a wildcard subscription.
-            item = self._types[type_url] = _Type(wildcard=not subscribe, asked=True)
-            item.sent.update(initial)
+            subscription = self._subscriptions[type_url] = _Subscription(wildcard=not subscribe, needs_response=True)
+            subscription.sent.update(initial)
         for name in subscribe:
             if name == "*":
-                item.wildcard = True
+                subscription.wildcard = True
                 continue
-            item.names.add(name)
-            item.absent.discard(name)
+            subscription.names.add(name)
+            subscription.absent.discard(name)
             if name not in initial:
-                item.sent.pop(name, None)  # a new subscription gets the resource even if it was sent before
+                subscription.sent.pop(name, None)  # a new subscription gets the resource even if it was sent before
         for name in unsubscribe:
             if name == "*":
-                item.wildcard = False
-            item.names.discard(name)
-            item.sent.pop(name, None)
-            item.absent.discard(name)
+                subscription.wildcard = False
+            subscription.names.discard(name)
+            subscription.sent.pop(name, None)
+            subscription.absent.discard(name)
 
-    def answered(self, type_url: str, nonce: str, *, accepted: bool) -> Ack | None:
+    def acknowledge(self, type_url: str, nonce: str, *, accepted: bool) -> Ack | None:
         """Process an ACK or NACK. Return None for an unknown nonce."""
         names = self._pending.pop((type_url, nonce), None)
         return None if names is None else Ack(accepted, names)
 
-    def leave_out(self, push: Push, names: Collection[str]) -> None:
+    def omit(self, push: Push, names: Collection[str]) -> None:
         """Remove names from a push before it is sent, so that its ACK or NACK does not apply to them."""
         key = push.type_url, push.nonce
         self._pending[key] = tuple(name for name in self._pending[key] if name not in names)
 
-    def again(self, type_url: str, names: Iterable[str]) -> None:
+    def resend(self, type_url: str, names: Iterable[str]) -> None:
         """Resend resources, because a replaced resource that uses them is waiting for them."""
-        if (item := self._types.get(type_url)) is not None:
+        if (subscription := self._subscriptions.get(type_url)) is not None:
             for name in names:
-                if name in item.sent:
-                    item.sent[name] = RESEND  # the subscriber may have it, so a removal must still be sent
+                if name in subscription.sent:
+                    subscription.sent[name] = RESEND  # the subscriber may have it, so a removal must still be sent
 
-    def has(self, type_url: str, name: str) -> bool:
+    def is_acknowledged(self, type_url: str, name: str) -> bool:
         """Whether the subscriber has ACKed or NACKed a resource."""
-        item = self._types.get(type_url)
-        return item is not None and name in item.sent and not self._awaits(type_url, name)
+        subscription = self._subscriptions.get(type_url)
+        return subscription is not None and name in subscription.sent and not self._awaits(type_url, name)
 
     def is_settled(self, type_url: str, name: str) -> bool:
         """Whether the subscriber has ACKed or NACKed the latest version of a resource, and no resend is due."""
-        item = self._types.get(type_url)
-        return item is not None and bool(item.sent.get(name)) and not self._awaits(type_url, name)
+        subscription = self._subscriptions.get(type_url)
+        return subscription is not None and bool(subscription.sent.get(name)) and not self._awaits(type_url, name)
 
     @property
-    def has_all(self) -> bool:
+    def all_acknowledged(self) -> bool:
         """Whether the subscriber has ACKed or NACKed all pushes."""
         return not self._pending
 
@@ -138,15 +138,15 @@ class Subscriber:
         """Whether a push of one of these types is awaiting its ACK or NACK."""
         return any(url in type_urls for url, _ in self._pending)
 
-    def was_sent(self, type_url: str) -> set[str]:
+    def sent_names(self, type_url: str) -> set[str]:
         """Return the names of the resources that the subscriber has."""
-        item = self._types.get(type_url)
-        return set() if item is None else set(item.sent)
+        subscription = self._subscriptions.get(type_url)
+        return set() if subscription is None else set(subscription.sent)
 
     def subscribed(self, type_url: str) -> set[str]:
         """Return the names that the subscriber has subscribed to."""
-        item = self._types.get(type_url)
-        return set() if item is None else set(item.names)
+        subscription = self._subscriptions.get(type_url)
+        return set() if subscription is None else set(subscription.names)
 
     def _awaits(self, type_url: str, name: str) -> bool:
         return any(url == type_url and name in names for (url, _), names in self._pending.items())
@@ -166,28 +166,32 @@ class Subscriber:
         ``hold``: names not to be sent yet. ``keep``: names not to be removed yet. ``removing``: whether resources
         that no longer exist are removed by this push, or by a later one.
         """
-        item = self._types.get(type_url)
-        if item is None:
+        subscription = self._subscriptions.get(type_url)
+        if subscription is None:
             return None
-        wanted = versions if item.wildcard else {name: versions[name] for name in versions if name in item.names}
-        send = tuple(name for name in wanted if item.sent.get(name) != wanted[name] and name not in hold)
-        missing = {name for name in item.names if name not in versions and name not in item.absent}
-        gone = {name for name in item.sent if name not in versions}
-        gone.difference_update(keep)
+        wanted = (
+            versions
+            if subscription.wildcard
+            else {name: versions[name] for name in versions if name in subscription.names}
+        )
+        send = tuple(name for name in wanted if subscription.sent.get(name) != wanted[name] and name not in hold)
+        missing = {name for name in subscription.names if name not in versions and name not in subscription.absent}
+        deleted = {name for name in subscription.sent if name not in versions}
+        deleted.difference_update(keep)
         missing.difference_update(keep)
         if not removing:
-            missing -= gone
-        removed = tuple(sorted(gone | missing if removing else missing))
-        if not send and not removed and not (item.asked and item.wildcard):
+            missing -= deleted
+        removed = tuple(sorted(deleted | missing if removing else missing))
+        if not send and not removed and not (subscription.needs_response and subscription.wildcard):
             return None
-        item.asked = False
-        item.absent = (item.absent | missing) - set(send)
+        subscription.needs_response = False
+        subscription.absent = (subscription.absent | missing) - set(send)
         for name in removed:
-            item.sent.pop(name, None)
-        item.sent.update((name, wanted[name]) for name in send)
-        return self._pushed(type_url, send, removed)
+            subscription.sent.pop(name, None)
+        subscription.sent.update((name, wanted[name]) for name in send)
+        return self._record_push(type_url, send, removed)
 
-    def _pushed(self, type_url: str, send: tuple[str, ...], removed: tuple[str, ...]) -> Push:
+    def _record_push(self, type_url: str, send: tuple[str, ...], removed: tuple[str, ...]) -> Push:
         self._nonces += 1
         nonce = str(self._nonces)
         self._pending[type_url, nonce] = send
@@ -195,11 +199,11 @@ class Subscriber:
             del self._pending[next(iter(self._pending))]
         return Push(type_url, nonce, send, removed)
 
-    def divide(self, push: Push) -> list[Push]:
+    def split(self, push: Push) -> list[Push]:
         """Split an unsent push into one per resource, so that each is ACKed or NACKed separately."""
         if len(push.send) < 2:
             return [push]
         self._pending.pop((push.type_url, push.nonce), None)
         first, *rest = push.send
-        parts = [self._pushed(push.type_url, (first,), push.removed)]
-        return parts + [self._pushed(push.type_url, (name,), ()) for name in rest]
+        parts = [self._record_push(push.type_url, (first,), push.removed)]
+        return parts + [self._record_push(push.type_url, (name,), ()) for name in rest]

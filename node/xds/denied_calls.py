@@ -10,9 +10,9 @@ from typing import Any
 from node.xds import types
 from node.xds.types import Rule, extension, metadata_matcher
 
-FLUSH = "1s"
+FLUSH_INTERVAL = "1s"
 """How long a log entry may wait in Envoy."""
-LOG_EVERY = "5s"
+TCP_LOG_INTERVAL = "5s"
 """How often an open TCP connection is logged; it may stay open for weeks."""
 HTTP_FILTER, NETWORK_FILTER = "envoy.filters.http.rbac", "envoy.filters.network.rbac"
 SHADOW, ENFORCED = "shadow_engine_result", "enforced_engine_result"
@@ -26,7 +26,7 @@ def http_log() -> dict[str, Any]:
 
 def tcp_log() -> dict[str, Any]:
     """Return the access log fields for a TCP proxy."""
-    options = {"access_log_flush_interval": LOG_EVERY}
+    options = {"access_log_flush_interval": TCP_LOG_INTERVAL}
     return {**_log("TcpGrpcAccessLogConfig", _denied(NETWORK_FILTER)), "access_log_options": options}
 
 
@@ -45,7 +45,7 @@ def _log(kind: str, condition: Rule) -> dict[str, Any]:
         "log_name": "denied",
         "transport_api_version": "V3",
         "grpc_service": {"envoy_grpc": {"cluster_name": types.AGENT_CLUSTER}},
-        "buffer_flush_interval": FLUSH,
+        "buffer_flush_interval": FLUSH_INTERVAL,
     }
     logger = extension("denied", f"envoy.extensions.access_loggers.grpc.v3.{kind}", common_config=common)
     return {"access_log": [{**logger, "filter": condition}]}

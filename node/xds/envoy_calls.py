@@ -25,7 +25,7 @@ CONNECTIONS_MAX = 10_000
 """Maximum connections remembered, so that a long-lived connection is counted only once."""
 REQUEST_TEXT_MAX = 200
 UNKNOWN_JWT_FAILURE = "the JWT does not meet the requirements"
-NOT_ADMITTED = "verify cert failed: SAN matcher"
+SAN_MISMATCH = "verify cert failed: SAN matcher"
 """Part of Envoy's handshake error for a valid certificate of a service that no intention names.
 
 If the certificate is invalid, the caller is unknown.
@@ -40,8 +40,8 @@ class EnvoyCalls:
         self._since = clock()
         self._counts: dict[str, CallerCounts] = {}
         self._connections: OrderedDict[str, None] = OrderedDict()
-        self._compiled: tuple[Snapshot, Policy] | None = None
-        self._tokens = JwtVerifier(unable=UNKNOWN_JWT_FAILURE)
+        self._cached_policy: tuple[Snapshot, Policy] | None = None
+        self._verifier = JwtVerifier(unable=UNKNOWN_JWT_FAILURE)
         self._unknown_keys = False
 
     def report(self) -> SidecarTraffic:
@@ -56,26 +56,28 @@ class EnvoyCalls:
         self._unknown_keys = False
         return tuple(provider.name for provider in snapshot.jwt_providers) if found and snapshot is not None else ()
 
-    def take(self, message: Any) -> None:
+    def record(self, message: Any) -> None:
         """Process a ``StreamAccessLogsMessage``."""
         for entry in message.http_logs.log_entry:
             method = RequestMethod.DESCRIPTOR.values_by_number.get(entry.request.request_method)
             request = Request.of(method.name if method is not None else "?", entry.request.path or "/")
-            self._add(entry.common_properties, request, refused=_by_rbac(entry.response.response_code_details))
+            self._count(
+                entry.common_properties, request, refused=_denied_by_rbac(entry.response.response_code_details)
+            )
         for entry in message.tcp_logs.log_entry:
             common = entry.common_properties
             failure = common.downstream_transport_failure_reason
-            if common.stream_id in self._connections or (failure and NOT_ADMITTED not in failure):
+            if common.stream_id in self._connections or (failure and SAN_MISMATCH not in failure):
                 continue
             self._connections[common.stream_id] = None
             if len(self._connections) > CONNECTIONS_MAX:
                 self._connections.popitem(last=False)
-            self._add(common, None, refused=bool(failure) or _by_rbac(common.connection_termination_details))
+            self._count(common, None, refused=bool(failure) or _denied_by_rbac(common.connection_termination_details))
 
-    def _add(self, common: Any, request: Request | None, *, refused: bool) -> None:
+    def _count(self, common: Any, request: Request | None, *, refused: bool) -> None:
         caller, snapshot = _caller(common), self._snapshot()
         failure = jwt.failure(common.metadata)
-        self._tokens.unable = failure or UNKNOWN_JWT_FAILURE
+        self._verifier.unable = failure or UNKNOWN_JWT_FAILURE
         self._unknown_keys |= failure.startswith(jwt.UNKNOWN_KEY)
         if caller is None or snapshot is None:
             return
@@ -98,31 +100,33 @@ class EnvoyCalls:
         self._counts[caller.service] = msgspec.structs.replace(counts, **changes)
 
     def _reason(self, snapshot: Snapshot, caller: Identity, request: Request | None) -> Refusal:
-        own = snapshot.self
+        sidecar = snapshot.self
         if rbac.is_revoked(caller.service, caller.instance, snapshot.revocations):
             return Refusal("revoked", "", f"The identity of {caller.instance or caller.service} is revoked.")
-        if self._compiled is None or self._compiled[0] is not snapshot:
-            self._compiled = (
+        if self._cached_policy is None or self._cached_policy[0] is not snapshot:
+            self._cached_policy = (
                 snapshot,
-                compile_policy(snapshot.intentions, snapshot.default_allow, self._tokens),
+                compile_policy(snapshot.intentions, snapshot.default_allow, self._verifier),
             )
-        policy = self._compiled[1]
-        decision: Decision = policy.decide(caller, own.service, own.service_id)
+        policy = self._cached_policy[1]
+        decision: Decision = policy.decide(caller, sidecar.service, sidecar.service_id)
         requires_jwt = decision.intention is not None and decision.intention.jwt is not None
         if decision.permissions and (request is not None or requires_jwt):
-            decision = policy.decide_request(caller, own.service, own.service_id, request or Request("GET", "/"))
+            decision = policy.decide_request(
+                caller, sidecar.service, sidecar.service_id, request or Request("GET", "/")
+            )
         if decision.allowed and not decision.permissions:
             return Refusal(
-                "denied", "", f"The Envoy of {own.service} denied the call under rules that have since changed."
+                "denied", "", f"The Envoy of {sidecar.service} denied the call under rules that have since changed."
             )
         by_request = request is not None and (decision.permissions or decision.jwt_error)
         requested = (
             f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if by_request and request is not None else ""
         )
-        return refusal_of(decision, requested, caller.service, own.service)
+        return refusal_of(decision, requested, caller.service, sidecar.service)
 
 
-def _by_rbac(details: str) -> bool:
+def _denied_by_rbac(details: str) -> bool:
     """Whether Envoy's termination details show that RBAC rejected the call."""
     return details.startswith("rbac_access_denied")
 

@@ -26,51 +26,51 @@ REQUEST_TIMEOUT_S = 30.0
 
 This keeps idle connections from using up the limit. An Envoy that was paused for longer reconnects.
 """
-HOLD_S = 600.0
+HOLD_TIMEOUT_S = 600.0
 """How long a request is held before it passes. Envoy then sends the next one."""
 FAILED, PASSED = b"HTTP/1.1 503 Withdrawn\r\n", b"HTTP/1.1 200 OK\r\n"
 _NO_BODY = b"content-length: 0\r\n\r\n"
-Name = tuple[str, str]
+CheckKey = tuple[str, str]
 """An Envoy's sidecar ID, and the instance's hostname from :func:`node.xds.withdrawn_endpoints.label`."""
 
 
-class Checks:
+class HealthChecks:
     """Withdrawn instances, and the check requests that are held open."""
 
     def __init__(self) -> None:
         self.connections: set[CheckConnection] = set()
-        self._held: dict[Name, set[CheckConnection]] = {}
+        self._held: dict[CheckKey, set[CheckConnection]] = {}
         self._withdrawn: dict[str, set[str]] = {}
-        self._failed_on: dict[Name, set[CheckConnection]] = {}
+        self._failed_on: dict[CheckKey, set[CheckConnection]] = {}
         """Connections on which the failure of a withdrawn instance's check was sent."""
-        self._unacknowledged: dict[Name, set[CheckConnection]] = {}
+        self._unacknowledged: dict[CheckKey, set[CheckConnection]] = {}
         """Connections with no new request since their held one failed: Envoy may not have acted yet."""
         self._acknowledged: dict[str, set[str]] = {}
-        self._changed: dict[str, Callable[[], None]] = {}
+        self._callbacks: dict[str, Callable[[], None]] = {}
         self._unchecked: dict[str, set[str]] = {}
         self._log = LimitedLog(log)
 
-    def follow(self, envoy: str, changed: Callable[[], None]) -> None:
+    def subscribe(self, envoy: str, changed: Callable[[], None]) -> None:
         """Call ``changed`` when :meth:`acknowledged` grows, and when :meth:`unchecked` becomes empty."""
-        self._changed[envoy] = changed
+        self._callbacks[envoy] = changed
 
     def forget(self, envoy: str) -> None:
         """Forget an Envoy's instances: its stream has ended."""
         self.withdraw(envoy, ())
-        for table in (self._withdrawn, self._acknowledged, self._changed, self._unchecked):
+        for table in (self._withdrawn, self._acknowledged, self._callbacks, self._unchecked):
             table.pop(envoy, None)
 
     def withdraw(self, envoy: str, labels: Collection[str]) -> None:
         """Replace the set of instances whose checks fail for an Envoy."""
-        before, now = self._withdrawn.get(envoy, set()), set(labels)
-        self._withdrawn[envoy] = now
-        self._acknowledged[envoy] = self._acknowledged.get(envoy, set()) & now
-        for item in before - now:
-            self._failed_on.pop((envoy, item), None)
-            self._unacknowledged.pop((envoy, item), None)
-        for item in now - before:
-            existing = set(self._held.get((envoy, item), ()))
-            self._failed_on[envoy, item], self._unacknowledged[envoy, item] = set(), set(existing)
+        before, current = self._withdrawn.get(envoy, set()), set(labels)
+        self._withdrawn[envoy] = current
+        self._acknowledged[envoy] = self._acknowledged.get(envoy, set()) & current
+        for label in before - current:
+            self._failed_on.pop((envoy, label), None)
+            self._unacknowledged.pop((envoy, label), None)
+        for label in current - before:
+            existing = set(self._held.get((envoy, label), ()))
+            self._failed_on[envoy, label], self._unacknowledged[envoy, label] = set(), set(existing)
             for connection in existing:
                 connection.end_hold()
 
@@ -86,53 +86,53 @@ class Checks:
         """Return the expected instances that have not been checked yet."""
         return self._unchecked.get(envoy, set())
 
-    def fails(self, name: Name, connection: CheckConnection) -> bool:
+    def record_check(self, name: CheckKey, connection: CheckConnection) -> bool:
         """Record a check that is about to get its response, and return whether it fails."""
-        envoy, item = name
+        envoy, label = name
         unchecked = self._unchecked.get(envoy, set())
-        if item in unchecked:
-            unchecked.discard(item)
-            if not unchecked and (changed := self._changed.get(envoy)) is not None:
+        if label in unchecked:
+            unchecked.discard(label)
+            if not unchecked and (changed := self._callbacks.get(envoy)) is not None:
                 changed()
-        if item not in self._withdrawn.get(envoy, ()):
+        if label not in self._withdrawn.get(envoy, ()):
             return False
         if connection in self._failed_on[name]:
-            self._acted(name, connection)
+            self._acknowledge(name, connection)
         self._failed_on[name].add(connection)
         return True
 
-    def closed(self, connection: CheckConnection) -> None:
+    def record_close(self, connection: CheckConnection) -> None:
         """Record a closed connection. If it was sent a failure, its Envoy has read that or has exited."""
         for name, failed_on in self._failed_on.items():
             if connection in failed_on:
-                self._acted(name, connection)
+                self._acknowledge(name, connection)
 
-    def _acted(self, name: Name, connection: CheckConnection) -> None:
-        envoy, item = name
+    def _acknowledge(self, name: CheckKey, connection: CheckConnection) -> None:
+        envoy, label = name
         self._unacknowledged[name].discard(connection)
-        if self._unacknowledged[name] or item in self._acknowledged[envoy]:
+        if self._unacknowledged[name] or label in self._acknowledged[envoy]:
             return
-        self._acknowledged[envoy].add(item)
-        if (changed := self._changed.get(envoy)) is not None:
+        self._acknowledged[envoy].add(label)
+        if (changed := self._callbacks.get(envoy)) is not None:
             changed()
 
-    def is_withdrawn(self, name: Name) -> bool:
+    def is_withdrawn(self, name: CheckKey) -> bool:
         """Whether a check of an instance fails."""
         return name[1] in self._withdrawn.get(name[0], ())
 
-    def hold(self, name: Name, connection: CheckConnection) -> None:
+    def hold(self, name: CheckKey, connection: CheckConnection) -> None:
         """Hold a request until its instance is withdrawn."""
         self._held.setdefault(name, set()).add(connection)
 
-    def release(self, name: Name, connection: CheckConnection) -> None:
+    def release(self, name: CheckKey, connection: CheckConnection) -> None:
         """Stop holding a request."""
         if (existing := self._held.get(name)) is not None:
             existing.discard(connection)
             if not existing:
                 del self._held[name]
 
-    def take(self, transport: asyncio.Transport, early: bytes) -> None:
-        """Serve a connection whose first bytes are ``early``."""
+    def serve(self, transport: asyncio.Transport, first_bytes: bytes) -> None:
+        """Serve a connection whose first bytes are ``first_bytes``."""
         if len(self.connections) >= CHECKS_MAX:
             self._log.warning(
                 "full", f"closing an Envoy health check connection: the limit of {CHECKS_MAX} is reached"
@@ -141,7 +141,7 @@ class Checks:
             return
         connection = CheckConnection(self, transport)
         transport.set_protocol(connection)
-        connection.data_received(early)
+        connection.data_received(first_bytes)
 
     def close(self) -> None:
         """Close all connections."""
@@ -152,14 +152,14 @@ class Checks:
 class CheckConnection(asyncio.Protocol):
     """One Envoy's connection for the checks of one instance."""
 
-    def __init__(self, checks: Checks, transport: asyncio.Transport) -> None:
+    def __init__(self, checks: HealthChecks, transport: asyncio.Transport) -> None:
         self._checks, self._transport = checks, transport
         self._parser = httptools.HttpRequestParser(self)
         self._head_bytes = 0
         self._path, self._host = b"", b""
-        self._ready = False
+        self._last_passed = False
         """Whether the last response was a pass, so that the next request is held."""
-        self._name: Name | None = None
+        self._name: CheckKey | None = None
         self._timer = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT_S, self.abort)
         """Closes the connection if no request arrives, or responds to the held request."""
         checks.connections.add(self)
@@ -176,7 +176,7 @@ class CheckConnection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         self._release()
         self._checks.connections.discard(self)
-        self._checks.closed(self)
+        self._checks.record_close(self)
 
     def abort(self) -> None:
         """Close the connection immediately."""
@@ -204,19 +204,19 @@ class CheckConnection(asyncio.Protocol):
             raise ValueError("pipelined request while one is held")
         name = (unquote(self._path.decode("latin-1").removeprefix("/")), self._host.decode("latin-1"))
         self._path, self._host, self._head_bytes = b"", b"", 0
-        if not self._ready or self._checks.is_withdrawn(name):
+        if not self._last_passed or self._checks.is_withdrawn(name):
             self._respond(name)
             return
         self._name = name
         self._checks.hold(name, self)
         self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(HOLD_S, self.end_hold)
+        self._timer = asyncio.get_running_loop().call_later(HOLD_TIMEOUT_S, self.end_hold)
 
-    def _respond(self, name: Name) -> None:
+    def _respond(self, name: CheckKey) -> None:
         self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(REQUEST_TIMEOUT_S, self.abort)
-        failed = self._checks.fails(name, self)
-        self._ready = not failed
+        failed = self._checks.record_check(name, self)
+        self._last_passed = not failed
         self._transport.write((FAILED if failed else PASSED) + _NO_BODY)
 
     def _release(self) -> None:

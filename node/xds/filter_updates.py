@@ -61,6 +61,6 @@ class FilterUpdates:
 def _union(old: Rule, new: Rule) -> Rule:
     if new["@type"] == types.JOINED_HEADERS_TYPE:
         return joined_headers({rule["header"] for rule in (*old["request_rules"], *new["request_rules"])})
-    if new["@type"] == types.TOKENS_TYPE and not old["providers"].keys() <= new["providers"].keys():
+    if new["@type"] == types.JWT_AUTHN_TYPE and not old["providers"].keys() <= new["providers"].keys():
         return jwt.filter_config(old["providers"] | new["providers"])
     return new

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
-from node.xds.types import DENIED, TOKENS_TYPE, Rule, all_of, any_of, in_metadata, metadata_matcher, negated
+from node.xds.types import DENIED, JWT_AUTHN_TYPE, Rule, all_of, any_of, in_metadata, metadata_matcher, negated
 from proxy.authz.claims import SPACED
 from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider, VerifyClaim
 
@@ -36,43 +36,43 @@ _UNUSABLE_KEY = {
 provider it would treat a JWT as missing, which ``AllowMissing`` lets through."""
 
 
-def verification(providers: Iterable[SidecarJwtProvider]) -> Rule:
+def authn_config(providers: Iterable[SidecarJwtProvider]) -> Rule:
     """Return the ``jwt_authn`` filter's configuration."""
     return filter_config({provider.name: _provider(provider) for provider in providers})
 
 
-def filter_config(known: dict[str, Rule]) -> Rule:
+def filter_config(providers: dict[str, Rule]) -> Rule:
     """Return the filter's configuration for providers in Envoy's form, by name."""
     item = [
         {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
-        for name in known
+        for name in providers
     ]
-    wanted = item[0] if len(item) == 1 else {"requires_all": {"requirements": item}}
-    rules = [{"match": {"prefix": "/"}, "requires": wanted}] if item else []
-    return {"@type": TOKENS_TYPE, "providers": known, "rules": rules}
+    requirement = item[0] if len(item) == 1 else {"requires_all": {"requirements": item}}
+    rules = [{"match": {"prefix": "/"}, "requires": requirement}] if item else []
+    return {"@type": JWT_AUTHN_TYPE, "providers": providers, "rules": rules}
 
 
-def _provider(one: SidecarJwtProvider) -> Rule:
-    headers = [location.header for location in one.locations if location.header is not None]
+def _provider(provider: SidecarJwtProvider) -> Rule:
+    headers = [location.header for location in provider.locations if location.header is not None]
     config: Rule = {
-        "issuer": one.issuer,
-        "audiences": list(one.audiences),
-        "local_jwks": {"inline_string": _public(one.key_set)},
-        "clock_skew_seconds": int(one.clock_skew_s),
-        "jwt_cache_config": {"jwt_cache_size": one.cache_size or JWT_CACHE_SIZE},
+        "issuer": provider.issuer,
+        "audiences": list(provider.audiences),
+        "local_jwks": {"inline_string": _public_keys(provider.key_set)},
+        "clock_skew_seconds": int(provider.clock_skew_s),
+        "jwt_cache_config": {"jwt_cache_size": provider.cache_size or JWT_CACHE_SIZE},
         "from_headers": [
             {"name": header.name, "value_prefix": prefix}
             for header in headers
             for prefix in _spellings(header.value_prefix)
         ],
-        "from_params": [item.query_param.name for item in one.locations if item.query_param is not None],
-        "from_cookies": [item.cookie.name for item in one.locations if item.cookie is not None],
+        "from_params": [item.query_param.name for item in provider.locations if item.query_param is not None],
+        "from_cookies": [item.cookie.name for item in provider.locations if item.cookie is not None],
         "forward": any(header.forward for header in headers),
-        "payload_in_metadata": claims_key(one.name),
-        "header_in_metadata": header_key(one.name),
+        "payload_in_metadata": claims_key(provider.name),
+        "header_in_metadata": header_key(provider.name),
         "failed_status_in_metadata": FAILURE[0],
-        "forward_payload_header": one.forwarding.header_name,
-        "pad_forward_payload_header": one.forwarding.pad_forward_payload_header,
+        "forward_payload_header": provider.forwarding.header_name,
+        "pad_forward_payload_header": provider.forwarding.pad_forward_payload_header,
     }
     return {name: value for name, value in config.items() if value}
 
@@ -87,7 +87,7 @@ def _spellings(prefix: str) -> Iterable[str]:
     return dict.fromkeys((prefix, prefix.lower(), prefix.upper(), prefix.title()))
 
 
-def _public(key_set: str) -> str:
+def _public_keys(key_set: str) -> str:
     """Return a JWKS without symmetric keys, which callers could use to sign JWTs."""
     keys = json.loads(key_set).get("keys", []) if key_set else []
     return json.dumps({"keys": [key for key in keys if key.get("kty") != "oct"] or [_UNUSABLE_KEY]})
@@ -103,12 +103,12 @@ def header_key(provider: str) -> str:
     return f"header:{provider}"
 
 
-def has_token(required: JwtRequirement) -> Rule:
+def has_valid_jwt(required: JwtRequirement) -> Rule:
     """Return the permission for requests whose JWT meets the requirement."""
-    verified = [_is([header_key(use.name), "alg"], PRESENT) for use in required.providers]
+    verified = [_metadata_is([header_key(use.name), "alg"], PRESENT) for use in required.providers]
     found = [all_of([item, *_claim_rules(use)]) for item, use in zip(verified, required.providers, strict=True)]
     if required.allow_missing:
-        invalid = all_of([_is(FAILURE, PRESENT), negated(_is(FAILURE, MISSING))])
+        invalid = all_of([_metadata_is(FAILURE, PRESENT), negated(_metadata_is(FAILURE, MISSING))])
         found.append(all_of([negated(item) for item in (invalid, *verified)]))
     return any_of(found)
 
@@ -117,7 +117,7 @@ def _claim_rules(use: ProviderUse) -> Iterator[Rule]:
     for claim in use.verify_claims:
         values = _values(claim)
         in_list = [{"list_match": {"one_of": value}} for value in values]
-        yield _is([claims_key(use.name), *claim.path], {"or_match": {"value_matchers": [*values, *in_list]}})
+        yield _metadata_is([claims_key(use.name), *claim.path], {"or_match": {"value_matchers": [*values, *in_list]}})
 
 
 def _values(claim: VerifyClaim) -> list[Rule]:
@@ -132,7 +132,7 @@ def _values(claim: VerifyClaim) -> list[Rule]:
     return values
 
 
-def _is(path: Sequence[str], value: Rule) -> Rule:
+def _metadata_is(path: Sequence[str], value: Rule) -> Rule:
     return in_metadata(FILTER, path, value)
 
 

@@ -87,18 +87,18 @@ def removed_cookies(provider: SidecarJwtProvider) -> list[str]:
 
 def code(providers: Iterable[SidecarJwtProvider]) -> str:
     """Return the definition of ``forward_tokens(handle, headers)``, which must run after ``jwt_authn``."""
-    described = lua.array(map(_provider, providers))
-    return f"local jwt_filter, providers = {lua.string(jwt.FILTER)}, {described}{_FUNCTIONS}"
+    providers_table = lua.array(map(_provider, providers))
+    return f"local jwt_filter, providers = {lua.string(jwt.FILTER)}, {providers_table}{_FUNCTIONS}"
 
 
-def _provider(one: SidecarJwtProvider) -> str:
+def _provider(provider: SidecarJwtProvider) -> str:
     paths = [
-        (header.name.lower(), lua.array(map(lua.string, header.path))) for header in one.forwarding.claim_headers
+        (header.name.lower(), lua.array(map(lua.string, header.path))) for header in provider.forwarding.claim_headers
     ]
     fields = {
-        "header": lua.string(jwt.header_key(one.name)),
-        "claims": lua.string(jwt.claims_key(one.name)),
+        "header": lua.string(jwt.header_key(provider.name)),
+        "claims": lua.string(jwt.claims_key(provider.name)),
         "claim_headers": lua.table(paths),
-        "cookies": lua.array(map(lua.string, removed_cookies(one))),
+        "cookies": lua.array(map(lua.string, removed_cookies(provider))),
     }
     return lua.table(fields.items())

@@ -10,9 +10,9 @@ from collections.abc import Callable, Iterable
 from node.agent.views import View, Views, ViewSet
 from raftstate.model.catalog import InstanceHealth
 
-SIDECARS = "-sidecar-proxy"
+SIDECAR_SUFFIX = "-sidecar-proxy"
 """Suffix of sidecars' names in the catalog; callers are apps."""
-FOLLOWED_MAX = 128
+WATCHED_SERVICES_MAX = 128
 """Maximum services whose instances are watched. Instances of other services share a filter chain."""
 
 
@@ -24,12 +24,12 @@ class KnownCallers:
         self._views: dict[str, View] = {}
         """By service. The view of all services has the empty key."""
 
-    def follow(self, services: Iterable[str], *, everyone: bool) -> None:
-        """Watch the instances of these services and, if ``everyone``, the names of all services."""
+    def watch(self, services: Iterable[str], *, all_services: bool) -> None:
+        """Watch the instances of these services and, if ``all_services``, the names of all services."""
         wanted: dict[str, tuple[str, dict[str, str]]] = {
-            service: ("health.connect", {"service": service}) for service in sorted(services)[:FOLLOWED_MAX]
+            service: ("health.connect", {"service": service}) for service in sorted(services)[:WATCHED_SERVICES_MAX]
         }
-        if everyone:
+        if all_services:
             wanted[""] = ("catalog.services", {})
         for key in self._views.keys() - wanted.keys():
             self._held_views.release(self._views.pop(key))
@@ -43,7 +43,11 @@ class KnownCallers:
     def services(self) -> tuple[str, ...]:
         """Return the names of all services; none unless they are followed and known."""
         found = self._views.get("")
-        return tuple(sorted(name for name in found.rows if not name.endswith(SIDECARS))) if found is not None else ()
+        return (
+            tuple(sorted(name for name in found.rows if not name.endswith(SIDECAR_SUFFIX)))
+            if found is not None
+            else ()
+        )
 
     def close(self) -> None:
         """Release all views."""
@@ -52,9 +56,9 @@ class KnownCallers:
 
 def _instances(view: View) -> tuple[str, ...]:
     """Return the instances that the sidecars in a view belong to."""
-    return view.memo("instances", lambda: _found(view.typed(InstanceHealth)))
+    return view.memo("instances", lambda: _instance_ids(view.typed(InstanceHealth)))
 
 
-def _found(rows: Iterable[InstanceHealth]) -> tuple[str, ...]:
+def _instance_ids(rows: Iterable[InstanceHealth]) -> tuple[str, ...]:
     found = {row.service.proxy.destination_service_id for row in rows if row.service.proxy is not None}
     return tuple(sorted(found - {""}))

@@ -16,7 +16,7 @@ from typing import Protocol, cast
 from node.errors import NodeError
 from node.host.inherited_listeners import listen_args
 from node.tasks import Tasks
-from node.xds.envoy_health_checks import Checks
+from node.xds.envoy_health_checks import HealthChecks
 from proxy.channels.socket_channel import SocketChannel, as_protocol, dial
 from proxy.logs.limited_log import LimitedLog
 from proxy.net.channel import EarlyBuffer, join
@@ -25,14 +25,14 @@ log = logging.getLogger("lictor.xds")
 
 CONNECTIONS_MAX = 1024
 """Maximum concurrent connections; further ones are closed."""
-FIRST_BYTES_S = 10.0
+FIRST_BYTES_TIMEOUT_S = 10.0
 """How long a connection may take to send its first bytes."""
-_CHECK = b"GET "
+_HEALTH_CHECK_PREFIX = b"GET "
 """First bytes of an Envoy's health check; its xDS streams are HTTP/2."""
 _LOOPBACK = "127.0.0.1"
 
 
-class Inner(Protocol):
+class GrpcServer(Protocol):
     """The gRPC server behind the listener."""
 
     async def start(self, address: str, port: int) -> int: ...
@@ -40,18 +40,20 @@ class Inner(Protocol):
 
 
 class LazyXdsListener:
-    """The listener on the xDS port. ``make`` creates the gRPC server when the first Envoy connects."""
+    """The listener on the xDS port. ``create_server`` creates the gRPC server when the first Envoy connects."""
 
-    def __init__(self, make: Callable[[], Awaitable[Inner]], checks: Checks | None = None) -> None:
+    def __init__(
+        self, create_server: Callable[[], Awaitable[GrpcServer]], checks: HealthChecks | None = None
+    ) -> None:
         """``checks`` serves the Envoys' health checks, over HTTP/1.1 on the same port."""
-        self._make = make
-        self._checks = checks or Checks()
-        self._inner: Inner | None = None
-        self._inner_port = 0
-        self._starting = asyncio.Lock()
+        self._create_server = create_server
+        self._checks = checks or HealthChecks()
+        self._server: GrpcServer | None = None
+        self._server_port = 0
+        self._start_lock = asyncio.Lock()
         self._listeners: list[asyncio.Server] = []
         self._tasks = Tasks("xDS relays")
-        self.channels: set[_End] = set()
+        self.channels: set[_RelayEnd] = set()
         self._log = LimitedLog(log)
 
     async def start(self, address: str, port: int, tls: ssl.SSLContext | None = None) -> int:
@@ -61,7 +63,7 @@ class LazyXdsListener:
             lambda: as_protocol(kind(self)),
             **listen_args("grpc", address, port),
             ssl=tls,
-            ssl_handshake_timeout=FIRST_BYTES_S if tls is not None else None,
+            ssl_handshake_timeout=FIRST_BYTES_TIMEOUT_S if tls is not None else None,
         )
         self._listeners.append(listener)
         bound: int = listener.sockets[0].getsockname()[1]
@@ -72,14 +74,14 @@ class LazyXdsListener:
         for listener in self._listeners:
             listener.close()
         await self._tasks.close()
-        if self._inner is not None:
-            await self._inner.stop()
+        if self._server is not None:
+            await self._server.stop()
         for channel in list(self.channels):
             channel.abort()
         self._checks.close()
         await asyncio.sleep(0)  # sockets are closed on the loop's next turn
 
-    def limit(self, connection: _PendingConnection) -> None:
+    def enforce_limit(self, connection: _PendingConnection) -> None:
         """Close a new connection if there are too many."""
         if len(self.channels) > 2 * CONNECTIONS_MAX:
             self._log.warning(
@@ -89,16 +91,16 @@ class LazyXdsListener:
 
     def dispatch(self, connection: _PendingConnection, first: bytes) -> None:
         """Hand a connection to the health checks or relay it to the gRPC server, by its first bytes."""
-        if first.startswith(_CHECK):
+        if first.startswith(_HEALTH_CHECK_PREFIX):
             self.channels.discard(connection)
-            self._checks.take(cast(asyncio.Transport, connection.transport), first)
+            self._checks.serve(cast(asyncio.Transport, connection.transport), first)
             return
         self._tasks.spawn(self._relay(connection))
 
     async def _relay(self, connection: _PendingConnection) -> None:
         try:
-            port = await self._started()
-            backend = _End(self)
+            port = await self._ensure_started()
+            backend = _RelayEnd(self)
             await dial(backend, _LOOPBACK, port)
         except (OSError, NodeError, ImportError) as error:
             log.warning("cannot start the xDS server, so an Envoy gets no configuration: %s", error)
@@ -108,16 +110,16 @@ class LazyXdsListener:
         connection.early.release(backend)
         backend.early.release(connection)
 
-    async def _started(self) -> int:
-        async with self._starting:
-            if self._inner is None:
-                inner = await self._make()
-                self._inner_port = await inner.start(_LOOPBACK, 0)
-                self._inner = inner
-            return self._inner_port
+    async def _ensure_started(self) -> int:
+        async with self._start_lock:
+            if self._server is None:
+                server = await self._create_server()
+                self._server_port = await server.start(_LOOPBACK, 0)
+                self._server = server
+            return self._server_port
 
 
-class _End(SocketChannel):
+class _RelayEnd(SocketChannel):
     """One end of a relay between an Envoy and the gRPC server."""
 
     __slots__ = ("_listener", "early")
@@ -135,7 +137,7 @@ class _End(SocketChannel):
         self._listener.channels.discard(self)
 
 
-class _PendingConnection(_End):
+class _PendingConnection(_RelayEnd):
     """The connection that the Envoy opened, until its first bytes show what it is."""
 
     __slots__ = ("_dispatched", "_first", "_timer")
@@ -143,15 +145,15 @@ class _PendingConnection(_End):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         super().connection_made(transport)
         self._first, self._dispatched = b"", False
-        self._timer = asyncio.get_running_loop().call_later(FIRST_BYTES_S, self.abort)
-        self._listener.limit(self)
+        self._timer = asyncio.get_running_loop().call_later(FIRST_BYTES_TIMEOUT_S, self.abort)
+        self._listener.enforce_limit(self)
 
     def data_received(self, data: bytes) -> None:
         if self._dispatched:
             super().data_received(data)
             return
         self._first += data
-        if len(self._first) >= len(_CHECK):
+        if len(self._first) >= len(_HEALTH_CHECK_PREFIX):
             self._dispatch()
 
     def eof_received(self) -> bool:
@@ -167,7 +169,7 @@ class _PendingConnection(_End):
         self._timer.cancel()
         self._dispatched = True
         first, self._first = self._first, b""
-        if not first.startswith(_CHECK):
+        if not first.startswith(_HEALTH_CHECK_PREFIX):
             super().data_received(first)
         self._listener.dispatch(self, first)
 

@@ -6,12 +6,12 @@ import json
 from collections.abc import Iterable, Sequence
 
 from node.xds import access_logs, claim_headers, denied_calls, forged_headers, http1, jwt, rbac, types
-from node.xds.callers import Chain
-from node.xds.clusters import common_tls, exposed_cluster, peer_of, secret
-from node.xds.logins import OWN_CONNECTION
+from node.xds.callers import CallerChain
+from node.xds.clusters import common_tls, exposed_cluster, peer_validation, secret
+from node.xds.connection_auth import DEDICATED_CONNECTION_FILTER
 from node.xds.permissions import joined_headers
 from node.xds.plan import DEFAULT_RETRY, http_routes, tcp_destination
-from node.xds.settings import exact_balance, own_json, own_timeout, own_tracing
+from node.xds.settings import configured_timeout, custom_message, exact_balance, tracing_fields
 from node.xds.snapshot import Snapshot
 from node.xds.types import Rule, address, extension, is_http
 from node.xds.withdrawn_endpoints import cluster_name
@@ -24,13 +24,13 @@ from raftstate.model.sidecar import HANDSHAKE_TIMEOUT_S, SidecarSelf, SidecarUps
 HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 SHARED_CONNECTION_LIFETIME = "5s"
 """Lifetime of a connection in the common filter chain."""
-LINGER = "0.1s"
+DELAYED_CLOSE_TIMEOUT = "0.1s"
 """How long Envoy waits for the peer to close a connection after a truncated response. Its default is 1 s."""
-ATTEMPTS = 5
+CONNECT_ATTEMPTS_MAX = 5
 """Maximum connection attempts for a TCP call, each to a different instance."""
 REQUEST_HEADERS_TIMEOUT = "10s"
 """Timeout for receiving request headers. Without it, a partial request would be kept forever."""
-_PROTECTED = frozenset(
+_PROTECTED_FIELDS = frozenset(
     (
         "common_http_protocol_options", "forward_client_cert_details", "http_protocol_options", "merge_slashes",
         "normalize_path", "path_with_escaped_slashes_action", "request_headers_timeout",
@@ -41,56 +41,64 @@ _PROTECTED = frozenset(
 
 
 def mesh_listener(
-    snapshot: Snapshot, access: rbac.Access, chains: Sequence[Chain], *, http: bool, logs: bool = False
+    snapshot: Snapshot,
+    access: rbac.Access,
+    chains: Sequence[CallerChain],
+    *,
+    http: bool,
+    report_denials: bool = False,
 ) -> Rule:
     """Return the mesh listener, with a filter chain for each known caller.
 
-    If ``logs``, calls that intentions deny are reported to the agent.
+    If ``report_denials``, calls that intentions deny are reported to the agent.
     """
-    own = snapshot.self
-    port = own.config.get("bind_port")
-    provided = own_json(own, "envoy_public_listener_json") or {}
+    sidecar = snapshot.self
+    port = sidecar.config.get("bind_port")
+    provided = custom_message(sidecar, "envoy_public_listener_json") or {}
     listener = {
         **{name: value for name, value in provided.items() if name not in ("name", "filter_chains")},
-        **exact_balance(own.config.get("balance_inbound_connections")),
+        **exact_balance(sidecar.config.get("balance_inbound_connections")),
         "name": types.MESH_LISTENER,
         "address": address(
-            own.listen_address or own.public_address, port if isinstance(port, int) and port else own.public_port
+            sidecar.listen_address or sidecar.public_address,
+            port if isinstance(port, int) and port else sidecar.public_port,
         ),
         "traffic_direction": "INBOUND",
         "listener_filters": [_TLS_INSPECTOR],
-        **(denied_calls.handshake_log() if logs else {}),
-        "filter_chains": [_chain(chain, snapshot, access, http=http, logs=logs) for chain in chains],
+        **(denied_calls.handshake_log() if report_denials else {}),
+        "filter_chains": [
+            _chain(chain, snapshot, access, http=http, report_denials=report_denials) for chain in chains
+        ],
     }
-    return _logged(listener, access_logs.listener_log(own))
+    return _add_access_logs(listener, access_logs.listener_access_log(sidecar))
 
 
-def _chain(chain: Chain, snapshot: Snapshot, access: rbac.Access, *, http: bool, logs: bool) -> Rule:
+def _chain(chain: CallerChain, snapshot: Snapshot, access: rbac.Access, *, http: bool, report_denials: bool) -> Rule:
     """Return a caller's filter chain: matched by server name, and restricted to the caller's certificate."""
     service, instance = chain.caller
-    filters = [_peer_state(), _discovered(_qualified(types.REVOKED_RBAC, service), types.NETWORK_RBAC_TYPE)]
+    filters = [_peer_state_filter(), _ecds_filter(_for_service(types.REVOKED_RBAC, service), types.NETWORK_RBAC_TYPE)]
     if service:
-        validation = peer_of(service, snapshot)
+        validation = peer_validation(service, snapshot)
         names = [caller_name(service, instance) if instance else f"*.{service_domain(service)}"]
         match: Rule = {"filter_chain_match": {"server_names": names}}
     else:
         validation = {"validation_context_sds_secret_config": secret(types.INBOUND_TRUST_SECRET)}
         match = {}
     if instance:
-        filters.append(_only(service, instance))
+        filters.append(_instance_filter(service, instance))
     provided = _custom_filters(snapshot)
     if http:
-        manager = _inbound_http(snapshot, access, service, shared=not instance)
-        if logs:
+        manager = _inbound_manager(snapshot, access, service, shared=not instance)
+        if report_denials:
             manager["typed_config"] |= denied_calls.http_log()
-        _logged(manager["typed_config"], access_logs.requests_log(snapshot.self))
-        filters += _with_manager(provided, manager) or [manager]
+        _add_access_logs(manager["typed_config"], access_logs.http_access_log(snapshot.self))
+        filters += _merge_custom_manager(provided, manager) or [manager]
     else:
-        filters.append(_discovered(_qualified(types.NETWORK_RBAC, service), types.NETWORK_RBAC_TYPE))
-        proxy = _tcp_proxy(types.LOCAL_APP, _stats(instance))
-        if logs:
+        filters.append(_ecds_filter(_for_service(types.NETWORK_RBAC, service), types.NETWORK_RBAC_TYPE))
+        proxy = _tcp_proxy(types.LOCAL_APP, _stat_prefix(instance))
+        if report_denials:
             proxy["typed_config"] |= denied_calls.tcp_log()
-        _logged(proxy["typed_config"], access_logs.connections_log(snapshot.self))
+        _add_access_logs(proxy["typed_config"], access_logs.tcp_access_log(snapshot.self))
         filters += provided or [proxy]
     context = common_tls(validation)
     if http:
@@ -110,52 +118,54 @@ def _chain(chain: Chain, snapshot: Snapshot, access: rbac.Access, *, http: bool,
         "name": f"{caller_label} #{chain.generation}",
         **match,
         "transport_socket": tls,
-        "transport_socket_connect_timeout": own_timeout(snapshot.self, "handshake_timeout_ms", HANDSHAKE_TIMEOUT_S),
+        "transport_socket_connect_timeout": configured_timeout(
+            snapshot.self, "handshake_timeout_ms", HANDSHAKE_TIMEOUT_S
+        ),
         "filters": filters,
     }
 
 
-def _logged(config: Rule, logs: list[Rule]) -> Rule:
+def _add_access_logs(config: Rule, report_denials: list[Rule]) -> Rule:
     """Add access logs to a listener, or to the configuration of a connection manager or TCP proxy; return it."""
-    if logs:
-        config["access_log"] = [*config.get("access_log", ()), *logs]
+    if report_denials:
+        config["access_log"] = [*config.get("access_log", ()), *report_denials]
     return config
 
 
 def _custom_filters(snapshot: Snapshot) -> list[Rule]:
     """Return the filters in ``envoy_public_listener_json``: those of its first filter chain."""
-    provided = own_json(snapshot.self, "envoy_public_listener_json") or {}
+    provided = custom_message(snapshot.self, "envoy_public_listener_json") or {}
     chains = provided.get("filter_chains") or [{}]
     return list(chains[0].get("filters") or ()) if isinstance(chains, list) and isinstance(chains[0], dict) else []
 
 
-def _with_manager(provided: list[Rule], ours: Rule) -> list[Rule]:
+def _merge_custom_manager(provided: list[Rule], manager: Rule) -> list[Rule]:
     """Return the user's filters with our authorization added to their HTTP connection manager; empty if there is
     none.
 
     The user cannot override the settings that authorization depends on.
     """
-    config = ours["typed_config"]
+    config = manager["typed_config"]
     for number, item in enumerate(provided):
-        theirs = item.get("typed_config") or {}
-        if theirs.get("@type") == config["@type"]:
-            overrides = {name: value for name, value in theirs.items() if name not in _PROTECTED}
+        custom = item.get("typed_config") or {}
+        if custom.get("@type") == config["@type"]:
+            overrides = {name: value for name, value in custom.items() if name not in _PROTECTED_FIELDS}
             *authorization, router = config["http_filters"]
-            filters = [*authorization, *(theirs.get("http_filters") or [router])]
+            filters = [*authorization, *(custom.get("http_filters") or [router])]
             merged = {**config, **overrides, "http_filters": filters}
-            _logged(merged, config.get("access_log", []) if "access_log" in overrides else [])
+            _add_access_logs(merged, config.get("access_log", []) if "access_log" in overrides else [])
             if "rds" in overrides or "scoped_routes" in overrides:
                 merged.pop("route_config", None)
             return [*provided[:number], {**item, "typed_config": merged}, *provided[number + 1 :]]
     return []
 
 
-def _stats(dedicated: object) -> str:
+def _stat_prefix(dedicated: object) -> str:
     """Return the prefix of a chain's statistics: shared chains are counted separately."""
     return "inbound" if dedicated else "inbound_shared"
 
 
-def _only(service: str, instance: str) -> Rule:
+def _instance_filter(service: str, instance: str) -> Rule:
     """Return the filter that restricts a chain to one instance.
 
     Otherwise, other callers could use the chain and stay connected after being revoked.
@@ -173,16 +183,16 @@ _TLS_INSPECTOR = extension(
 
 def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
     """Return a plaintext listener for each port with exposed paths. It serves only those paths."""
-    own = snapshot.self
+    sidecar = snapshot.self
     by_port: dict[int, list[ExposedPath]] = {}
-    for item in own.exposed:
+    for item in sidecar.exposed:
         by_port.setdefault(item.listener_port, []).append(item)
     found = {}
     for port, paths in by_port.items():
-        name, timeout = f"{types.EXPOSED}{port}", own_timeout(own, "local_request_timeout_ms")
-        cluster = exposed_cluster(own, paths[0])
+        name, timeout = f"{types.EXPOSED}{port}", configured_timeout(sidecar, "local_request_timeout_ms")
+        cluster = exposed_cluster(sidecar, paths[0])
         routes = [{"match": {"path": path.path}, "route": {"cluster": cluster, "timeout": timeout}} for path in paths]
-        more = {
+        extra = {
             "request_headers_timeout": REQUEST_HEADERS_TIMEOUT,
             "common_http_protocol_options": {
                 "max_headers_count": http1.REQUEST_HEADERS_MAX,
@@ -197,18 +207,20 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
         )
         filters = [
             limit,
-            _http(name, {"route_config": _routes(name, routes)}, [forged_headers.removal_filter()], more),
+            _connection_manager(
+                name, {"route_config": _routes(name, routes)}, [forged_headers.removal_filter()], extra
+            ),
         ]
         found[name] = {
             "name": name,
-            "address": address(own.listen_address or own.public_address, port),
+            "address": address(sidecar.listen_address or sidecar.public_address, port),
             "traffic_direction": "INBOUND",
             "filter_chains": [{"name": "exposed", "filters": filters}],
         }
     return found
 
 
-def upstream_listener(upstream: SidecarUpstream, me: SidecarSelf, generation: int = 0) -> Rule:
+def upstream_listener(upstream: SidecarUpstream, sidecar: SidecarSelf, generation: int = 0) -> Rule:
     """Return the listener that the app connects to for an upstream.
 
     ``generation`` is incremented when an instance is revoked. That closes all connections of the previous filter
@@ -218,14 +230,16 @@ def upstream_listener(upstream: SidecarUpstream, me: SidecarSelf, generation: in
     if is_http(upstream.protocol):
         routes = {"rds": {"config_source": types.ADS, "route_config_name": name}}
         options = http1.server_options(upstream.name)
-        http = _http(name, routes, [OWN_CONNECTION], {"http_protocol_options": options, **own_tracing(me)})
-        _logged(http["typed_config"], access_logs.requests_log(me))
+        http = _connection_manager(
+            name, routes, [DEDICATED_CONNECTION_FILTER], {"http_protocol_options": options, **tracing_fields(sidecar)}
+        )
+        _add_access_logs(http["typed_config"], access_logs.http_access_log(sidecar))
     else:
         destination = (
             None if upstream.plan is None or upstream.loopback_port else tcp_destination(upstream.plan, name)
         )
         http = _tcp_proxy(name, name, destination)
-        _logged(http["typed_config"], access_logs.connections_log(me))
+        _add_access_logs(http["typed_config"], access_logs.tcp_access_log(sidecar))
     return {
         "name": name,
         "address": address(upstream.bind_address or "127.0.0.1", upstream.bind_port),
@@ -260,11 +274,11 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
             shadow = rbac.shadow(service, snapshot, http=is_http(snapshot.self.protocol))
             allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
         deny = {"action": "DENY", "policies": rbac.revoked(snapshot, service)}
-        found[_qualified(types.REVOKED_RBAC, service)] = {"@type": network, "stat_prefix": "revoked", "rules": deny}
-        found[_qualified(types.HTTP_RBAC + suffix, service)] = {"@type": http, **allow}
+        found[_for_service(types.REVOKED_RBAC, service)] = {"@type": network, "stat_prefix": "revoked", "rules": deny}
+        found[_for_service(types.HTTP_RBAC + suffix, service)] = {"@type": http, **allow}
         if not access.http:
             config = {"@type": network, "stat_prefix": "intentions", **allow}
-            found[_qualified(types.NETWORK_RBAC, service)] = config
+            found[_for_service(types.NETWORK_RBAC, service)] = config
     return {name: {"name": name, "typed_config": config} for name, config in found.items()}
 
 
@@ -272,13 +286,13 @@ def _filters_before_rbac(snapshot: Snapshot) -> dict[str, Rule]:
     """Return the configurations of the HTTP filters that prepare a request for RBAC, by name."""
     found = claim_headers.filters(snapshot)
     if snapshot.jwt_providers:
-        found[types.TOKENS] = jwt.verification(snapshot.jwt_providers)
+        found[types.JWT_AUTHN] = jwt.authn_config(snapshot.jwt_providers)
     if headers := rbac.matched_headers(snapshot):
         found[types.JOINED_HEADERS] = joined_headers(headers)
     return found
 
 
-def _qualified(name: str, service: str) -> str:
+def _for_service(name: str, service: str) -> str:
     return f"{name}:{service}" if service else name
 
 
@@ -292,7 +306,7 @@ def variant(snapshot: Snapshot, access: rbac.Access) -> str:
     return "".join(f"-{name}" for name, used in features.items() if used)
 
 
-def _peer_state() -> Rule:
+def _peer_state_filter() -> Rule:
     """Return the filter that stores the peer's subject and serial number for RBAC."""
     values = [
         {
@@ -314,7 +328,7 @@ def _peer_state() -> Rule:
     )
 
 
-def _discovered(name: str, type_url: str) -> Rule:
+def _ecds_filter(name: str, type_url: str) -> Rule:
     return {"name": name, "config_discovery": {"config_source": types.ADS, "type_urls": [type_url]}}
 
 
@@ -332,19 +346,19 @@ def _tcp_proxy(cluster: str, prefix: str, destination: Rule | None = None) -> Ru
 def _connect_retries() -> Rule:
     """Return the TCP connect retry settings. The backoff leaves time to eject an unreachable instance."""
     backoff = {"base_interval": "0.02s", "max_interval": "0.25s"}
-    return {"max_connect_attempts": ATTEMPTS, "backoff_options": backoff}
+    return {"max_connect_attempts": CONNECT_ATTEMPTS_MAX, "backoff_options": backoff}
 
 
-def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shared: bool) -> Rule:
+def _inbound_manager(snapshot: Snapshot, access: rbac.Access, service: str, *, shared: bool) -> Rule:
     """Return the connection manager in front of the app. ``shared`` means that several instances use the chain.
 
     Connections on a shared chain are closed between requests after a while. An instance that has its own chain by
     then is not affected when other callers lose access.
     """
-    timeout = {"timeout": own_timeout(snapshot.self, "local_request_timeout_ms")}
+    timeout = {"timeout": configured_timeout(snapshot.self, "local_request_timeout_ms")}
     routes = {"route_config": _route_table("inbound", types.LOCAL_APP, timeout)}
     denial = json.dumps({"error": f"destination {snapshot.self.service!r} denies this request"}) + "\n"
-    more: Rule = {
+    extra: Rule = {
         # Always on, because a path policy reaches the old listener before its replacement is active. Escaped slashes
         # are left to the policies, which never allow them.
         "normalize_path": True,
@@ -369,39 +383,39 @@ def _inbound_http(snapshot: Snapshot, access: rbac.Access, service: str, *, shar
     # Some servers present trailers as headers, so a trailer could also forge a claim header or override the method.
     by_method = any(permission.http.methods for decision in access.decisions for permission in decision.permissions)
     trailers = not (access.headers or by_method or claim_headers.protected(snapshot))
-    more["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=trailers)
-    more |= own_tracing(snapshot.self)
+    extra["http_protocol_options"] = http1.server_options(snapshot.self.service, trailers=trailers)
+    extra |= tracing_fields(snapshot.self)
     options: Rule = {"max_headers_count": http1.REQUEST_HEADERS_MAX}
     if (settings := snapshot.self.normalization) is not None:
         if settings.disabled:
-            more |= {"normalize_path": False, "merge_slashes": settings.merge_slashes}
+            extra |= {"normalize_path": False, "merge_slashes": settings.merge_slashes}
         if settings.escaped_slashes:
-            more["path_with_escaped_slashes_action"] = settings.escaped_slashes
+            extra["path_with_escaped_slashes_action"] = settings.escaped_slashes
         if settings.underscores:
             options["headers_with_underscores_action"] = settings.underscores
     if access.headers and "headers_with_underscores_action" not in options:
         options["headers_with_underscores_action"] = "REJECT_REQUEST"
     if shared:
         options["max_connection_duration"] = SHARED_CONNECTION_LIFETIME
-        more["http1_safe_max_connection_duration"] = True
-    more["common_http_protocol_options"] = options
+        extra["http1_safe_max_connection_duration"] = True
+    extra["common_http_protocol_options"] = options
     optional = (
         (types.REMOVE_CLAIMS, types.LUA_TYPE, claim_headers.removes_headers(snapshot)),
-        (types.TOKENS, types.TOKENS_TYPE, snapshot.jwt_providers),
+        (types.JWT_AUTHN, types.JWT_AUTHN_TYPE, snapshot.jwt_providers),
         (types.RESTORE_CLAIMS, types.LUA_TYPE, claim_headers.edits_after_verification(snapshot)),
         (types.JOINED_HEADERS, types.JOINED_HEADERS_TYPE, rbac.matched_headers(snapshot)),
     )
     suffix = variant(snapshot, access)
     filters = [
         forged_headers.removal_filter(trailers=trailers),
-        *(_discovered(name + suffix, type_url) for name, type_url, needed in optional if needed),
-        _discovered(_qualified(types.HTTP_RBAC + suffix, service), types.HTTP_RBAC_TYPE),
-        OWN_CONNECTION,
+        *(_ecds_filter(name + suffix, type_url) for name, type_url, needed in optional if needed),
+        _ecds_filter(_for_service(types.HTTP_RBAC + suffix, service), types.HTTP_RBAC_TYPE),
+        DEDICATED_CONNECTION_FILTER,
     ]
-    return _http(_stats(not shared), routes, filters, more)
+    return _connection_manager(_stat_prefix(not shared), routes, filters, extra)
 
 
-def _http(prefix: str, routes: Rule, filters: list[Rule], more: Rule | None = None) -> Rule:
+def _connection_manager(prefix: str, routes: Rule, filters: list[Rule], extra: Rule | None = None) -> Rule:
     kind = "envoy.extensions.filters.http.router.v3.Router"
     router = extension("envoy.filters.http.router", kind, suppress_envoy_headers=True)
     return extension(
@@ -410,23 +424,23 @@ def _http(prefix: str, routes: Rule, filters: list[Rule], more: Rule | None = No
         stat_prefix=prefix,
         codec_type="AUTO",
         stream_idle_timeout="0s",
-        delayed_close_timeout=LINGER,
+        delayed_close_timeout=DELAYED_CLOSE_TIMEOUT,
         skip_xff_append=True,
         server_header_transformation="PASS_THROUGH",
         upgrade_configs=[{"upgrade_type": upgrade} for upgrade in http1.UPGRADES],
-        max_request_headers_kb=http1.HEAD_KB_MAX,
+        max_request_headers_kb=http1.HEADERS_KB_MAX,
         http_filters=[*filters, router],
         **routes,
         **{
             "common_http_protocol_options": {"max_headers_count": http1.REQUEST_HEADERS_MAX},
             "generate_request_id": False,
-            **(more or {}),
+            **(extra or {}),
         },
     )
 
 
-def _route_table(name: str, cluster: str, more: Rule) -> Rule:
-    return _routes(name, [{"match": {"prefix": "/"}, "route": {"cluster": cluster, "timeout": "0s", **more}}])
+def _route_table(name: str, cluster: str, extra: Rule) -> Rule:
+    return _routes(name, [{"match": {"prefix": "/"}, "route": {"cluster": cluster, "timeout": "0s", **extra}}])
 
 
 def _routes(name: str, routes: list[Rule]) -> Rule:

@@ -147,7 +147,7 @@ def envoy_version(request: Any) -> tuple[int, int, int]:
     return found.major_number, found.minor_number, found.patch
 
 
-def metadata_of(request: Any) -> dict[str, Any]:
+def node_metadata(request: Any) -> dict[str, Any]:
     """Return the node's metadata as builtins."""
     found: dict[str, Any] = json_format.MessageToDict(request.node.metadata)
     return found

@@ -25,7 +25,7 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
-from node.xds.jwt import has_token
+from node.xds.jwt import has_valid_jwt
 from node.xds.types import ANY, JOINED_HEADERS_TYPE, Rule, all_of, any_of, in_metadata, negated
 from proxy.authz.permission import compile_permission
 from proxy.matching.method_override import OVERRIDE_HEADERS
@@ -50,7 +50,7 @@ NOT_UTF8 = r".*%(?:[cC][01]|[eE]0%[89]|[eE][dD]%[abAB]|[fF](?:0%8|4%[9abAB]|[5-9
 DOUBLE_DECODING = r".*(?:%25(?:2[eEfF]|5[cC])|/\.\.?(?:;|%3[bB])).*"
 """Double encoding, and dot segments with a parameter."""
 _PATH_SAFE = "/!$&'()*+,;=:@~"
-_COMMAS = (1, 2, 4)
+_COMMA_COUNTS = (1, 2, 4)
 FLAT_STEPS_MAX = 8
 
 
@@ -61,14 +61,14 @@ class _Step(NamedTuple):
     conditions: list[Rule]
 
 
-def permission_rules(permissions: tuple[Permission, ...], of_all: JwtRequirement | None = None) -> list[Rule]:
+def permission_rules(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None = None) -> list[Rule]:
     """Compile an ordered, first-match list of permissions to RBAC permissions, any of which may match.
 
-    ``of_all`` is the JWT requirement for all requests.
+    ``intention_jwt`` is the JWT requirement for all requests.
     """
     # An invalid permission denies everything that reaches it, so later ones cannot allow.
-    valid = tuple(takewhile(lambda item: not compile_permission(item, of_all).problem, permissions))
-    rules = _first_match(_steps(valid, of_all))
+    valid = tuple(takewhile(lambda item: not compile_permission(item, intention_jwt).problem, permissions))
+    rules = _first_match(_steps(valid, intention_jwt))
     methods = {method for item in valid for method in _methods(item)}
     if not rules or not methods:
         return rules
@@ -85,7 +85,9 @@ def _unambiguous_method(methods: set[str]) -> Rule:
     CGI-like apps read ``_`` and ``.`` in a header name as ``-``, and some frameworks ignore the case of the method.
     """
     spellings = [name for header in OVERRIDE_HEADERS for name in other_spellings(header.decode())]
-    other_case = all_of([_value(":method", _one_of(methods | {"HEAD"})), _value(":method", ".*[a-z].*")])
+    other_case = all_of(
+        [_any_value_matches(":method", _one_of(methods | {"HEAD"})), _any_value_matches(":method", ".*[a-z].*")]
+    )
     return negated(any_of([other_case, *({"header": {"name": name, "present_match": True}} for name in spellings)]))
 
 
@@ -117,29 +119,29 @@ def _head_as_get(permissions: tuple[Permission, ...]) -> list[Rule]:
         if permission.jwt is None or permission.action == DENY:
             as_get.append(_Step(True, strict_match))
         else:
-            as_get += [_Step(True, [*strict_match, has_token(permission.jwt)]), _Step(False, loose_match)]
+            as_get += [_Step(True, [*strict_match, has_valid_jwt(permission.jwt)]), _Step(False, loose_match)]
     is_head = all_of(_conditions(HTTPMatch(methods=("HEAD",)), deny=True))
     return [any_of([negated(is_head), *_first_match(named), *_first_match(as_get)])]
 
 
-def _steps(permissions: tuple[Permission, ...], of_all: JwtRequirement | None) -> list[_Step]:
+def _steps(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None) -> list[_Step]:
     """Return the steps of valid permissions, in order."""
     steps: list[_Step] = []
-    escapes_refused = False
+    escapes_rejected = False
     for permission in permissions:
-        tokens = [has_token(item) for item in (of_all, permission.jwt) if item is not None]
+        jwt_rules = [has_valid_jwt(item) for item in (intention_jwt, permission.jwt) if item is not None]
         if permission.action != DENY:
             parts = [*_conditions(permission.http, deny=False), _path_regex(PLAIN_PATH)]
             parts += [negated(_path_regex(item)) for item in (NOT_UTF8, DOUBLE_DECODING)]
-            if escapes_refused:
+            if escapes_rejected:
                 parts.append(negated({"url_path": {"path": {"contains": "%"}}}))
-            steps.append(_Step(True, [*parts, *tokens]))
-        if permission.action == DENY or tokens:  # without its JWT, a request does not fall through
+            steps.append(_Step(True, [*parts, *jwt_rules]))
+        if permission.action == DENY or jwt_rules:  # without its JWT, a request does not fall through
             conditions = _conditions(permission.http, deny=True)
             steps.append(_Step(False, conditions))
             http = permission.http
             prefix = http.path_prefix.strip("/")  # encoding cannot bypass a prefix that covers every path
-            escapes_refused = escapes_refused or bool(http.path_exact or prefix or http.path_regex)
+            escapes_rejected = escapes_rejected or bool(http.path_exact or prefix or http.path_regex)
             if not conditions:
                 break
     return steps
@@ -164,7 +166,7 @@ def _excluded(steps: list[_Step]) -> list[Rule]:
 
 def headers_used(permissions: Iterable[Permission]) -> set[str]:
     """Return the names of the headers on which a condition depends, in lower case."""
-    return {_name(match) for permission in permissions for match in permission.http.header}
+    return {_header_name(match) for permission in permissions for match in permission.http.header}
 
 
 def joined_headers(names: Iterable[str]) -> Rule:
@@ -194,21 +196,21 @@ def _overrides(methods: tuple[str, ...], *, deny: bool) -> list[Rule]:
     listed = {method.upper() for method in methods}
     names = [name.decode() for name in OVERRIDE_HEADERS]
     if deny:
-        return [_value(name, _naming(listed)) for name in names]
+        return [_any_value_matches(name, _list_containing(listed)) for name in names]
     only = _one_of(listed)
     others = {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "CONNECT"} - listed
     return [
         any_of(
             [
                 negated({"header": {"name": name, "present_match": True}}),
-                all_of([_value(name, only), negated(_value(name, _naming(others)))]),
+                all_of([_any_value_matches(name, only), negated(_any_value_matches(name, _list_containing(others)))]),
             ]
         )
         for name in names
     ]
 
 
-def _naming(methods: set[str]) -> str:
+def _list_containing(methods: set[str]) -> str:
     return rf"(?:.*,)?\s*{_one_of(methods)}\s*(?:,.*)?"
 
 
@@ -240,21 +242,23 @@ def _path(http: HTTPMatch, *, deny: bool) -> Rule | None:
 
 
 _PARAMETER = "(?:;[^/]*)?"
-_EMPTY = "(?:/;[^/]*)*"
+_EMPTY_SEGMENTS = "(?:/;[^/]*)*"
 """Path segments that are empty without their parameters."""
 
 
 def _or_without_parameters(rule: Rule, path: str, rest: str) -> Rule:
     """Extend a rule to also match the path without its parameters. After a ``deny``, encoded paths are rejected."""
     first, *segments = path.split("/")
-    bare = re.escape(first) + "".join(f"{_EMPTY}/{re.escape(segment)}{_PARAMETER}" for segment in segments if segment)
+    bare = re.escape(first) + "".join(
+        f"{_EMPTY_SEGMENTS}/{re.escape(segment)}{_PARAMETER}" for segment in segments if segment
+    )
     if path.endswith("/"):
-        bare += f"{_EMPTY}/{_PARAMETER}"
+        bare += f"{_EMPTY_SEGMENTS}/{_PARAMETER}"
     return any_of([rule, all_of([{"url_path": {"path": {"contains": ";"}}}, _path_regex(bare + rest)])])
 
 
 def _header(match: HeaderMatch, *, deny: bool) -> Rule:
-    name = _name(match)
+    name = _header_name(match)
     if name.startswith(":"):  # a pseudo-header: Envoy always sees it, and a Lictor sidecar never does
         absent = match.invert and (match.present or deny)
         return ANY if absent else negated(ANY)
@@ -262,13 +266,13 @@ def _header(match: HeaderMatch, *, deny: bool) -> Rule:
     if match.present:
         return negated(present) if match.invert else present
     if deny is not match.invert:
-        some = _some_value(match)
-        return all_of([present, negated(some)]) if match.invert else some
-    item = _each_value(match)
+        any_matches = _any_element_matches(match)
+        return all_of([present, negated(any_matches)]) if match.invert else any_matches
+    item = _all_elements_match(match)
     return negated(item) if match.invert else item
 
 
-def _name(match: HeaderMatch) -> str:
+def _header_name(match: HeaderMatch) -> str:
     """Return a header's name as Envoy must match it. Other spellings are rejected (``_``) or removed (``.``).
 
     Dots are kept, because Envoy compares names literally.
@@ -276,18 +280,18 @@ def _name(match: HeaderMatch) -> str:
     return ".".join(map(folded_name, match.name.split(".")))
 
 
-def _some_value(match: HeaderMatch) -> Rule:
+def _any_element_matches(match: HeaderMatch) -> Rule:
     """Return the condition that a value matches, or a part of one between commas."""
-    return _value(_name(match), rf"(?:.*,)?\s*(?:{_element(match)})\s*(?:,.*)?")
+    return _any_value_matches(_header_name(match), rf"(?:.*,)?\s*(?:{_element_regex(match)})\s*(?:,.*)?")
 
 
-def _each_value(match: HeaderMatch) -> Rule:
+def _all_elements_match(match: HeaderMatch) -> Rule:
     """Return the condition that the header is present and all of its values match."""
-    item, name = _element(match), _name(match)
+    item, name = _element_regex(match), _header_name(match)
     if match.regex or "," in _expected_value(match):
-        return all_of([_value(name, item), _occurs_once(name)])
-    found = _joined(name, {"safe_regex": {"regex": rf"(?:{item})(?:\s*,\s*(?:{item}))*"}})
-    return all_of([found, negated(_value(name, ".*,.*"))]) if match.exact else found
+        return all_of([_any_value_matches(name, item), _occurs_once(name)])
+    found = _joined_value_matches(name, {"safe_regex": {"regex": rf"(?:{item})(?:\s*,\s*(?:{item}))*"}})
+    return all_of([found, negated(_any_value_matches(name, ".*,.*"))]) if match.exact else found
 
 
 def _occurs_once(name: str) -> Rule:
@@ -296,27 +300,27 @@ def _occurs_once(name: str) -> Rule:
     That is true if the joined values have no comma. It is also true if they have at most 2n commas and each value has
     at least n, because two values would have 2n plus the separator.
     """
-    rules = [_joined(name, {"safe_regex": {"regex": "[^,]*"}})]
-    for n in _COMMAS:
-        total_commas = _joined(name, {"safe_regex": {"regex": f"[^,]*(?:,[^,]*){{{n},{2 * n}}}"}})
-        rules.append(all_of([total_commas, negated(_value(name, f"[^,]*(?:,[^,]*){{0,{n - 1}}}"))]))
+    rules = [_joined_value_matches(name, {"safe_regex": {"regex": "[^,]*"}})]
+    for n in _COMMA_COUNTS:
+        total_commas = _joined_value_matches(name, {"safe_regex": {"regex": f"[^,]*(?:,[^,]*){{{n},{2 * n}}}"}})
+        rules.append(all_of([total_commas, negated(_any_value_matches(name, f"[^,]*(?:,[^,]*){{0,{n - 1}}}"))]))
     return any_of(rules)
 
 
-def _value(name: str, regex: str) -> Rule:
+def _any_value_matches(name: str, regex: str) -> Rule:
     """Return the condition that some value of a header matches an expression."""
     return {"header": {"name": name, "string_match": {"safe_regex": {"regex": regex}}}}
 
 
-def _joined(name: str, match: Rule) -> Rule:
+def _joined_value_matches(name: str, match: Rule) -> Rule:
     return in_metadata(JOINED, [name], {"string_match": match})
 
 
-def _element(match: HeaderMatch) -> str:
+def _element_regex(match: HeaderMatch) -> str:
     """Return the regex for one value. It matches no comma unless the condition contains one."""
-    wanted = _expected_value(match)
-    text = f"(?i:{re.escape(wanted)})" if match.ignore_case else re.escape(wanted)
-    rest = ".*" if "," in wanted else "[^,]*"
+    expected = _expected_value(match)
+    text = f"(?i:{re.escape(expected)})" if match.ignore_case else re.escape(expected)
+    rest = ".*" if "," in expected else "[^,]*"
     if match.exact:
         return text
     if match.prefix:

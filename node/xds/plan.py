@@ -54,10 +54,10 @@ def tcp_destination(plan: Plan, upstream: str) -> Rule:
         if any(part.source_ip for part in node.balancing.hash_policies):
             rule["hash_policy"] = [{"source_ip": {}}]
         return rule
-    shares = [
+    clusters = [
         {"name": node_cluster(upstream, split.next_node), "weight": _weight(split.weight)} for split in node.splits
     ]
-    return {"weighted_clusters": {"clusters": [share for share in shares if share["weight"]]}}
+    return {"weighted_clusters": {"clusters": [cluster for cluster in clusters if cluster["weight"]]}}
 
 
 def http_routes(plan: Plan, upstream: str) -> list[Rule]:
@@ -88,7 +88,7 @@ def _route(plan: Plan, upstream: str, route: Route) -> Rule:
 def _destination(plan: Plan, upstream: str, route: Route) -> Rule:
     node = plan.nodes.get(route.next_node)
     if isinstance(node, SplitterNode):
-        shares = [
+        clusters = [
             {
                 "name": node_cluster(upstream, split.next_node),
                 "weight": _weight(split.weight),
@@ -97,7 +97,10 @@ def _destination(plan: Plan, upstream: str, route: Route) -> Rule:
             for split in node.splits
         ]
         first = next((plan.nodes[split.next_node] for split in node.splits if split.next_node in plan.nodes), None)
-        return {"weighted_clusters": {"clusters": [s for s in shares if s["weight"]]}, **_resolver_rule(first, route)}
+        return {
+            "weighted_clusters": {"clusters": [s for s in clusters if s["weight"]]},
+            **_resolver_rule(first, route),
+        }
     return {"cluster": node_cluster(upstream, route.next_node), **_resolver_rule(node, route)}
 
 
@@ -146,27 +149,29 @@ def http_match(match: Match) -> Rule:
     return rule
 
 
-def _header(one: HeaderMatch) -> Rule:
-    rule: Rule = {"name": one.name}
-    if one.invert:
-        rule |= {"invert_match": True, "treat_missing_header_as_empty": not one.present}
-    if one.present:
+def _header(condition: HeaderMatch) -> Rule:
+    rule: Rule = {"name": condition.name}
+    if condition.invert:
+        rule |= {"invert_match": True, "treat_missing_header_as_empty": not condition.present}
+    if condition.present:
         return {**rule, "present_match": True}
     kind = next(
-        kind for kind in ("exact", "prefix", "suffix", "contains", "regex") if getattr(one, kind) or kind == "regex"
+        kind
+        for kind in ("exact", "prefix", "suffix", "contains", "regex")
+        if getattr(condition, kind) or kind == "regex"
     )
-    value = getattr(one, kind)
+    value = getattr(condition, kind)
     if kind == "regex":
-        return {**rule, "string_match": {"safe_regex": {"regex": ("(?i)" if one.ignore_case else "") + value}}}
-    return {**rule, "string_match": {kind: value, "ignore_case": one.ignore_case}}
+        return {**rule, "string_match": {"safe_regex": {"regex": ("(?i)" if condition.ignore_case else "") + value}}}
+    return {**rule, "string_match": {kind: value, "ignore_case": condition.ignore_case}}
 
 
-def _query(one: QueryCondition) -> Rule:
-    if one.regex:
-        return {"name": one.name, "string_match": {"safe_regex": {"regex": one.regex}}}
-    if one.exact:
-        return {"name": one.name, "string_match": {"exact": one.exact}}
-    return {"name": one.name, "present_match": True}
+def _query(condition: QueryCondition) -> Rule:
+    if condition.regex:
+        return {"name": condition.name, "string_match": {"safe_regex": {"regex": condition.regex}}}
+    if condition.exact:
+        return {"name": condition.name, "string_match": {"exact": condition.exact}}
+    return {"name": condition.name, "present_match": True}
 
 
 def _rewrite(route: Route) -> Rule:

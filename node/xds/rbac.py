@@ -18,7 +18,7 @@ import msgspec
 from cryptography import x509
 from cryptography.x509.oid import NameOID
 
-from node.xds.jwt import has_token
+from node.xds.jwt import has_valid_jwt
 from node.xds.permissions import headers_used, permission_rules
 from node.xds.snapshot import Snapshot
 from node.xds.types import ANY
@@ -68,7 +68,7 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
     decided: dict[Source, None] = {}
     by_service: dict[str, list[Source]] = {}
     providers = {provider.name for provider in snapshot.jwt_providers}
-    intentions = [_failing_closed(item, providers) for item in _applying(snapshot)]
+    intentions = [_failing_closed(item, providers) for item in _applicable_intentions(snapshot)]
     rules = [(_source(item), _action(item), item.permissions, item.jwt) for item in intentions]
     if snapshot.default_allow:
         rules.append((ANY_CALLER, ALLOW, (), None))
@@ -84,7 +84,7 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
         elif permissions:
             allowed = permission_rules(permissions, jwt)
         else:
-            allowed = [has_token(jwt) if jwt is not None else ANY]
+            allowed = [has_valid_jwt(jwt) if jwt is not None else ANY]
         by_request = bool(permissions or jwt)
         found.append(Decision(source, tuple(allowed), permissions, by_request, shadows))
     return found
@@ -111,7 +111,7 @@ def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) 
         _label(item.source): {
             "permissions": list(item.allowed),
             "principals": [
-                _except(
+                _excluding(
                     principal(item.source, snapshot),
                     [principal(source, snapshot) for source in item.shadows if service in ("", source[0])],
                 )
@@ -142,7 +142,7 @@ def access(snapshot: Snapshot) -> Access:
 
 def matched_headers(snapshot: Snapshot) -> set[str]:
     """Return the names of the headers that this instance's intentions depend on, whether enforced or audited."""
-    return headers_used(permission for item in _applying(snapshot) for permission in item.permissions)
+    return headers_used(permission for item in _applicable_intentions(snapshot) for permission in item.permissions)
 
 
 def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
@@ -162,14 +162,14 @@ def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:
     """Return RBAC policies with action DENY for revoked identities. ``service``: as :func:`policies_for`."""
     policies = {}
     for revocation in snapshot.revocations:
-        whose = (
+        revoked_service = (
             revocation.value
             if revocation.kind == "service"
             else revocation.service
             if revocation.kind == "instance"
             else ""
         )
-        if service and whose not in ("", service):
+        if service and revoked_service not in ("", service):
             continue
         principals = _revoked_principals(revocation, snapshot)
         if principals:
@@ -203,49 +203,49 @@ def principal(source: Source, snapshot: Snapshot) -> Rule:
 
 def spiffe_uri(service: str, snapshot: Snapshot) -> str:
     """Return the URI SAN of the service's certificates."""
-    own = snapshot.self
-    return SpiffeId(trust_domain=own.trust_domain, service=service, datacenter=own.datacenter).uri()
+    sidecar = snapshot.self
+    return SpiffeId(trust_domain=sidecar.trust_domain, service=service, datacenter=sidecar.datacenter).uri()
 
 
 def subject(service: str, instance: str) -> str:
     """Return the subject of an instance's certificate as Envoy prints it (RFC 2253: last part first)."""
-    return _printed(
+    return _format_subject(
         x509.NameAttribute(NameOID.COMMON_NAME, service[:64]), x509.NameAttribute(NameOID.USER_ID, instance)
     )
 
 
-def _printed(*parts: x509.NameAttribute[str]) -> str:
+def _format_subject(*parts: x509.NameAttribute[str]) -> str:
     """Return a subject as Envoy's BoringSSL prints it: non-ASCII characters as hexadecimal bytes of UTF-8."""
     text = x509.Name(parts).rfc4514_string()
     return "".join(item if item.isascii() else "".join(f"\\{byte:02X}" for byte in item.encode()) for item in text)
 
 
-def _applying(snapshot: Snapshot) -> list[Intention]:
-    own = snapshot.self
-    mine = [
+def _applicable_intentions(snapshot: Snapshot) -> list[Intention]:
+    sidecar = snapshot.self
+    applicable = [
         intention
         for intention in snapshot.intentions
         if intention.destination_name == WILDCARD
-        or (not intention.destination_service and intention.destination_name == own.service)
-        or (intention.destination_service == own.service and intention.destination_name == own.service_id)
+        or (not intention.destination_service and intention.destination_name == sidecar.service)
+        or (intention.destination_service == sidecar.service and intention.destination_name == sidecar.service_id)
     ]
-    return sorted(mine, key=lambda item: (-precedence(item), _source(item), _strictness(item)))
+    return sorted(applicable, key=lambda item: (-precedence(item), _source(item), _strictness(item)))
 
 
-def _strictness(one: Intention) -> int:
-    return 0 if _action(one) == DENY else 1 if one.permissions else 2
+def _strictness(item: Intention) -> int:
+    return 0 if _action(item) == DENY else 1 if item.permissions else 2
 
 
-def _action(one: Intention) -> str:
+def _action(item: Intention) -> str:
     """Return allow or deny; an intention with neither action nor permissions denies."""
-    allows = one.action == ALLOW or (one.action == ALLOW_JWT and one.jwt is not None)
-    return ALLOW if allows or (one.permissions and one.action != DENY) else DENY
+    allows = item.action == ALLOW or (item.action == ALLOW_JWT and item.jwt is not None)
+    return ALLOW if allows or (item.permissions and item.action != DENY) else DENY
 
 
-def _source(one: Intention) -> Source:
-    if one.source_name == WILDCARD:
+def _source(item: Intention) -> Source:
+    if item.source_name == WILDCARD:
         return ANY_CALLER
-    return (one.source_service, one.source_name) if one.source_service else (one.source_name, "")
+    return (item.source_service, item.source_name) if item.source_service else (item.source_name, "")
 
 
 def _label(source: Source) -> str:
@@ -254,37 +254,40 @@ def _label(source: Source) -> str:
     return f"{service}:{instance}" if instance else service
 
 
-def _except(rule: Rule, others: list[Rule]) -> Rule:
+def _excluding(rule: Rule, others: list[Rule]) -> Rule:
     if not others:
         return rule
     excluded = others[0] if len(others) == 1 else {"or_ids": {"ids": others}}
     return {"and_ids": {"ids": [rule, {"not_id": excluded}]}}
 
 
-def _revoked_principals(one: Revocation, snapshot: Snapshot) -> list[Rule]:
-    if one.kind == "service":
-        return [_uri_is(spiffe_uri(one.value, snapshot))]
-    if one.kind == "serial":
-        digits = one.value.replace(":", "").lower()
+def _revoked_principals(item: Revocation, snapshot: Snapshot) -> list[Rule]:
+    if item.kind == "service":
+        return [_uri_is(spiffe_uri(item.value, snapshot))]
+    if item.kind == "serial":
+        digits = item.value.replace(":", "").lower()
         # Envoy prints the number without separators, and may omit a leading zero.
-        return [_state(SERIAL_KEY, {"exact": form}) for form in sorted({digits, digits.lstrip("0")})]
-    if one.kind == "instance" and one.service:
-        return [principal((one.service, one.value), snapshot)]
-    if one.kind == "instance":
+        return [_filter_state_is(SERIAL_KEY, {"exact": form}) for form in sorted({digits, digits.lstrip("0")})]
+    if item.kind == "instance" and item.service:
+        return [principal((item.service, item.value), snapshot)]
+    if item.kind == "instance":
         # Match any service: the subject is UID=<instance>,CN=<service>, and the UID is escaped.
-        uid = _printed(x509.NameAttribute(NameOID.USER_ID, one.value))
-        return [_state(SUBJECT_KEY, {"prefix": uid + ",CN="}), _state(SUBJECT_KEY, {"exact": uid})]
+        uid = _format_subject(x509.NameAttribute(NameOID.USER_ID, item.value))
+        return [
+            _filter_state_is(SUBJECT_KEY, {"prefix": uid + ",CN="}),
+            _filter_state_is(SUBJECT_KEY, {"exact": uid}),
+        ]
     return []
 
 
 def instance_is(service: str, instance: str) -> Rule:
     """Return the RBAC principal of an instance of any service, by its certificate's subject."""
-    return _state(SUBJECT_KEY, {"exact": subject(service, instance)})
+    return _filter_state_is(SUBJECT_KEY, {"exact": subject(service, instance)})
 
 
 def _uri_is(uri: str) -> Rule:
     return {"authenticated": {"principal_name": {"exact": uri}}}
 
 
-def _state(key: str, match: Rule) -> Rule:
+def _filter_state_is(key: str, match: Rule) -> Rule:
     return {"filter_state": {"key": key, "string_match": match}}

@@ -18,11 +18,11 @@ from node.xds.resources import Resources, version_of
 
 log = logging.getLogger("lictor.xds")
 
-MESSAGE_CHARS_MAX = 500
+SUMMARY_CHARS_MAX = 500
 """Maximum length of the text about rejected resources in the sidecar's check."""
-MESSAGE_MAX = 2000
+LOGGED_CHARS_MAX = 2000
 """Maximum length of an Envoy's error message in the log."""
-_TOO_LONG = "max program size"
+_REGEX_TOO_LONG = "max program size"
 """Part of the error from an Envoy whose bootstrap allows only short regular expressions."""
 _RBAC_TYPES = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
 _MESH = types.LISTENER, types.MESH_LISTENER
@@ -32,11 +32,11 @@ Key = tuple[str, str]
 """Type URL and name of a resource."""
 
 
-class _Offer(NamedTuple):
+class _SentResource(NamedTuple):
     """A resource as sent, with the permissions that it grants."""
 
     resource: dict[str, Any]
-    rights: CallerAccess | None
+    access: CallerAccess | None
     """None: it admits nobody."""
 
 
@@ -51,78 +51,83 @@ class Rejections:
         """How many resources it has rejected."""
         self.before: CallerAccess | None = None
         """The permissions behind the resources that it kept from an earlier stream; None if they are unknown."""
-        self._offered: dict[Key, dict[str, _Offer]] = {}
+        self._unacknowledged: dict[Key, dict[str, _SentResource]] = {}
         """By type and nonce: resources that are awaiting an ACK or NACK."""
-        self._accepted: dict[Key, _Offer] = {}
-        self._fallbacks: dict[str, tuple[str, _Offer]] = {}
+        self._accepted: dict[Key, _SentResource] = {}
+        self._fallbacks: dict[str, tuple[str, _SentResource]] = {}
         """By filter configuration name: the rejected version, and the fallback that is sent instead."""
-        self._closed: dict[Key, str] = {}
+        self._closing_listener: dict[Key, str] = {}
         """Rejected resources, with their versions, that caused a listener to be removed."""
 
-    def offer(self, push: Push, resources: Mapping[str, dict[str, Any]], rights: CallerAccess | None) -> None:
-        """Record a push. ``rights`` are the permissions of the configuration that it belongs to."""
+    def record_push(self, push: Push, resources: Mapping[str, dict[str, Any]], access: CallerAccess | None) -> None:
+        """Record a push. ``access`` are the permissions of the configuration that it belongs to."""
         sent = {
-            name: self._fallbacks[name][1] if name in self._fallbacks else _Offer(resources[name], rights)
+            name: self._fallbacks[name][1] if name in self._fallbacks else _SentResource(resources[name], access)
             for name in push.send
-            if _admits((push.type_url, name))
+            if _controls_access((push.type_url, name))
         }
         if sent:
-            self._offered[push.type_url, push.nonce] = sent
-            if len(self._offered) > PENDING_MAX:
-                del self._offered[next(iter(self._offered))]
+            self._unacknowledged[push.type_url, push.nonce] = sent
+            if len(self._unacknowledged) > PENDING_MAX:
+                del self._unacknowledged[next(iter(self._unacknowledged))]
 
     def accept(self, type_url: str, nonce: str, names: Iterable[str]) -> bool:
         """Record an ACK. Return whether a removed listener can be restored as a result."""
-        offered, listener_restored = self._offered.pop((type_url, nonce), {}), False
+        sent, listener_restored = self._unacknowledged.pop((type_url, nonce), {}), False
         for name in names:
             key = type_url, name
-            if name in offered:
-                self._accepted[key] = offered[name]
+            if name in sent:
+                self._accepted[key] = sent[name]
             if not (type_url == types.EXTENSION and name in self._fallbacks):
                 self.rejected.pop(key, None)
-                listener_restored |= self._closed.pop(key, None) is not None
+                listener_restored |= self._closing_listener.pop(key, None) is not None
         return listener_restored
 
-    def reject(self, type_url: str, names: Collection[str], why: str) -> None:
+    def reject(self, type_url: str, names: Collection[str], message: str) -> None:
         """Record a NACK."""
         self.count += len(names)
-        if _TOO_LONG in why:
-            why = (
+        if _REGEX_TOO_LONG in message:
+            message = (
                 "restart it with a new bootstrap (lictor connect envoy), which allows longer regular expressions: "
-                f"{why}"
+                f"{message}"
             )
-        why = why[:MESSAGE_MAX]
-        if all(self.rejected.get((type_url, name)) == why[:MESSAGE_CHARS_MAX] for name in names):
+        message = message[:LOGGED_CHARS_MAX]
+        if all(self.rejected.get((type_url, name)) == message[:SUMMARY_CHARS_MAX] for name in names):
             return  # already reported
-        self.rejected.update({(type_url, name): why[:MESSAGE_CHARS_MAX] for name in names})
+        self.rejected.update({(type_url, name): message[:SUMMARY_CHARS_MAX] for name in names})
         log.error(
             "Envoy of %s rejected %s %s and keeps the previous version: %s",
-            self._sidecar_id, type_url.rpartition(".")[2], ", ".join(names), why,
+            self._sidecar_id, type_url.rpartition(".")[2], ", ".join(names), message,
         )  # fmt: skip
 
-    def withdraw(
-        self, type_url: str, names: Iterable[str], resources: Resources, rights: CallerAccess | None
+    def fail_closed(
+        self, type_url: str, names: Iterable[str], resources: Resources, access: CallerAccess | None
     ) -> bool:
         """Replace rejected resources whose previous version would keep granting revoked access.
 
-        ``resources`` and ``rights`` are the current ones. Returns whether :meth:`amend` has anything to change.
+        ``resources`` and ``access`` are the current ones. Returns whether :meth:`apply_fallbacks` must run.
         """
         changed = False
         for name in names:
             key, resource = (type_url, name), resources.get(type_url, {}).get(name)
-            if resource is None or not _admits(key) or name in self._fallbacks or key in self._closed:
+            if (
+                resource is None
+                or not _controls_access(key)
+                or name in self._fallbacks
+                or key in self._closing_listener
+            ):
                 continue
             accepted = self._accepted.get(key)
-            revokes = self._revokes(key, resource, accepted, rights)
+            revokes = self._revokes(key, resource, accepted, access)
             if type_url == types.EXTENSION and resource["typed_config"]["@type"] in _RBAC_TYPES:
                 # Even if no access is revoked: Envoy accepts no listener that uses a rejected filter.
-                fallback = _Offer(_deny_all(resource), None) if revokes else accepted
+                fallback = _SentResource(_deny_all(resource), None) if revokes else accepted
                 if fallback is None:
                     continue
                 self._fallbacks[name] = version_of(resource), fallback
-                self._closed.pop(_MESH, None)  # it may have been rejected because of this filter
+                self._closing_listener.pop(_MESH, None)  # it may have been rejected because of this filter
             elif revokes:
-                self._closed[key] = version_of(resource)
+                self._closing_listener[key] = version_of(resource)
             else:
                 continue
             if revokes:
@@ -134,16 +139,18 @@ class Rejections:
             changed = True
         return changed
 
-    def _revokes(self, key: Key, resource: dict[str, Any], had: _Offer | None, rights: CallerAccess | None) -> bool:
+    def _revokes(
+        self, key: Key, resource: dict[str, Any], accepted_version: _SentResource | None, access: CallerAccess | None
+    ) -> bool:
         """Whether a resource revokes access that Envoy still grants. If in doubt, return True."""
         if key[1].startswith(types.EXPOSED):
-            return had is None or had.resource != resource
-        if had is not None and had.rights is None:
+            return accepted_version is None or accepted_version.resource != resource
+        if accepted_version is not None and accepted_version.access is None:
             return False
-        before = self.before if had is None else had.rights
-        return before is None or rights is None or rights.revokes_from(before, Caller(_service(key), ""))
+        before = self.before if accepted_version is None else accepted_version.access
+        return before is None or access is None or access.revokes_from(before, Caller(_service(key), ""))
 
-    def amend(self, resources: Resources) -> None:
+    def apply_fallbacks(self, resources: Resources) -> None:
         """Apply the fallbacks to a new configuration that still contains the rejected resources."""
         filters = resources[types.EXTENSION]
         for name, (version, fallback) in list(self._fallbacks.items()):
@@ -151,37 +158,37 @@ class Rejections:
                 filters[name] = fallback.resource
             else:
                 del self._fallbacks[name]
-        for (url, name), version in list(self._closed.items()):
+        for (url, name), version in list(self._closing_listener.items()):
             resource = resources[url].get(name)
             if resource is None or version_of(resource) != version:
-                del self._closed[url, name]
-        gone = [key for key in self.rejected if key[1] not in resources.get(key[0], {})]
-        for key in gone:
+                del self._closing_listener[url, name]
+        deleted = [key for key in self.rejected if key[1] not in resources.get(key[0], {})]
+        for key in deleted:
             del self.rejected[key]
-        for url, name in self._closed:
+        for url, name in self._closing_listener:
             listener = name if url == types.LISTENER else types.MESH_LISTENER
             resources[types.LISTENER].pop(listener, None)
 
-    def again(self) -> list[Key]:
+    def to_resend(self) -> list[Key]:
         """Return the rejected resources to resend, because the cause, such as a port in use, may be gone.
 
         Filter configurations are excluded: when Envoy receives a rejected one again, it ACKs it but keeps using the
         previous version.
         """
-        for key in [item for item in self._closed if item[0] == types.LISTENER]:
-            del self._closed[key]
+        for key in [item for item in self._closing_listener if item[0] == types.LISTENER]:
+            del self._closing_listener[key]
         return [key for key in self.rejected if key[0] != types.EXTENSION]
 
     @property
-    def trouble(self) -> str:
+    def summary(self) -> str:
         """The rejected resources with Envoy's error messages; empty if there are none."""
         rows: dict[str, list[str]] = {}
         for (url, name), reason in self.rejected.items():
             rows.setdefault(reason, []).append(f"{url.rpartition('.')[2]} {name}")
-        return "; ".join(f"{', '.join(names)}: {reason}" for reason, names in rows.items())[:MESSAGE_CHARS_MAX]
+        return "; ".join(f"{', '.join(names)}: {reason}" for reason, names in rows.items())[:SUMMARY_CHARS_MAX]
 
 
-def _admits(key: Key) -> bool:
+def _controls_access(key: Key) -> bool:
     """Whether this resource affects which callers are allowed."""
     return key[0] == types.EXTENSION or key in (_MESH, _TRUST) or key[1].startswith(types.EXPOSED)
 
@@ -194,5 +201,5 @@ def _service(key: Key) -> str:
 def _deny_all(resource: dict[str, Any]) -> dict[str, Any]:
     """Return an RBAC filter configuration that allows nothing."""
     config = resource["typed_config"]
-    kept = {name: config[name] for name in ("@type", "stat_prefix") if name in config}
-    return {"name": resource["name"], "typed_config": {**kept, "rules": {"action": "ALLOW"}}}
+    fields = {name: config[name] for name in ("@type", "stat_prefix") if name in config}
+    return {"name": resource["name"], "typed_config": {**fields, "rules": {"action": "ALLOW"}}}

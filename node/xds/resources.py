@@ -7,10 +7,10 @@ import json
 from collections.abc import Mapping, Sequence
 
 from node.xds import clusters, listeners, rbac, types
-from node.xds.callers import EVERYONE_ELSE, Chain
+from node.xds.callers import DEFAULT_CALLER, CallerChain
 from node.xds.snapshot import Snapshot
 from node.xds.types import Rule, is_http
-from node.xds.withdrawn_endpoints import Checked, WithdrawnEndpoints, cluster_name, groups
+from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoints, cluster_name, groups
 
 Resources = dict[str, dict[str, Rule]]
 """Resources by type URL and name."""
@@ -18,9 +18,9 @@ Resources = dict[str, dict[str, Rule]]
 
 def resources(
     snapshot: Snapshot,
-    chains: Sequence[Chain] = (Chain(EVERYONE_ELSE, 0),),
+    chains: Sequence[CallerChain] = (CallerChain(DEFAULT_CALLER, 0),),
     generations: Mapping[str, int] = {},
-    checked: Checked | None = None,
+    check_address: HealthCheckAddress | None = None,
     withdrawn: WithdrawnEndpoints | None = None,
 ) -> Resources:
     """Compile all resources.
@@ -37,16 +37,16 @@ def resources(
         snapshot, access, dict.fromkeys(chain.caller.service for chain in chains)
     )
     found[types.LISTENER][types.MESH_LISTENER] = listeners.mesh_listener(
-        snapshot, access, chains, http=http, logs=checked is not None
+        snapshot, access, chains, http=http, report_denials=check_address is not None
     )
     found[types.CLUSTER] |= clusters.exposed_clusters(snapshot)
     found[types.LISTENER] |= listeners.exposed_listeners(snapshot)
     for upstream in snapshot.upstreams:
         name = cluster_name(upstream)
-        health_checks = checked if withdrawn is not None and name in withdrawn.checked else None
-        gone = {group: withdrawn.of(group) for group in groups(upstream)} if withdrawn is not None else {}
+        health_checks = check_address if withdrawn is not None and name in withdrawn.checked else None
+        removed = {group: withdrawn.in_cluster(group) for group in groups(upstream)} if withdrawn is not None else {}
         found[types.CLUSTER] |= clusters.upstream_clusters(upstream, snapshot, health_checks)
-        found[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, health_checks, gone)
+        found[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, health_checks, removed)
         found[types.LISTENER][name] = listeners.upstream_listener(upstream, snapshot.self, generations.get(name, 0))
         if is_http(upstream.protocol):
             found[types.ROUTES][name] = listeners.upstream_routes(upstream)

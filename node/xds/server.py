@@ -33,10 +33,10 @@ from node.version import unsupported_envoy
 from node.xds import messages, types
 from node.xds.delta import SubscriptionLimitError
 from node.xds.envoy_calls import EnvoyCalls
-from node.xds.envoy_health_checks import Checks
+from node.xds.envoy_health_checks import HealthChecks
 from node.xds.known_callers import KnownCallers
 from node.xds.session import Session
-from node.xds.withdrawn_endpoints import Checked
+from node.xds.withdrawn_endpoints import HealthCheckAddress
 from raftstate.model.intention import AUDIT, MODE_KEY, RECORD
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.sidecar import SidecarAck
@@ -45,10 +45,10 @@ log = logging.getLogger("lictor.xds")
 
 METHOD_SERVICE = "envoy.service.discovery.v3.AggregatedDiscoveryService"
 LOG_SERVICE = "envoy.service.accesslog.v3.AccessLogService"
-LOGS_MAX = 256
+LOG_STREAMS_MAX = 256
 """Maximum access log streams; each thread of an Envoy that denies calls has one or two."""
-COUNTED_EVERY_S = 2.0
-FIRST_REQUEST_S = 10.0
+REPORT_INTERVAL_S = 2.0
+FIRST_REQUEST_TIMEOUT_S = 10.0
 REQUEST_BYTES_MAX = 4 << 20
 """A request has names, versions and, initially, a registration: about 50 KB for an Envoy with 256 callers."""
 STREAMS_MAX = 1024
@@ -57,15 +57,15 @@ STREAMS_PER_CONNECTION_MAX = 16
 """Maximum streams per connection; an Envoy needs one."""
 LOGGED_CHARS_MAX = 200
 """Maximum length of a client's ID in the log."""
-PING_S = PING_TIMEOUT_S = 5.0
+PING_INTERVAL_S = PING_TIMEOUT_S = 5.0
 """gRPC keepalive interval and timeout.
 
 A hung Envoy keeps its connection but ignores pings, so its stream ends after their sum.
 """
-SEND_TIMEOUT_S = PING_S + PING_TIMEOUT_S
+SEND_TIMEOUT_S = PING_INTERVAL_S + PING_TIMEOUT_S
 """How long a closing stream waits for its last message to be sent. Keepalive drops a stalled peer by then."""
 _PINGS = [
-    ("grpc.keepalive_time_ms", int(PING_S * 1000)),
+    ("grpc.keepalive_time_ms", int(PING_INTERVAL_S * 1000)),
     ("grpc.keepalive_timeout_ms", int(PING_TIMEOUT_S * 1000)),
     ("grpc.http2.ping_timeout_ms", int(PING_TIMEOUT_S * 1000)),  # the timeout in newer gRPC versions
     ("grpc.http2.max_pings_without_data", 0),
@@ -88,14 +88,16 @@ _CODES: tuple[tuple[type[Exception], str], ...] = (
 class XdsServer:
     """xDS server for the Envoys of this node. ``await start(address, port)``, ``await stop()``."""
 
-    def __init__(self, agent: LocalAgent, access: AccessControl | None = None, checks: Checks | None = None) -> None:
+    def __init__(
+        self, agent: LocalAgent, access: AccessControl | None = None, checks: HealthChecks | None = None
+    ) -> None:
         """``access``, if set, checks ACL tokens. ``checks`` serves the Envoys' health checks."""
         self._agent, self._access = agent, access
-        self._checks = checks or Checks()
+        self._checks = checks or HealthChecks()
         self._server: grpc.aio.Server | None = None
         self._calls: dict[str, EnvoyCalls] = {}
         """By sidecar: the denied calls that its Envoy has reported."""
-        self._logs = 0
+        self._log_streams = 0
 
     async def start(self, address: str, port: int) -> int:
         """Listen and return the port. Raises OSError if it is in use."""
@@ -108,12 +110,12 @@ class XdsServer:
         ]
         self._server = grpc.aio.server(options=options, maximum_concurrent_rpcs=STREAMS_MAX)
         handler = grpc.stream_stream_rpc_method_handler(
-            self._delta,
+            self._serve_ads,
             request_deserializer=messages.DeltaRequest.FromString,
             response_serializer=messages.DeltaResponse.SerializeToString,
         )
         logs = grpc.stream_unary_rpc_method_handler(
-            self._denied,
+            self._serve_access_log,
             request_deserializer=messages.LogMessage.FromString,
             response_serializer=messages.LogResponse.SerializeToString,
         )
@@ -137,9 +139,9 @@ class XdsServer:
         if self._server is not None:
             await self._server.stop(0.5)
 
-    async def _delta(self, requests: AsyncIterator[Any], context: Any) -> None:
+    async def _serve_ads(self, requests: AsyncIterator[Any], context: Any) -> None:
         try:
-            async with asyncio.timeout(FIRST_REQUEST_S):
+            async with asyncio.timeout(FIRST_REQUEST_TIMEOUT_S):
                 first = await anext(aiter(requests))
         except TimeoutError:
             await _abort(context, grpc.StatusCode.DEADLINE_EXCEEDED, "timed out waiting for the first request")
@@ -147,29 +149,31 @@ class XdsServer:
             return
         try:
             definition = self._definition(first)
-            watch_token = await self._permit(_token(context), definition)
+            watch_token = await self._authorize(_acl_token(context), definition)
             resumes = bool(first.initial_resource_versions)
             async with self._agent.streams.open(definition, ENVOY_PID, resumes=resumes) as feed:
                 watch_token()
                 if not resumes:
                     feed.reset_stream(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))
-                session = Session(first.node.id, self._checks, _checked(first))
+                session = Session(first.node.id, self._checks, _health_check_address(first))
                 if version_warning := unsupported_envoy(messages.envoy_version(first)):
                     log.warning("Envoy of %s: %s", _log_id(first), version_warning)
-                note = functools.partial(
+                on_unapplied = functools.partial(
                     self._agent.streams.health.report_unapplied, first.node.id, note=version_warning
                 )
-                gone = self._is_gone(first.node.id, feed)
-                stream = _Stream(first, requests, context, feed, session, gone, feed.until_suspended, note)
+                is_removed = self._removal_check(first.node.id, feed)
+                stream = _Stream(
+                    first, requests, context, feed, session, is_removed, feed.until_suspended, on_unapplied
+                )
                 calls = self._calls[first.node.id] = EnvoyCalls(lambda: session.snapshot, time.time)
-                counting = asyncio.ensure_future(self._count(first.node.id, calls, stream))
+                reporter = asyncio.ensure_future(self._report_counts(first.node.id, calls, stream))
                 known = KnownCallers(self._agent.views, stream.wake)
-                self._checks.follow(first.node.id, stream.wake)
+                self._checks.subscribe(first.node.id, stream.wake)
                 try:
                     await stream.run(known)
                 finally:
-                    counting.cancel()
+                    reporter.cancel()
                     del self._calls[first.node.id]
                     known.close()
                     self._checks.forget(first.node.id)
@@ -187,50 +191,50 @@ class XdsServer:
     async def _suspend(self, first: Any, context: Any, error: Refused) -> None:
         """If an Envoy's token was valid before, close its mesh listener and end the stream with an error that names
         the token. It may have been revoked while this agent was down."""
-        hashed = self._access.hash_for(_token(context)) if self._access is not None else ""
+        hashed = self._access.hash_for(_acl_token(context)) if self._access is not None else ""
         if token_error := self._agent.sidecar_tokens.error(first.node.id, hashed):
             removal = messages.DeltaResponse(type_url=types.LISTENER, removed_resources=[types.MESH_LISTENER])
             await context.write(removal)
             advice = "incoming calls are rejected; restart this sidecar with a valid token"
             await _abort(context, grpc.StatusCode.PERMISSION_DENIED, f"{error}: {token_error}; {advice}")
 
-    async def _count(self, sidecar_id: str, calls: EnvoyCalls, stream: _Stream) -> None:
+    async def _report_counts(self, sidecar_id: str, calls: EnvoyCalls, stream: _Stream) -> None:
         """Report an Envoy's counts to the agent, until cancelled."""
         while True:
             before = self._agent.streams.traffic.mode(sidecar_id)
             ack = SidecarAck(traffic=calls.report(), version=stream.applied(), unknown_keys=calls.unknown_keys())
             self._agent.streams.on_ack(sidecar_id, ENVOY_PID, ack)
             if self._agent.streams.traffic.mode(sidecar_id) != before:
-                stream.report_again()
-            await asyncio.sleep(COUNTED_EVERY_S)
+                stream.refresh_report()
+            await asyncio.sleep(REPORT_INTERVAL_S)
 
-    async def _denied(self, requests: AsyncIterator[Any], context: Any) -> Any:
+    async def _serve_access_log(self, requests: AsyncIterator[Any], context: Any) -> Any:
         """Receive the access log of one worker thread of a connected Envoy."""
-        if self._logs >= LOGS_MAX:
+        if self._log_streams >= LOG_STREAMS_MAX:
             await _abort(context, grpc.StatusCode.RESOURCE_EXHAUSTED, "too many access logs")
-        self._logs += 1
+        self._log_streams += 1
         try:
             calls: EnvoyCalls | None = None
             async for message in requests:
                 if calls is None:
-                    calls = await self._calls_of(message.identifier, context)
-                calls.take(message)
+                    calls = await self._authorized_calls(message.identifier, context)
+                calls.record(message)
         finally:
-            self._logs -= 1
+            self._log_streams -= 1
         return messages.LogResponse()
 
-    async def _calls_of(self, identifier: Any, context: Any) -> EnvoyCalls:
+    async def _authorized_calls(self, identifier: Any, context: Any) -> EnvoyCalls:
         """Return the counts that a log stream adds to, if its sender is authorized for the sidecar."""
         calls = self._calls.get(identifier.node.id)
         if calls is None:
             await _abort(context, grpc.StatusCode.NOT_FOUND, "no Envoy is connected for this sidecar")
         try:
-            await self._permit(_token(context), self._definition(identifier))
+            await self._authorize(_acl_token(context), self._definition(identifier))
         except (NodeError, BadDefinition) as error:
             await _abort(context, grpc.StatusCode.PERMISSION_DENIED, str(error)[:1000])
         return calls
 
-    async def _permit(self, token: str, definition: ServiceDefinition) -> Callable[[], None]:
+    async def _authorize(self, token: str, definition: ServiceDefinition) -> Callable[[], None]:
         """Authorize the ACL token, and return a function that starts watching it. Raises Refused (403)."""
         access = self._access
         if access is None:
@@ -241,7 +245,7 @@ class XdsServer:
             raise Refused(lacks(bearer, unmet), http_status=403)
         return lambda: self._agent.sidecar_tokens.watch(access, definition.service_id(), token, bearer, needs)
 
-    def _is_gone(self, sidecar_id: str, feed: SidecarFeed) -> Callable[[], bool]:
+    def _removal_check(self, sidecar_id: str, feed: SidecarFeed) -> Callable[[], bool]:
         """Return a function that tells whether the sidecar was deregistered, or its token rejected."""
         return lambda: sidecar_id not in self._agent.local.services or bool(feed.token_error)
 
@@ -250,7 +254,7 @@ class XdsServer:
         sidecar_id = first.node.id
         if not sidecar_id:
             raise BadDefinition("the Envoy's node.id must be the id of its sidecar: lictor connect envoy -bootstrap")
-        from_metadata = messages.metadata_of(first).get("lictor.definition")
+        from_metadata = messages.node_metadata(first).get("lictor.definition")
         if isinstance(from_metadata, str):
             try:
                 definition = loads(from_metadata.encode(), ServiceDefinition)
@@ -299,7 +303,7 @@ class _Stream:
     async def run(self, known: KnownCallers) -> None:
         """Serve until either side ends the stream."""
         self._session.request(self._first)
-        work = [self._read(), self._follow(), self._write(known)]
+        work = [self._read(), self._apply_updates(), self._write(known)]
         if self._token_rejected is not None:
             work.append(self._until_rejected(self._token_rejected))
         parts = [asyncio.ensure_future(part) for part in work]
@@ -315,7 +319,7 @@ class _Stream:
                 # gRPC cannot end a stream while a message is being sent, and cancelling does not stop that.
                 await asyncio.wait([self._sending], timeout=SEND_TIMEOUT_S)
         if self._deregistered():
-            for response in self._session.closed():
+            for response in self._session.close_inbound():
                 await self._send(response)
             self._report()
 
@@ -323,7 +327,7 @@ class _Stream:
         """Return the latest configuration version if Envoy has applied all of it, else 0."""
         return self._feed.version if self._session.is_current else 0
 
-    def report_again(self) -> None:
+    def refresh_report(self) -> None:
         """Report the unapplied configuration again, after the sidecar's check changed for another reason."""
         self._reported_error = None
         self._report()
@@ -332,7 +336,7 @@ class _Stream:
         """Report the configuration that this Envoy does not apply, whenever that changes."""
         mode = self._feed.mode
         unsupported = f"Meta[{MODE_KEY!r}] = {mode!r}: Envoy cannot record requests" if mode == RECORD else ""
-        if mode == AUDIT and not self._session.logs:
+        if mode == AUDIT and not self._session.reports_denials:
             unsupported = (
                 "audit mode cannot report calls with this bootstrap; regenerate it (lictor connect envoy -bootstrap)"
             )
@@ -340,7 +344,7 @@ class _Stream:
             ignored = (
                 f"{ignored}: not applied, because rate limits, fault injection and mirroring require a Lictor sidecar"
             )
-        unapplied = "; ".join(filter(None, (self._session.trouble, unsupported, ignored)))
+        unapplied = "; ".join(filter(None, (self._session.rejection_summary, unsupported, ignored)))
         if unapplied != self._reported_error:
             self._reported_error = unapplied
             self._on_unapplied(unapplied)
@@ -357,20 +361,20 @@ class _Stream:
             self._session.request(request)
             self._wake.set()
 
-    async def _follow(self) -> None:
+    async def _apply_updates(self) -> None:
         async for update in self._feed.updates():
             if self._session.update(update) or update.mode is not None or update.limits is not None or update.tests:
                 self._wake.set()
 
     async def _write(self, known: KnownCallers) -> None:
         while True:
-            at = self._session.settle_at
+            at = self._session.next_deadline
             await wait_for_event(self._wake, None if at is None else max(0.0, at - time.monotonic()))
             self._wake.clear()
-            self._session.settle()
-            services, anyone = self._session.callers
-            known.follow(services, everyone=anyone)
-            self._session.know(known.instances(), known.services())
+            self._session.run_timers()
+            services, allows_unnamed = self._session.callers
+            known.watch(services, all_services=allows_unnamed)
+            self._session.update_callers(known.instances(), known.services())
             for response in self._session.responses():
                 await self._send(response)
             self._report()
@@ -381,19 +385,19 @@ def _log_id(first: Any) -> str:
     return ascii(first.node.id[:LOGGED_CHARS_MAX])[1:-1] or "?"
 
 
-def _checked(first: Any) -> Checked | None:
+def _health_check_address(first: Any) -> HealthCheckAddress | None:
     """Return where an Envoy can send health checks: the agent's address in its metadata; None without one."""
-    agent = messages.metadata_of(first).get("lictor.agent")
+    agent = messages.node_metadata(first).get("lictor.agent")
     host, _, port = agent.rpartition(":") if isinstance(agent, str) else ("", "", "")
     try:
         address = ipaddress.ip_address(host.strip("[]"))
         number = int(port)
     except ValueError:
         return None
-    return Checked(str(address), number, first.node.id) if 0 < number < 65536 else None
+    return HealthCheckAddress(str(address), number, first.node.id) if 0 < number < 65536 else None
 
 
-def _token(context: Any) -> str:
+def _acl_token(context: Any) -> str:
     metadata = {key.lower(): value for key, value in context.invocation_metadata() or ()}
     if token := metadata.get("x-consul-token", ""):
         return str(token)

@@ -8,15 +8,15 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 from node.xds import messages, types
-from node.xds.callers import CallerAccess, Chains
+from node.xds.callers import CallerAccess, FilterChains
 from node.xds.delta import Push, Subscriber
-from node.xds.envoy_health_checks import Checks
+from node.xds.envoy_health_checks import HealthChecks
 from node.xds.filter_updates import FilterUpdates
 from node.xds.rejections import Rejections
 from node.xds.resources import Resources, resources, version_of
-from node.xds.snapshot import Merge, Snapshot
+from node.xds.snapshot import Snapshot, SnapshotBuilder
 from node.xds.upstream_generations import UpstreamGenerations
-from node.xds.withdrawn_endpoints import Checked, WithdrawnEndpoints, upstream_of
+from node.xds.withdrawn_endpoints import HealthCheckAddress, WithdrawnEndpoints, upstream_of
 from raftstate.model.sidecar import SidecarUpdate
 
 log = logging.getLogger("lictor.xds")
@@ -24,7 +24,7 @@ log = logging.getLogger("lictor.xds")
 _UPSTREAM_TYPES = (types.CLUSTER, types.ENDPOINTS)
 RESEND_DELAY_S = 5.0
 """Delay before rejected resources are resent."""
-READY_S = 0.5
+WARMING_TIMEOUT_S = 0.5
 """How long routes and listeners wait for a new cluster to warm. Revocations queue behind them."""
 STATE_SEPARATOR = "|"
 """Separates the two parts of a listener's version: the state that a later stream resumes from, and the hash."""
@@ -36,32 +36,32 @@ class Session:
     def __init__(
         self,
         sidecar_id: str,
-        checks: Checks | None = None,
-        checked: Checked | None = None,
+        checks: HealthChecks | None = None,
+        check_address: HealthCheckAddress | None = None,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """``checked`` is where Envoy sends the health checks that ``checks`` serves; None if it cannot send any."""
+        """``check_address`` is where Envoy reaches ``checks``; None if it cannot send health checks."""
         self._sidecar_id = sidecar_id
-        self._checks, self._checked, self._clock = checks or Checks(), checked, clock
+        self._checks, self._check_address, self._clock = checks or HealthChecks(), check_address, clock
         self._withdrawn_endpoints = WithdrawnEndpoints()
         self._ready: set[str] = set()
         """Clusters that have finished warming."""
-        self._awaited: dict[str, float] = {}
+        self._warming: dict[str, float] = {}
         """When the wait began for each cluster that is still warming."""
         self._initial_versions: dict[str, dict[str, str]] = {}
         """Versions of clusters and endpoints from an earlier stream of the Envoy, not compared yet."""
-        self._merge = Merge()
+        self._builder = SnapshotBuilder()
         self._subscriber = Subscriber()
         self._resources: Resources = {}
         self._versions: dict[str, dict[str, str]] = {}
-        self._chains, self._generations = Chains(), UpstreamGenerations()
+        self._chains, self._generations = FilterChains(), UpstreamGenerations()
         self._access: CallerAccess | None = None
         self._instances: Mapping[str, Sequence[str]] = {}
         self._services: Sequence[str] = ()
         self._rejections = Rejections(sidecar_id)
         self._filter_updates = FilterUpdates()
         self._resend_at: float | None = None
-        self._replaced = False
+        self._fallback_pending = False
         """Whether a rejected resource was replaced by a fallback, which must be sent now."""
 
     def request(self, request: Any) -> None:
@@ -76,30 +76,30 @@ class Session:
             self._initial_versions.setdefault(url, {}).update(initial)
             if url == types.CLUSTER:
                 self._ready.update(initial)
-            self._compare()
+            self._compare_initial_versions()
         self._subscriber.request(url, request.resource_names_subscribe, request.resource_names_unsubscribe, initial)
 
     def _on_ack_or_nack(self, request: Any) -> None:
-        url, nonce, refused = request.type_url, request.response_nonce, request.HasField("error_detail")
-        ack = self._subscriber.answered(url, nonce, accepted=not refused)
-        names = ack.names if ack else ("?",) if refused else ()
+        url, nonce, rejected = request.type_url, request.response_nonce, request.HasField("error_detail")
+        ack = self._subscriber.acknowledge(url, nonce, accepted=not rejected)
+        names = ack.names if ack else ("?",) if rejected else ()
         message = request.error_detail.message.strip()
         # Envoy may have accepted the rest of the push. Most of its errors name the rejected resource.
-        named = ([name for name in names if name in message] or names) if refused else ()
+        named = ([name for name in names if name in message] or names) if rejected else ()
         if self._rejections.accept(url, nonce, set(names).difference(named)):
             self._build_resources()
-        if refused:
+        if rejected:
             self._reject(url, named, message)
 
-    def _reject(self, url: str, names: Sequence[str], why: str) -> None:
+    def _reject(self, url: str, names: Sequence[str], message: str) -> None:
         if url == types.EXTENSION:
             # Envoy also rejects a listener that uses a rejected filter.
-            self._subscriber.again(types.LISTENER, [types.MESH_LISTENER])
-        self._rejections.reject(url, names, why)
+            self._subscriber.resend(types.LISTENER, [types.MESH_LISTENER])
+        self._rejections.reject(url, names, message)
         self._resend_at = self._clock() + RESEND_DELAY_S
         last = [name for name in names if self._subscriber.is_settled(url, name)]
-        if self._rejections.withdraw(url, last, self._resources, self._access):
-            self._replaced = True
+        if self._rejections.fail_closed(url, last, self._resources, self._access):
+            self._fallback_pending = True
             self._build_resources()
 
     def _resume(self, versions: Mapping[str, str]) -> None:
@@ -113,38 +113,38 @@ class Session:
         self._compile()
 
     @property
-    def logs(self) -> bool:
+    def reports_denials(self) -> bool:
         """Whether Envoy's bootstrap has the agent's address, so that it can report denied calls."""
-        return self._checked is not None
+        return self._check_address is not None
 
     @property
     def snapshot(self) -> Snapshot | None:
         """The sidecar's configuration; None while a section is missing."""
-        return self._merge.snapshot()
+        return self._builder.snapshot()
 
     @property
     def is_current(self) -> bool:
         """Whether Envoy has ACKed everything that it was sent."""
-        return bool(self._resources) and self._subscriber.has_all and not self.trouble
+        return bool(self._resources) and self._subscriber.all_acknowledged and not self.rejection_summary
 
     @property
-    def trouble(self) -> str:
+    def rejection_summary(self) -> str:
         """The rejected resources with Envoy's error messages; empty if there are none."""
-        return self._rejections.trouble
+        return self._rejections.summary
 
     @property
-    def refused(self) -> int:
+    def rejected_count(self) -> int:
         """Number of resources that Envoy rejected."""
         return self._rejections.count
 
     def update(self, update: SidecarUpdate) -> bool:
         """Apply a configuration update. Return whether there may be something to send."""
-        if not self._merge.apply(update):
+        if not self._builder.apply(update):
             return False
         self._compile()
         return bool(self._resources)
 
-    def know(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
+    def update_callers(self, instances: Mapping[str, Sequence[str]], services: Sequence[str]) -> bool:
         """Update the callers' known instances, by service, and the names of all services.
 
         Returns whether there may be something to send.
@@ -158,68 +158,72 @@ class Session:
     @property
     def callers(self) -> tuple[list[str], bool]:
         """Services that intentions allow by name, and whether others are allowed too."""
-        return ([], False) if self._access is None else (self._access.services(), self._access.anyone)
+        return ([], False) if self._access is None else (self._access.services(), self._access.allows_unnamed)
 
     def _compile(self) -> None:
-        snapshot = self._merge.snapshot()
+        snapshot = self._builder.snapshot()
         if snapshot is None:
             return
         self._access = CallerAccess(snapshot.enforced())
-        self._chains.follow(self._access, self._instances, self._services)
+        self._chains.update(self._access, self._instances, self._services)
         if self._chains.access_unchanged:
             self._rejections.before, self._chains.access_unchanged = self._access, False
-        mixed: set[str] = set()
-        if self._checked is not None:
-            mixed = self._withdrawn_endpoints.follow(snapshot, self._clock())
-        self._generations.follow(snapshot, self._withdrawn_endpoints.checked.__contains__)
+        untracked: set[str] = set()
+        if self._check_address is not None:
+            untracked = self._withdrawn_endpoints.update(snapshot, self._clock())
+        self._generations.update(snapshot, self._withdrawn_endpoints.checked.__contains__)
         before = self._versions.get(types.CLUSTER, {})
         self._build_resources()
         after = self._versions[types.CLUSTER]
         # Calls through a replaced cluster continue, and the new cluster's health checks do not close them.
-        mixed |= {upstream_of(name) for name in before.keys() & after.keys() if before[name] != after[name]}
-        self._mark_mixed(mixed)
-        self._compare()
+        untracked |= {upstream_of(name) for name in before.keys() & after.keys() if before[name] != after[name]}
+        self._mark_untracked(untracked)
+        self._compare_initial_versions()
         self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
 
-    def _compare(self) -> None:
+    def _compare_initial_versions(self) -> None:
         """Compare the versions that Envoy has from an earlier stream with the current ones."""
         for url in _UPSTREAM_TYPES if self._versions else ():
-            ours = self._versions[url]
+            current = self._versions[url]
             initial_versions = self._initial_versions.pop(url, {})
-            self._mark_mixed(
+            self._mark_untracked(
                 {
                     upstream_of(name)
                     for name, version in initial_versions.items()
-                    if ours.get(name, version) != version
+                    if current.get(name, version) != version
                 }
             )
 
-    def _mark_mixed(self, upstreams: set[str]) -> None:
+    def _mark_untracked(self, upstreams: set[str]) -> None:
         upstreams = upstreams & self._withdrawn_endpoints.checked  # the others always close all their calls together
-        if not upstreams <= self._generations.mixed:
-            self._generations.mixed |= upstreams
+        if not upstreams <= self._generations.untracked:
+            self._generations.untracked |= upstreams
             self._build_resources()
 
     @property
-    def settle_at(self) -> float | None:
-        """The deadline for the next call of :meth:`settle` or :meth:`responses`."""
-        times = [since + READY_S for since in self._awaited.values()]
+    def next_deadline(self) -> float | None:
+        """The deadline for the next call of :meth:`run_timers` or :meth:`responses`."""
+        times = [since + WARMING_TIMEOUT_S for since in self._warming.values()]
         removal_at = self._filter_updates.next_removal_at(self._clock())
-        times += [at for at in (self._withdrawn_endpoints.next_at(), self._resend_at, removal_at) if at is not None]
+        times += [
+            at for at in (self._withdrawn_endpoints.next_deadline(), self._resend_at, removal_at) if at is not None
+        ]
         return min(times, default=None)
 
-    def settle(self) -> None:
+    def run_timers(self) -> None:
         """Remove former instances from their clusters once their calls, or all calls of the upstream, have ended.
 
         Also resend rejected resources, because the cause, such as a port in use, may be gone.
         """
         if self._resend_at is not None and self._clock() >= self._resend_at:
             self._resend_at = None
-            for url, name in self._rejections.again():
-                self._subscriber.again(url, [name])
+            for url, name in self._rejections.to_resend():
+                self._subscriber.resend(url, [name])
             self._build_resources()
-        done, overdue = self._withdrawn_endpoints.settle(self._checks.acknowledged(self._sidecar_id), self._clock())
-        if not done:
+        removed_any, overdue = self._withdrawn_endpoints.remove_finished(
+            self._checks.acknowledged(self._sidecar_id), self._clock()
+        )
+        if not removed_any:
             return
         for name in sorted(overdue):
             log.warning(
@@ -228,19 +232,23 @@ class Session:
                 self._sidecar_id,
                 name,
             )
-            self._generations.end(name)
+            self._generations.increment(name)
         self._build_resources()
         self._checks.withdraw(self._sidecar_id, self._withdrawn_endpoints.labels())
 
     def _build_resources(self) -> None:
-        snapshot = self._merge.snapshot()
+        snapshot = self._builder.snapshot()
         if snapshot is None:
             return
         self._resources = resources(
-            snapshot, self._chains.all(), self._generations.generations, self._checked, self._withdrawn_endpoints
+            snapshot,
+            self._chains.all(),
+            self._generations.generations,
+            self._check_address,
+            self._withdrawn_endpoints,
         )
         self._filter_updates.widen(self._resources[types.EXTENSION])
-        self._rejections.amend(self._resources)
+        self._rejections.apply_fallbacks(self._resources)
         self._versions = {
             url: {name: version_of(item) for name, item in rows.items()} for url, rows in self._resources.items()
         }
@@ -255,8 +263,8 @@ class Session:
         if self._filter_updates.mark_sent():
             self._build_resources()
             found += self._responses()
-        while self._replaced:
-            self._replaced = False
+        while self._fallback_pending:
+            self._fallback_pending = False
             found += self._responses()
         return found
 
@@ -267,58 +275,58 @@ class Session:
         retained = self._filter_updates.retained(self._subscriber.subscribed(types.EXTENSION), self._clock())
         keep = dict.fromkeys(types.PUSH_ORDER, ()) | {types.EXTENSION: retained}
         for url in types.PUSH_ORDER:
-            hold = self._not_ready() if url in types.USERS else set()
-            if hold and not self._subscriber.was_sent(types.LISTENER):
+            hold = self._blocked_by_warming() if url in types.DEPENDENT_TYPES else set()
+            if hold and not self._subscriber.sent_names(types.LISTENER):
                 return found  # a starting Envoy must have all its listeners when it becomes ready
             push = self._subscriber.push(
-                url, self._versions[url], hold=hold, keep=keep[url], removing=url in types.USERS
+                url, self._versions[url], hold=hold, keep=keep[url], removing=url in types.DEPENDENT_TYPES
             )
             if push is None:
                 continue
-            found += self._sent(push)
+            found += self._responses_for(push)
             if url == types.CLUSTER:
                 # Envoy activates a changed cluster once it has received its endpoints, and does not subscribe to them
                 # again: without this it would wait for 15 s.
-                self._subscriber.again(types.ENDPOINTS, push.send)
-        if not self._awaited and not self._subscriber.awaits(*types.USERS):
+                self._subscriber.resend(types.ENDPOINTS, push.send)
+        if not self._warming and not self._subscriber.awaits(*types.DEPENDENT_TYPES):
             pushes = [self._subscriber.push(url, self._versions[url], keep=keep[url]) for url in types.PUSH_ORDER]
-            found += [item for push in pushes if push is not None for item in self._sent(push)]
+            found += [item for push in pushes if push is not None for item in self._responses_for(push)]
         return found
 
-    def _sent(self, push: Push) -> list[Any]:
+    def _responses_for(self, push: Push) -> list[Any]:
         # Envoy's NACK does not identify which of several filter configurations it rejected.
-        parts = self._subscriber.divide(push) if push.type_url == types.EXTENSION else [push]
+        parts = self._subscriber.split(push) if push.type_url == types.EXTENSION else [push]
         return [self._response(part) for part in parts]
 
-    def _not_ready(self) -> set[str]:
+    def _blocked_by_warming(self) -> set[str]:
         """Return the listeners and routes that use a cluster which Envoy is still warming.
 
         A new cluster is ready once Envoy has its endpoints and, if they are checked, their first health check
         results.
         """
         clusters, now = self._versions[types.ENDPOINTS].keys(), self._clock()
-        sent = self._subscriber.was_sent(types.CLUSTER)
+        sent = self._subscriber.sent_names(types.CLUSTER)
         self._ready &= clusters
-        awaited = {}
+        warming = {}
         unchecked = self._checks.unchecked(self._sidecar_id)
         for name in (clusters & sent) - self._ready:
-            if name not in self._awaited and upstream_of(name) in self._withdrawn_endpoints.checked:
-                self._checks.expect(self._sidecar_id, self._withdrawn_endpoints.labels_of(name))
+            if name not in self._warming and upstream_of(name) in self._withdrawn_endpoints.checked:
+                self._checks.expect(self._sidecar_id, self._withdrawn_endpoints.cluster_labels(name))
                 unchecked = self._checks.unchecked(self._sidecar_id)
-            since = self._awaited.get(name, now)
-            warmed = self._subscriber.has(types.ENDPOINTS, name) and unchecked.isdisjoint(
-                self._withdrawn_endpoints.labels_of(name)
+            since = self._warming.get(name, now)
+            warmed = self._subscriber.is_acknowledged(types.ENDPOINTS, name) and unchecked.isdisjoint(
+                self._withdrawn_endpoints.cluster_labels(name)
             )
-            if warmed or now - since >= READY_S:
+            if warmed or now - since >= WARMING_TIMEOUT_S:
                 self._ready.add(name)
             else:
-                awaited[name] = since
-        self._awaited = awaited
-        if not awaited:
+                warming[name] = since
+        self._warming = warming
+        if not warming:
             unchecked.clear()  # an instance may have been removed before its first check
-        return {upstream_of(name) for name in awaited}
+        return {upstream_of(name) for name in warming}
 
-    def closed(self) -> list[Any]:
+    def close_inbound(self) -> list[Any]:
         """Return the messages that end all calls to the instance, because it was deregistered."""
         for rows in (self._resources, self._versions):
             listeners = rows.get(types.LISTENER, {})
@@ -333,15 +341,15 @@ class Session:
     def _response(self, push: Push) -> Any:
         """Build the response. Resources that cannot be encoded are omitted, so that they do not delay revocations."""
         resources, versions = self._resources[push.type_url], self._versions[push.type_url]
-        rows, bad = [], {}
-        self._rejections.offer(push, resources, self._access)
+        rows, invalid = [], {}
+        self._rejections.record_push(push, resources, self._access)
         for name in push.send:
             try:
                 rows.append((name, versions[name], messages.encode(push.type_url, resources[name])))
             except messages.BadResource as error:
-                bad[name] = f"cannot encode the resource: {error}"
-        if bad:
-            self._subscriber.leave_out(push, bad)
-            for name, reason in bad.items():
+                invalid[name] = f"cannot encode the resource: {error}"
+        if invalid:
+            self._subscriber.omit(push, invalid)
+            for name, reason in invalid.items():
                 self._reject(push.type_url, [name], reason)
         return messages.delta_response(push.type_url, push.nonce, rows, list(push.removed))

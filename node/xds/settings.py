@@ -24,30 +24,30 @@ YEAR_S = 366 * 86_400.0
 """Maximum duration sent to Envoy, which rejects durations of thousands of years."""
 LOCALITY_OVERPROVISIONING = 140
 """Overprovisioning factor for local instances: if fewer than 1/1.4 of them are healthy, some calls spill over."""
-_LB = {"random": "RANDOM", "round_robin": "ROUND_ROBIN", "ring_hash": "RING_HASH", "maglev": "MAGLEV"}
+_LB_POLICIES = {"random": "RANDOM", "round_robin": "ROUND_ROBIN", "ring_hash": "RING_HASH", "maglev": "MAGLEV"}
 
 
 class ClusterSettings:
     """Settings of one cluster of an upstream. ``node``: its resolver, if there is a plan."""
 
-    def __init__(self, upstream: SidecarUpstream, me: SidecarSelf, node: ResolverNode | None = None) -> None:
+    def __init__(self, upstream: SidecarUpstream, sidecar: SidecarSelf, node: ResolverNode | None = None) -> None:
         self._config: Mapping[str, Any] = upstream.config
         self._options: BalancerOptions = UpstreamSettings(
-            upstream.config, me, http=is_http(upstream.protocol)
+            upstream.config, sidecar, http=is_http(upstream.protocol)
         ).balancer_of(node)
 
     def cluster(self) -> Rule:
         """Return the cluster's fields."""
         options = self._options
         return {
-            "lb_policy": _LB.get(options.policy, "LEAST_REQUEST"),
+            "lb_policy": _LB_POLICIES.get(options.policy, "LEAST_REQUEST"),
             "connect_timeout": seconds(options.connect_timeout_s),
             # As in Lictor's balancer, health is ignored when no instance is healthy (0 would mean never), and a
             # critical check closes no connection: it may be the remote agent that is down, not the instance.
             "common_lb_config": {"healthy_panic_threshold": {"value": max(1.0, options.panic_threshold * 100)}},
             "ignore_health_on_host_removal": True,
-            "circuit_breakers": self._bounds(),
-            "outlier_detection": self._ejection(),
+            "circuit_breakers": self._circuit_breakers(),
+            "outlier_detection": self._outlier_detection(),
             **self._balancer(),
         }
 
@@ -67,16 +67,16 @@ class ClusterSettings:
             return {}
         return {"least_request_lb_config": {"choice_count": max(options.choice_count, 2), **slow}}
 
-    def _bounds(self) -> Rule:
+    def _circuit_breakers(self) -> Rule:
         limits = self._config.get("limits")
         limits = limits if isinstance(limits, Mapping) else {}
-        return bounds(
-            max_connections=whole(limits.get("max_connections")),
-            max_pending_requests=whole(limits.get("max_pending_requests")),
-            max_requests=whole(limits.get("max_concurrent_requests")),
+        return circuit_breakers(
+            max_connections=as_uint32(limits.get("max_connections")),
+            max_pending_requests=as_uint32(limits.get("max_pending_requests")),
+            max_requests=as_uint32(limits.get("max_concurrent_requests")),
         )
 
-    def _ejection(self) -> Rule:
+    def _outlier_detection(self) -> Rule:
         """Return the outlier detection. It ejects unreachable instances and, with a passive check, those with 5xx."""
         options = self._options
         failures = min(options.failures_to_eject, 2**32 - 1)
@@ -100,37 +100,37 @@ class ClusterSettings:
             "successful_active_health_check_uneject_host": False,
         }
 
-    def nearest_first(self, groups: Sequence[Sequence[Endpoint]]) -> tuple[list[list[Endpoint]], int]:
+    def priorities(self, groups: Sequence[Sequence[Endpoint]]) -> tuple[list[list[Endpoint]], int]:
         """Split each priority group by locality, and return the groups with Envoy's overprovisioning factor.
 
         The factor is 0 with a single priority. It applies to the whole cluster, so with failover targets, calls also
         stay on local instances until none of them is usable.
         """
-        levels = self._levels()
-        found = [part for group in groups for part in _split_by_locality(group, levels)]
+        tests = self._locality_tests()
+        found = [part for group in groups for part in _split_by_locality(group, tests)]
         if len(groups) > 1:
             return found, FAILOVER_OVERPROVISIONING
-        return found, LOCALITY_OVERPROVISIONING if levels else 0
+        return found, LOCALITY_OVERPROVISIONING if tests else 0
 
-    def _levels(self) -> list[Callable[[Endpoint], bool]]:
+    def _locality_tests(self) -> list[Callable[[Endpoint], bool]]:
         node, zone = self._options.prefer_node, self._options.prefer_zone
-        levels: list[Callable[[Endpoint], bool]] = []
+        tests: list[Callable[[Endpoint], bool]] = []
         if node:
-            levels.append(lambda endpoint: endpoint.node == node)
+            tests.append(lambda endpoint: endpoint.node == node)
         if zone:
-            levels.append(lambda endpoint: endpoint.zone == zone)
-        return levels
+            tests.append(lambda endpoint: endpoint.zone == zone)
+        return tests
 
 
-def _split_by_locality(group: Sequence[Endpoint], levels: list[Callable[[Endpoint], bool]]) -> list[list[Endpoint]]:
-    parts, left = [], list(group)
-    for within in levels:
-        parts.append([item for item in left if within(item)])
-        left = [item for item in left if not within(item)]
-    return [*parts, left]
+def _split_by_locality(group: Sequence[Endpoint], tests: list[Callable[[Endpoint], bool]]) -> list[list[Endpoint]]:
+    parts, remaining = [], list(group)
+    for is_local in tests:
+        parts.append([item for item in remaining if is_local(item)])
+        remaining = [item for item in remaining if not is_local(item)]
+    return [*parts, remaining]
 
 
-def bounds(
+def circuit_breakers(
     *, max_connections: int | None = None, max_pending_requests: int | None = None, max_requests: int | None = None
 ) -> Rule:
     """Return circuit breakers; None means no limit."""
@@ -144,9 +144,9 @@ def bounds(
     return {"thresholds": [threshold]}
 
 
-def own_timeout(me: SidecarSelf, name: str, default_s: float = 0.0) -> str:
+def configured_timeout(sidecar: SidecarSelf, name: str, default_s: float = 0.0) -> str:
     """Return a duration that is configured in milliseconds, such as ``local_connect_timeout_ms``."""
-    provided = whole(me.config.get(name))
+    provided = as_uint32(sidecar.config.get(name))
     return seconds(provided / 1000 if provided else default_s)
 
 
@@ -155,30 +155,30 @@ def exact_balance(setting: object) -> Rule:
     return {"connection_balance_config": {"exact_balance": {}}} if setting == "exact_balance" else {}
 
 
-def own_bounds(me: SidecarSelf) -> Rule:
+def local_app_circuit_breakers(sidecar: SidecarSelf) -> Rule:
     """Return the limit of connections to the app (``max_inbound_connections``)."""
-    return bounds(max_connections=whole(me.config.get("max_inbound_connections")) or None)
+    return circuit_breakers(max_connections=as_uint32(sidecar.config.get("max_inbound_connections")) or None)
 
 
-def own_tracing(me: SidecarSelf) -> Rule:
+def tracing_fields(sidecar: SidecarSelf) -> Rule:
     """Return a connection manager's tracing fields; empty if no tracer is configured.
 
     As in Consul, the default is to trace only requests whose headers ask for it. Envoy decides by request ID, so
     every request needs one.
     """
-    provided = own_json(me, "envoy_listener_tracing_json")
-    if provided is None and not me.config.get("envoy_tracing_json"):
+    provided = custom_message(sidecar, "envoy_listener_tracing_json")
+    if provided is None and not sidecar.config.get("envoy_tracing_json"):
         return {}
     return {"tracing": provided or {"random_sampling": {"value": 0.0}}, "generate_request_id": True}
 
 
-def own_json(me: SidecarSelf, name: str) -> Rule | None:
+def custom_message(sidecar: SidecarSelf, name: str) -> Rule | None:
     """Return an Envoy message that is configured as JSON text; None if there is no valid one."""
-    provided = messages.parse_custom_message(name, str(me.config.get(name) or ""))
+    provided = messages.parse_custom_message(name, str(sidecar.config.get(name) or ""))
     return None if provided is None else dict(provided)
 
 
-def whole(value: object) -> int | None:
+def as_uint32(value: object) -> int | None:
     """Return a non-negative number, clamped to Envoy's uint32; None for any other value."""
     if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < float("inf"):
         return None

@@ -39,12 +39,12 @@ class Snapshot(msgspec.Struct, frozen=True):
         return msgspec.structs.replace(self, intentions=(), default_allow=True) if self.audits else self
 
 
-class Merge:
+class SnapshotBuilder:
     """Merges the updates of one stream, in order."""
 
     def __init__(self) -> None:
         self._sections: dict[str, Any] = {}
-        self._made: Snapshot | None = None
+        self._snapshot: Snapshot | None = None
 
     def apply(self, update: SidecarUpdate) -> bool:
         """Apply one update, and return whether it changed anything."""
@@ -56,14 +56,14 @@ class Merge:
             if value is not None and self._sections.get(name, msgspec.UNSET) != value:
                 self._sections[name] = value
                 changed = True
-                self._made = None
+                self._snapshot = None
         return changed
 
     def snapshot(self) -> Snapshot | None:
         """Return the configuration; None while a section is missing, because no listener may open without it."""
-        if self._made is None and not self.missing():
-            self._made = Snapshot(**self._sections)
-        return self._made
+        if self._snapshot is None and not self.missing():
+            self._snapshot = Snapshot(**self._sections)
+        return self._snapshot
 
     def missing(self) -> list[str]:
         """Return the names of the missing sections."""

@@ -17,7 +17,7 @@ EXTENSION = _PREFIX + "envoy.config.core.v3.TypedExtensionConfig"
 
 PUSH_ORDER = (CLUSTER, ENDPOINTS, SECRET, EXTENSION, LISTENER, ROUTES)
 """Types in the order in which they are sent: each before those that use it."""
-USERS = (LISTENER, ROUTES)
+DEPENDENT_TYPES = (LISTENER, ROUTES)
 """Types that refer to other resources. Those resources are removed only after these have been updated."""
 
 AGENT_CLUSTER = "lictor_agent"
@@ -27,14 +27,14 @@ MESH_LISTENER, LOCAL_APP = "public", "local_app"
 EXPOSED = "exposed:"
 """Name prefix of the listeners and clusters for exposed paths. The port follows."""
 REVOKED_RBAC, NETWORK_RBAC, HTTP_RBAC = "revoked", "intentions", "intentions-http"
-JOINED_HEADERS, TOKENS = "joined-headers", "tokens"
+JOINED_HEADERS, JWT_AUTHN = "joined-headers", "tokens"
 """The filters that prepare the metadata for header and JWT permissions."""
 REMOVE_CLAIMS, RESTORE_CLAIMS = "remove-claim-headers", "restore-claim-headers"
 
 NETWORK_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.network.rbac.v3.RBAC"
 HTTP_RBAC_TYPE = _PREFIX + "envoy.extensions.filters.http.rbac.v3.RBAC"
 JOINED_HEADERS_TYPE = _PREFIX + "envoy.extensions.filters.http.header_to_metadata.v3.Config"
-TOKENS_TYPE = _PREFIX + "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication"
+JWT_AUTHN_TYPE = _PREFIX + "envoy.extensions.filters.http.jwt_authn.v3.JwtAuthentication"
 LUA_TYPE = _PREFIX + "envoy.extensions.filters.http.lua.v3.Lua"
 
 ADS: Rule = {"ads": {}, "resource_api_version": "V3"}

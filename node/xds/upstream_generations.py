@@ -19,11 +19,11 @@ from raftstate.model.sidecar import SidecarUpstream
 
 GENERATION_DIGITS_MAX = 15
 """Lictor never generates longer numbers, and Python refuses to parse thousands of digits."""
-Withdrawn = frozenset[tuple[str, str, str]]
+Revocations = frozenset[tuple[str, str, str]]
 """Revocations, as (kind, service, value)."""
 
 
-def withdrawn(upstream: SidecarUpstream, revocations: Iterable[Revocation]) -> Withdrawn:
+def revocations_for(upstream: SidecarUpstream, revocations: Iterable[Revocation]) -> Revocations:
     """Return the revocations of an upstream's services and instances."""
     services = {upstream.service}
     if upstream.plan is not None:
@@ -43,49 +43,51 @@ class UpstreamGenerations:
 
     def __init__(self) -> None:
         self.generations: dict[str, int] = {}
-        self.mixed: set[str] = set()
+        self.untracked: set[str] = set()
         """Upstreams with calls that no health check would close: those that predate a cluster change, or that go to
         an instance that has left the cluster.
         """
-        self._withdrawn: dict[str, Withdrawn] = {}
+        self._revocations: dict[str, Revocations] = {}
         self._digests: dict[str, str] = {}
         """Digests from an earlier stream of the Envoy, not compared yet."""
 
-    def follow(self, snapshot: Snapshot, singly: Callable[[str], bool] = lambda name: False) -> None:
-        """Apply a new snapshot. ``singly`` returns whether an upstream's calls can be closed per instance."""
+    def update(self, snapshot: Snapshot, closes_per_instance: Callable[[str], bool] = lambda name: False) -> None:
+        """Apply a new snapshot. ``closes_per_instance`` tests whether an upstream needs no new generation."""
         for upstream in snapshot.upstreams:
-            name, now = cluster_name(upstream), withdrawn(upstream, snapshot.revocations)
-            if not now <= self._withdrawn.get(name, now) and (name in self.mixed or not singly(name)):
-                self.end(name)
-            self._withdrawn[name] = now
-        self._compare()
+            name, current = cluster_name(upstream), revocations_for(upstream, snapshot.revocations)
+            if not current <= self._revocations.get(name, current) and (
+                name in self.untracked or not closes_per_instance(name)
+            ):
+                self.increment(name)
+            self._revocations[name] = current
+        self._increment_changed_since_resume()
 
     def state(self, name: str) -> str:
         """Return the state that a later stream of this Envoy resumes from."""
-        digest = _digest(self._withdrawn.get(name, frozenset()))
-        return f"{self.generations.get(name, 0)}.{digest}.{'mixed' if name in self.mixed else 'clear'}"
+        digest = _digest(self._revocations.get(name, frozenset()))
+        return f"{self.generations.get(name, 0)}.{digest}.{'mixed' if name in self.untracked else 'clear'}"
 
     def resume(self, name: str, state: str) -> None:
         """Resume from the state that an Envoy sends. Invalid state is ignored."""
         generation, _, rest = state.partition(".")
         digest, _, calls = rest.partition(".")
         if calls != "clear":
-            self.mixed.add(name)
+            self.untracked.add(name)
         if digest and generation.isascii() and generation.isdigit() and len(generation) <= GENERATION_DIGITS_MAX:
             self.generations[name] = int(generation)
             self._digests[name] = digest
-            self._compare()
+            self._increment_changed_since_resume()
 
-    def _compare(self) -> None:
-        for name in self._digests.keys() & self._withdrawn.keys():
-            if self._digests.pop(name) != _digest(self._withdrawn[name]):
-                self.end(name)
+    def _increment_changed_since_resume(self) -> None:
+        for name in self._digests.keys() & self._revocations.keys():
+            if self._digests.pop(name) != _digest(self._revocations[name]):
+                self.increment(name)
 
-    def end(self, name: str) -> None:
+    def increment(self, name: str) -> None:
         """Start a new generation, which ends all calls through an upstream."""
         self.generations[name] = self.generations.get(name, 0) + 1
-        self.mixed.discard(name)
+        self.untracked.discard(name)
 
 
-def _digest(rows: Withdrawn) -> str:
+def _digest(rows: Revocations) -> str:
     return hashlib.sha256(json.dumps(sorted(rows)).encode()).hexdigest()[:12]

@@ -23,7 +23,7 @@ from node.xds.snapshot import Snapshot
 from node.xds.types import is_http
 from raftstate.model.sidecar import Endpoint, Key, SidecarUpstream, key_of
 
-CHECKED_MAX = 256
+CHECKED_ENDPOINTS_MAX = 256
 """Maximum instances that one Envoy checks, each over its own connection to the agent.
 
 For upstreams beyond this limit, all connections are closed together.
@@ -34,7 +34,7 @@ Groups = Sequence[Sequence[Endpoint]]
 """A cluster's instances: those of its target, then those of each failover target."""
 
 
-class Checked(msgspec.Struct, frozen=True):
+class HealthCheckAddress(msgspec.Struct, frozen=True):
     """Where an Envoy sends its health checks: this agent's address, and the Envoy's id in the path."""
 
     address: str
@@ -42,7 +42,7 @@ class Checked(msgspec.Struct, frozen=True):
     envoy: str
 
 
-class Gone(msgspec.Struct, frozen=True):
+class WithdrawnEndpoint(msgspec.Struct, frozen=True):
     """An instance that is withdrawn and still in its cluster."""
 
     endpoint: Endpoint
@@ -77,7 +77,7 @@ def groups(upstream: SidecarUpstream) -> dict[str, list[tuple[Endpoint, ...]]]:
     }
 
 
-def may_be_checked(upstream: SidecarUpstream) -> bool:
+def supports_health_checks(upstream: SidecarUpstream) -> bool:
     """Whether an upstream's calls can be closed per instance. Envoy does not do that for HTTP."""
     return not is_http(upstream.protocol) and not upstream.loopback_port
 
@@ -89,46 +89,48 @@ class WithdrawnEndpoints:
         self.checked: set[str] = set()
         """Upstreams whose instances are health-checked, by their listener's name."""
         self._endpoints: dict[str, dict[Key, tuple[int, Endpoint]]] = {}
-        self._gone: dict[str, dict[Key, Gone]] = {}
-        self._too_many: set[str] = set()
+        self._withdrawn: dict[str, dict[Key, WithdrawnEndpoint]] = {}
+        self._over_limit: set[str] = set()
 
-    def follow(self, snapshot: Snapshot, now: float) -> set[str]:
+    def update(self, snapshot: Snapshot, now: float) -> set[str]:
         """Apply a new snapshot.
 
         Returns the upstreams that lost an instance that was not withdrawn. Calls to it continue, and can no longer be
         closed separately.
         """
         found = {name: rows for item in snapshot.upstreams for name, rows in groups(item).items()}
-        self._choose(snapshot, found)
-        left: set[str] = set()
+        self._select_checked(snapshot, found)
+        untracked: set[str] = set()
         for upstream in snapshot.upstreams:
             if cluster_name(upstream) not in self.checked:
                 continue
             deregistered = {key_of(item) for item in upstream.deregistered}
             for cluster in groups(upstream):
-                if self._follow(cluster, found[cluster], deregistered, snapshot, now):
-                    left.add(cluster_name(upstream))
-        for table in (self._endpoints, self._gone):
+                if self._update_cluster(cluster, found[cluster], deregistered, snapshot, now):
+                    untracked.add(cluster_name(upstream))
+        for table in (self._endpoints, self._withdrawn):
             for cluster in [item for item in table if item not in found or upstream_of(item) not in self.checked]:
                 del table[cluster]
-        return left
+        return untracked
 
-    def _choose(self, snapshot: Snapshot, found: Mapping[str, Groups]) -> None:
+    def _select_checked(self, snapshot: Snapshot, found: Mapping[str, Groups]) -> None:
         sizes = {name: sum(map(len, rows)) for name, rows in found.items()}
         self.checked = set()
         total = 0
         for upstream in snapshot.upstreams:
             name = cluster_name(upstream)
             total += (size := sum(sizes[group] for group in groups(upstream)))
-            if may_be_checked(upstream) and name not in self._too_many:
-                if total > CHECKED_MAX:  # permanent: a flapping cluster is worse than coarse revocation
-                    self._too_many.add(name)
+            if supports_health_checks(upstream) and name not in self._over_limit:
+                if total > CHECKED_ENDPOINTS_MAX:  # permanent: a flapping cluster is worse than coarse revocation
+                    self._over_limit.add(name)
                 else:
                     self.checked.add(name)
                     continue
             total -= size
 
-    def _follow(self, cluster: str, rows: Groups, deregistered: set[Key], snapshot: Snapshot, now: float) -> bool:
+    def _update_cluster(
+        self, cluster: str, rows: Groups, deregistered: set[Key], snapshot: Snapshot, now: float
+    ) -> bool:
         live = {
             key_of(item): (group, item)
             for group, part in reversed(list(enumerate(rows)))
@@ -138,51 +140,52 @@ class WithdrawnEndpoints:
         before, self._endpoints[cluster] = self._endpoints.get(cluster, {}), live
         # An instance that is registered again stays withdrawn until its earlier calls have ended: a deregistered
         # sidecar registers again within a tenth of a second.
-        gone = self._gone.setdefault(cluster, {})
-        left = False
+        withdrawn = self._withdrawn.setdefault(cluster, {})
+        untracked = False
         for key, (group, item) in before.items():
-            if key in live or key in gone:
+            if key in live or key in withdrawn:
                 continue
             if key in deregistered or rbac.is_revoked(item.service, item.service_id, snapshot.revocations):
-                gone[key] = Gone(item, group, now)
+                withdrawn[key] = WithdrawnEndpoint(item, group, now)
             else:
-                left = True
-        return left
+                untracked = True
+        return untracked
 
-    def labels_of(self, cluster: str) -> set[str]:
+    def cluster_labels(self, cluster: str) -> set[str]:
         """Return the host names of a cluster's instances."""
         return {label(cluster, key) for key in self._endpoints.get(cluster, ())}
 
-    def of(self, cluster: str) -> dict[Key, Gone]:
+    def in_cluster(self, cluster: str) -> dict[Key, WithdrawnEndpoint]:
         """Return the withdrawn instances that are still in a cluster."""
-        return self._gone.get(cluster, {})
+        return self._withdrawn.get(cluster, {})
 
     def labels(self) -> set[str]:
         """Return the host names of all withdrawn instances."""
-        return {name for name, _, _ in self._each()}
+        return {name for name, _, _ in self._entries()}
 
-    def settle(self, acknowledged: set[str], now: float) -> tuple[bool, set[str]]:
+    def remove_finished(self, acknowledged: set[str], now: float) -> tuple[bool, set[str]]:
         """Remove the withdrawn instances whose calls have ended or whose timeout has passed.
 
         Returns whether there were any, and the upstreams that may still have calls in flight to one.
         """
-        done, late = False, set()
-        for name, cluster, key in list(self._each()):
-            overdue = now - self._gone[cluster][key].since >= REMOVAL_TIMEOUT_S
+        removed_any, timed_out = False, set()
+        for name, cluster, key in list(self._entries()):
+            overdue = now - self._withdrawn[cluster][key].since >= REMOVAL_TIMEOUT_S
             if name in acknowledged or overdue:
-                del self._gone[cluster][key]
-                done = True
+                del self._withdrawn[cluster][key]
+                removed_any = True
                 if name not in acknowledged:
-                    late.add(upstream_of(cluster))
-        return done, late
+                    timed_out.add(upstream_of(cluster))
+        return removed_any, timed_out
 
-    def next_at(self) -> float | None:
-        """Return the deadline for the next call of :meth:`settle`; None while no instance is withdrawn."""
+    def next_deadline(self) -> float | None:
+        """Return the deadline for the next call of :meth:`remove_finished`; None while no instance is withdrawn."""
         return min(
-            (row.since + REMOVAL_TIMEOUT_S for rows in self._gone.values() for row in rows.values()), default=None
+            (row.since + REMOVAL_TIMEOUT_S for rows in self._withdrawn.values() for row in rows.values()),
+            default=None,
         )
 
-    def _each(self) -> Iterator[tuple[str, str, Key]]:
-        for cluster, rows in self._gone.items():
+    def _entries(self) -> Iterator[tuple[str, str, Key]]:
+        for cluster, rows in self._withdrawn.items():
             for key in rows:
                 yield label(cluster, key), cluster, key

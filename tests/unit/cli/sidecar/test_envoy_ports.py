@@ -17,7 +17,7 @@ from tests.support.ports import free_ports
 def first(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
     """A port from which on to look; what was chosen is let go in the end."""
     held: list[socket.socket] = []
-    monkeypatch.setattr(envoy, "_held", held)
+    monkeypatch.setattr(envoy, "_port_reservations", held)
     yield free_ports(1)[0]
     for one in held:
         one.close()

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 
 from node.xds import types
-from node.xds.envoy_health_checks import Checks
+from node.xds.envoy_health_checks import HealthChecks
 from node.xds.session import Session
-from node.xds.withdrawn_endpoints import Checked, label
+from node.xds.withdrawn_endpoints import HealthCheckAddress, label
 from raftstate.model.certificates import Revocation
 from raftstate.model.sidecar import Endpoint, SidecarUpdate, key_of
 from tests.support.xds import make_snapshot, upstream
@@ -27,11 +27,11 @@ ONE, TWO = "db-1", "db-2"
 class Asking:
     """A session of an Envoy that checks its instances, on a clock that is set by hand."""
 
-    def __init__(self, checks: Checks | None = None) -> None:
-        self.checks = checks or Checks()
+    def __init__(self, checks: HealthChecks | None = None) -> None:
+        self.checks = checks or HealthChecks()
         self.now = 100.0
         self.version = 1
-        self.session = Session(ENVOY, self.checks, Checked("127.0.0.1", 8502, ENVOY), lambda: self.now)
+        self.session = Session(ENVOY, self.checks, HealthCheckAddress("127.0.0.1", 8502, ENVOY), lambda: self.now)
         self.connection: Any = object()
         self.upstream = upstream("db", "tcp", ONE, TWO)
         self.revoked: tuple[Revocation, ...] = ()
@@ -72,9 +72,9 @@ class Asking:
         endpoints = upstream("db", "tcp", ONE, TWO).endpoints
         return ENVOY, label(WAY, key_of(next(one for one in endpoints if one.service_id == instance)))
 
-    def fails(self, instance: str) -> bool:
+    def record_check(self, instance: str) -> bool:
         """Let Envoy make a check."""
-        return self.checks.fails(self.name(instance), self.connection)
+        return self.checks.record_check(self.name(instance), self.connection)
 
     def without(self, instance: str) -> tuple[tuple[Endpoint, ...], tuple[Endpoint, ...]]:
         rows = self.upstream.endpoints

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from node.xds import messages, types
-from node.xds.callers import CHAINS_MAX, EVERYONE_ELSE, GONE_MAX, Caller, CallerAccess, Chains
+from node.xds.callers import CHAINS_MAX, DEFAULT_CALLER, DEREGISTERED_CHAINS_MAX, Caller, CallerAccess, FilterChains
 from node.xds.resources import resources
 from node.xds.session import Session
 from node.xds.snapshot import Snapshot
@@ -38,14 +38,14 @@ class Told:
     """Chains that follow snapshots of these intentions and more."""
 
     def __init__(self, *intentions: Intention, **more: Any) -> None:
-        self.chains = Chains()
+        self.chains = FilterChains()
         self.now(*intentions, **more)
 
     def now(self, *intentions: Intention, **more: Any) -> set[str]:
         """Take what holds now; return the callers of the chains that were renamed or have gone."""
         before = dict(self.chains.all())
         known = {"instances": more.pop("instances", KNOWN), "services": more.pop("services", ())}
-        self.chains.follow(CallerAccess(make_snapshot(*intentions, **more)), **known)
+        self.chains.update(CallerAccess(make_snapshot(*intentions, **more)), **known)
         after = dict(self.chains.all())
         return {":".join(one) for one, generation in before.items() if after.get(one) != generation}
 
@@ -53,7 +53,7 @@ class Told:
 def test_a_withdrawal_renames_the_chains_of_whom_it_concerns_and_no_other() -> None:
     told = Told(WEB, API)
     named = [("web", ""), ("web", "web-1"), ("web", "web-2"), ("api", ""), ("api", "api-1")]
-    assert {one.caller for one in told.chains.all()} == {EVERYONE_ELSE, *(Caller(*one) for one in named)}
+    assert {one.caller for one in told.chains.all()} == {DEFAULT_CALLER, *(Caller(*one) for one in named)}
     assert told.now(WEB, API, Intention("cron", "backend", action="allow")) == set()
     assert told.now(WEB, API) == {":", "cron:"}
     assert told.now(WEB) == {":", "api:", "api:api-1"}
@@ -104,7 +104,7 @@ def test_an_instance_that_is_gone_keeps_its_chain_for_a_while() -> None:
     assert len(told.chains.all()) == CHAINS_MAX
     told = Told(WEB, instances={"web": tuple(f"w{n:04}" for n in range(100))})
     told.now(WEB, instances={"web": ()})
-    assert len(told.chains.all()) == GONE_MAX + 2
+    assert len(told.chains.all()) == DEREGISTERED_CHAINS_MAX + 2
     assert told.now(WEB, instances={}) == set(), "what is not known yet has not gone"
 
 
@@ -205,7 +205,7 @@ def listeners(session: Session, initial: dict[str, str] | None = None) -> tuple[
 
 def test_a_new_stream_goes_on_from_the_chains_that_envoy_has() -> None:
     first, take = stream(WEB, API)
-    first.know(KNOWN, ())
+    first.update_callers(KNOWN, ())
     take(WEB)
     take(WEB, API)
     had, chains = listeners(first)
@@ -248,7 +248,7 @@ def test_a_revocation_renames_the_chain_of_the_upstream_that_may_lead_there() ->
     two = tuple(msgspec.structs.replace(upstream(name, "tcp", f"{name}-1"), plan=None) for name in ("db", "mail"))
 
     def generations(*revoked: Revocation) -> list[int]:
-        ways.follow(make_snapshot(upstreams=two, revocations=revoked))
+        ways.update(make_snapshot(upstreams=two, revocations=revoked))
         return [ways.generations.get(f"upstream:{name}", 0) for name in ("db", "mail")]
 
     assert generations() == [0, 0]
@@ -258,8 +258,8 @@ def test_a_revocation_renames_the_chain_of_the_upstream_that_may_lead_there() ->
     assert generations(Revocation("service", "mail")) == [1, 1]
     later, state = UpstreamGenerations(), ways.state("upstream:mail")
     later.resume("upstream:mail", state)
-    later.follow(make_snapshot(upstreams=two, revocations=(Revocation("service", "mail"),)))
+    later.update(make_snapshot(upstreams=two, revocations=(Revocation("service", "mail"),)))
     assert later.generations["upstream:mail"] == 1
     later.resume("upstream:mail", state)
-    later.follow(make_snapshot(upstreams=two, revocations=(Revocation("instance", "mail-1"),)))
+    later.update(make_snapshot(upstreams=two, revocations=(Revocation("instance", "mail-1"),)))
     assert later.generations["upstream:mail"] == 2

@@ -10,8 +10,8 @@ import pytest
 
 from node.xds import messages, types
 from node.xds.delta import NAMES_MAX, PENDING_MAX, TYPES_MAX, Subscriber, SubscriptionLimitError
-from node.xds.rejections import MESSAGE_CHARS_MAX
-from node.xds.session import READY_S, RESEND_DELAY_S, Session
+from node.xds.rejections import SUMMARY_CHARS_MAX
+from node.xds.session import RESEND_DELAY_S, WARMING_TIMEOUT_S, Session
 from node.xds.snapshot import Snapshot
 from raftstate.model.certificates import Revocation
 from raftstate.model.intention import HTTPMatch, Intention, Permission
@@ -45,10 +45,10 @@ def test_wildcard_gets_all_and_what_it_has_is_not_sent_again() -> None:
     push = one.push(URL, {"a": "1", "b": "1"})
     assert push is not None
     assert (push.send, push.removed) == (("b",), ("gone",))
-    verdict = one.answered(URL, push.nonce, accepted=False)
+    verdict = one.acknowledge(URL, push.nonce, accepted=False)
     assert verdict is not None
     assert verdict.names == ("b",)
-    assert one.answered(URL, push.nonce, accepted=True) is None
+    assert one.acknowledge(URL, push.nonce, accepted=True) is None
     assert one.push(URL, {"a": "1", "b": "1"}) is None  # a refused version is not sent again
 
 
@@ -161,7 +161,7 @@ def test_a_rejection_is_logged_with_envoys_message(caplog: pytest.LogCaptureFixt
     assert "rejected Cluster local_app, upstream:db" in caplog.text
     assert "no such thing" in caplog.text
     assert session.responses() == []
-    assert session.refused == 2
+    assert session.rejected_count == 2
 
 
 def test_a_cluster_that_changes_is_told_its_instances_again() -> None:
@@ -190,9 +190,11 @@ def test_what_cannot_be_told_holds_nothing_else_up(caplog: pytest.LogCaptureFixt
     assert names[types.ENDPOINTS] == ["upstream:api"]
     assert types.MESH_LISTENER in names[types.LISTENER]
     assert "ClusterLoadAssignment upstream:db" in caplog.text
-    assert session.refused == 1
+    assert session.rejected_count == 1
     assert session.responses() == []
-    assert session.trouble.startswith("ClusterLoadAssignment upstream:db: cannot encode"), "Envoy took the rest"
+    assert session.rejection_summary.startswith("ClusterLoadAssignment upstream:db: cannot encode"), (
+        "Envoy took the rest"
+    )
 
 
 @pytest.mark.parametrize(
@@ -213,7 +215,7 @@ def test_numbers_beyond_all_measure_are_told_as_the_largest(config: dict[str, ob
     for url in types.PUSH_ORDER:
         session.request(request(url, *(["upstream:db"] if url == types.ENDPOINTS else [])))
     assert {"upstream:db"} <= set(sent(session)[types.CLUSTER])
-    assert session.refused == 0
+    assert session.rejected_count == 0
 
 
 def test_what_is_used_comes_before_what_uses_it_and_goes_after() -> None:
@@ -249,8 +251,8 @@ def test_what_is_used_comes_before_what_uses_it_and_goes_after() -> None:
     assert said(session) == []
     session.update(SidecarUpdate(version=3, upstreams=(upstream("mail", "tcp", "mail-1"),)))
     said(session)
-    assert session.settle_at == clock[0] + READY_S
-    clock[0] += READY_S
+    assert session.next_deadline == clock[0] + WARMING_TIMEOUT_S
+    clock[0] += WARMING_TIMEOUT_S
     assert ("Listener", ["upstream:mail"], []) in said(session), "an Envoy that never asks is not waited for"
 
 
@@ -267,26 +269,26 @@ def test_what_envoy_does_not_take_is_known_until_it_takes_it_or_it_is_no_more() 
             session.request(said)
 
     session.request(request(types.CLUSTER))
-    assert session.trouble == ""
+    assert session.rejection_summary == ""
     answer("no " + "x" * 10_000)
-    assert session.trouble.startswith("Cluster local_app, Cluster upstream:db: no xxx")
-    assert len(session.trouble) <= MESSAGE_CHARS_MAX
+    assert session.rejection_summary.startswith("Cluster local_app, Cluster upstream:db: no xxx")
+    assert len(session.rejection_summary) <= SUMMARY_CHARS_MAX
     changed = msgspec.structs.replace(upstream(), config={"connect_timeout_ms": 9})
     session.update(SidecarUpdate(version=2, upstreams=(changed,)))
     answer()
-    assert session.trouble.startswith("Cluster local_app: no")
+    assert session.rejection_summary.startswith("Cluster local_app: no")
     session.update(SidecarUpdate(version=3, upstreams=(upstream(),)))
     answer("again")
     session.update(SidecarUpdate(version=4, upstreams=()))
     answer()
-    assert "again" not in session.trouble
+    assert "again" not in session.rejection_summary
     assert session.responses() == []
     clock[0] += RESEND_DELAY_S
-    assert session.settle_at == clock[0]
-    session.settle()
+    assert session.next_deadline == clock[0]
+    session.run_timers()
     answer()
-    assert session.trouble == "", "it may be taken at another time"
-    assert session.settle_at is None
+    assert session.rejection_summary == "", "it may be taken at another time"
+    assert session.next_deadline is None
 
 
 def test_a_refusal_that_names_a_resource_is_that_resources() -> None:
@@ -297,7 +299,7 @@ def test_a_refusal_that_names_a_resource_is_that_resources() -> None:
     said = messages.DeltaRequest(type_url=types.CLUSTER, response_nonce=response.nonce)
     said.error_detail.message = "Error adding/updating cluster(s) upstream:db: why not"
     session.request(said)
-    assert session.trouble.startswith("Cluster upstream:db: Error")
+    assert session.rejection_summary.startswith("Cluster upstream:db: Error")
 
 
 def test_what_one_subscriber_may_ask_for_is_bound() -> None:
@@ -319,10 +321,10 @@ def test_what_one_subscriber_may_ask_for_is_bound() -> None:
     silent.request(URL, [], [], {})
     pushes = [silent.push(URL, {"a": str(n)}) for n in range(PENDING_MAX + 1)]
     nonces = [one.nonce for one in pushes if one is not None]
-    assert silent.answered(URL, nonces[0], accepted=True) is None, (
+    assert silent.acknowledge(URL, nonces[0], accepted=True) is None, (
         "of one that answers nothing, the oldest are forgotten"
     )
-    assert silent.answered(URL, nonces[-1], accepted=True) is not None
+    assert silent.acknowledge(URL, nonces[-1], accepted=True) is not None
 
 
 def test_what_a_later_refusal_does_not_name_was_taken() -> None:
@@ -331,12 +333,12 @@ def test_what_a_later_refusal_does_not_name_was_taken() -> None:
     session.request(request(types.CLUSTER))
     for words in ("neither", "upstream:db: why not"):
         for name in ("local_app", "upstream:db"):
-            session._subscriber.again(types.CLUSTER, [name])
+            session._subscriber.resend(types.CLUSTER, [name])
         (response,) = session.responses()
         said = messages.DeltaRequest(type_url=types.CLUSTER, response_nonce=response.nonce)
         said.error_detail.message = words
         session.request(said)
-    assert session.trouble == "Cluster upstream:db: upstream:db: why not"
+    assert session.rejection_summary == "Cluster upstream:db: upstream:db: why not"
 
 
 def test_what_is_there_anew_is_not_taken_for_refused() -> None:
@@ -351,7 +353,7 @@ def test_what_is_there_anew_is_not_taken_for_refused() -> None:
     taken(session)
     session.update(SidecarUpdate(version=3, upstreams=(upstream(),)))
     assert session.responses()
-    assert session.trouble == ""
+    assert session.rejection_summary == ""
 
 
 def test_what_is_to_be_sent_again_and_goes_meanwhile_is_taken_away() -> None:
@@ -360,7 +362,7 @@ def test_what_is_to_be_sent_again_and_goes_meanwhile_is_taken_away() -> None:
     one.request(URL, [], [], {})
     push = one.push(URL, {"a": "1"})
     assert push is not None
-    one.again(URL, ["a", "b"])
+    one.resend(URL, ["a", "b"])
     assert one.push(URL, {"a": "1"}, hold={"a"}) is None
     push = one.push(URL, {})
     assert push is not None

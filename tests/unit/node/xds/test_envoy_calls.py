@@ -11,7 +11,7 @@ from node.xds.envoy_calls import EnvoyCalls
 from node.xds.messages import LogMessage
 from node.xds.resources import resources
 from node.xds.snapshot import Snapshot
-from node.xds.withdrawn_endpoints import Checked
+from node.xds.withdrawn_endpoints import HealthCheckAddress
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import Identity
 from raftstate.model.intention import AUDIT, DENY, HTTPMatch, Intention, Permission
@@ -46,7 +46,7 @@ def tcp(stream: str, **more: Any) -> Any:
 def counted(snapshot: Snapshot, *logs: Any) -> list[CallerCounts]:
     calls = EnvoyCalls(lambda: snapshot, lambda: AT)
     for message in logs:
-        calls.take(message)
+        calls.record(message)
     report = calls.report()
     assert report.mode == snapshot.mode
     return list(report.callers)
@@ -88,14 +88,14 @@ def test_what_is_remembered_is_bounded(monkeypatch: Any) -> None:
     monkeypatch.setattr(envoy_calls, "CONNECTIONS_MAX", 3)
     calls = EnvoyCalls(make_snapshot, lambda: AT)
     for number in range(10):
-        calls.take(tcp(str(number)))
+        calls.record(tcp(str(number)))
     assert len(calls._connections) == 3
 
 
 def test_audit_mode_admits_everyone_and_judges_in_the_shadow() -> None:
     web, other = Identity("web", "web-1"), Identity("other", "other-1")
     snapshot = make_snapshot(Intention("web", "backend", action="allow"), mode=AUDIT)
-    made = resources(snapshot, checked=Checked("127.0.0.1", 8502, "backend-1-sidecar-proxy"))
+    made = resources(snapshot, check_address=HealthCheckAddress("127.0.0.1", 8502, "backend-1-sidecar-proxy"))
     config = made[types.EXTENSION][types.NETWORK_RBAC]["typed_config"]
     assert admits(config["rules"]["policies"], other)
     assert admits(config["shadow_rules"]["policies"], web)

@@ -10,10 +10,10 @@ import msgspec
 import pytest
 
 from node.xds import messages, types
-from node.xds.clusters import EJECTED_AFTER
-from node.xds.envoy_health_checks import HEAD_BYTES_MAX, Checks
+from node.xds.clusters import EJECTION_FAILURES_MIN
+from node.xds.envoy_health_checks import HEAD_BYTES_MAX, HealthChecks
 from node.xds.lazy_listener import LazyXdsListener
-from node.xds.withdrawn_endpoints import CHECKED_MAX, REMOVAL_TIMEOUT_S, WithdrawnEndpoints, label
+from node.xds.withdrawn_endpoints import CHECKED_ENDPOINTS_MAX, REMOVAL_TIMEOUT_S, WithdrawnEndpoints, label
 from raftstate.chain import check_entry, compile_plan
 from raftstate.model.certificates import Revocation
 from raftstate.model.sidecar import Endpoint, SidecarUpstream, key_of
@@ -28,26 +28,26 @@ def test_a_revoked_instance_fails_its_check_and_leaves_once_it_was_asked_again()
     cluster = asking.resource(types.CLUSTER)
     assert cluster["close_connections_on_host_health_failure"]
     ejection = cluster["outlier_detection"]
-    assert ejection["consecutive_local_origin_failure"] == EJECTED_AFTER, "it ends calls, too"
+    assert ejection["consecutive_local_origin_failure"] == EJECTION_FAILURES_MIN, "it ends calls, too"
     assert not ejection["successful_active_health_check_uneject_host"]
     assert asking.instances() == {ONE: "service", TWO: "service"}
-    assert not asking.fails(ONE)
+    assert not asking.record_check(ONE)
     asking.revoke(Revocation("instance", ONE, service="db"))
     assert asking.instances() == {ONE: "withdrawn", TWO: "service"}, "nobody can be called there any more"
     rows = asking.resource(types.ENDPOINTS)["endpoints"][0]["lb_endpoints"]
     assert [one["health_status"] for one in rows] == ["HEALTHY", "UNHEALTHY"], "nor is it chosen while others can be"
-    assert asking.fails(ONE)
-    assert not asking.fails(TWO)
-    asking.session.settle()
+    assert asking.record_check(ONE)
+    assert not asking.record_check(TWO)
+    asking.session.run_timers()
     assert ONE in asking.instances(), "Envoy may not have read it yet"
-    assert asking.fails(ONE)
-    asking.session.settle()
+    assert asking.record_check(ONE)
+    asking.session.run_timers()
     assert asking.instances() == {TWO: "service"}
-    assert asking.session.settle_at is None
+    assert asking.session.next_deadline is None
     assert asking.generation() == 0
     asking.revoke()
     assert asking.instances() == {ONE: "service", TWO: "service"}
-    assert not asking.fails(ONE)
+    assert not asking.record_check(ONE)
 
 
 def test_a_deregistered_instance_is_withdrawn_and_one_that_merely_left_is_not() -> None:
@@ -55,17 +55,17 @@ def test_a_deregistered_instance_is_withdrawn_and_one_that_merely_left_is_not() 
     stay, gone = asking.without(ONE)
     asking.put(endpoints=stay)
     assert asking.instances() == {TWO: "service"}
-    assert not asking.fails(ONE)
+    assert not asking.record_check(ONE)
     asking = Asking()
     asking.put(endpoints=stay, deregistered=gone)
     assert asking.instances() == {ONE: "withdrawn", TWO: "service"}
-    assert asking.fails(ONE)
+    assert asking.record_check(ONE)
     asking.put(endpoints=(*gone, *stay), deregistered=())
     assert asking.instances() == {ONE: "withdrawn", TWO: "service"}, "it is there again, and its calls have not ended"
-    assert asking.fails(ONE)
-    asking.session.settle()
+    assert asking.record_check(ONE)
+    asking.session.run_timers()
     assert asking.instances() == {ONE: "service", TWO: "service"}
-    assert not asking.fails(ONE)
+    assert not asking.record_check(ONE)
 
 
 def test_the_calls_to_an_instance_that_came_back_at_once_end_though_no_check_was_made() -> None:
@@ -74,7 +74,7 @@ def test_the_calls_to_an_instance_that_came_back_at_once_end_though_no_check_was
     asking.put(endpoints=stay, deregistered=gone)
     asking.put(endpoints=(*gone, *stay), deregistered=())
     asking.now += REMOVAL_TIMEOUT_S
-    asking.session.settle()
+    asking.session.run_timers()
     assert asking.instances() == {ONE: "service", TWO: "service"}
     assert asking.generation() == 1, "all calls of the upstream are ended"
 
@@ -82,9 +82,9 @@ def test_the_calls_to_an_instance_that_came_back_at_once_end_though_no_check_was
 def test_where_no_check_comes_all_calls_of_the_upstream_are_ended_in_time() -> None:
     asking = Asking()
     asking.revoke(Revocation("instance", ONE))
-    assert asking.session.settle_at == asking.now + REMOVAL_TIMEOUT_S
+    assert asking.session.next_deadline == asking.now + REMOVAL_TIMEOUT_S
     asking.now += REMOVAL_TIMEOUT_S
-    asking.session.settle()
+    asking.session.run_timers()
     assert asking.instances() == {TWO: "service"}
     assert asking.generation() == 1
 
@@ -134,15 +134,15 @@ def test_http_and_upstreams_of_too_many_instances_are_not_checked() -> None:
         "many",
         "127.0.0.1",
         21001,
-        endpoints=tuple(Endpoint("n", "10.0.0.9", n, "many", f"many-{n}") for n in range(1, CHECKED_MAX)),
+        endpoints=tuple(Endpoint("n", "10.0.0.9", n, "many", f"many-{n}") for n in range(1, CHECKED_ENDPOINTS_MAX)),
     )
     leaving = WithdrawnEndpoints()
-    leaving.follow(
+    leaving.update(
         make_snapshot(upstreams=(upstream("api", "http", "a"), many, upstream("db", "tcp", ONE, TWO))), 0.0
     )
     assert leaving.checked == {"upstream:many"}
     fewer = msgspec.structs.replace(many, endpoints=many.endpoints[:9])
-    leaving.follow(make_snapshot(upstreams=(fewer, upstream("db", "tcp", ONE, TWO))), 0.0)
+    leaving.update(make_snapshot(upstreams=(fewer, upstream("db", "tcp", ONE, TWO))), 0.0)
     assert leaving.checked == {"upstream:many"}, "what was too much stays out"
 
 
@@ -151,11 +151,11 @@ async def test_a_check_is_held_until_its_instance_is_withdrawn() -> None:
     async def make() -> Any:
         raise AssertionError("checks need no gRPC")
 
-    checks = Checks()
+    checks = HealthChecks()
     listener = LazyXdsListener(make, checks)
     port = await listener.start("127.0.0.1", 0)
     changed = asyncio.Event()
-    checks.follow("e", changed.set)
+    checks.subscribe("e", changed.set)
     try:
         async with asyncio.timeout(20):
             envoy = Envoy(*await asyncio.open_connection("127.0.0.1", port))
@@ -188,7 +188,7 @@ async def test_nobody_can_acknowledge_a_withdrawal_in_an_envoys_place() -> None:
     async def make() -> Any:
         raise AssertionError("checks need no gRPC")
 
-    checks = Checks()
+    checks = HealthChecks()
     listener = LazyXdsListener(make, checks)
     port = await listener.start("127.0.0.1", 0)
     try:
@@ -216,7 +216,7 @@ async def test_nobody_can_acknowledge_a_withdrawal_in_an_envoys_place() -> None:
 
 @both_loops
 async def test_what_is_no_check_is_dropped_and_nothing_is_held_for_it() -> None:
-    checks = Checks()
+    checks = HealthChecks()
 
     async def make() -> Any:
         raise OSError("not here")
@@ -255,7 +255,7 @@ async def test_a_check_that_does_not_come_whole_or_is_not_made_again_frees_its_p
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("node.xds.envoy_health_checks.REQUEST_TIMEOUT_S", 0.05)
-    checks = Checks()
+    checks = HealthChecks()
     listener = LazyXdsListener(no_grpc, checks)
     port = await listener.start("127.0.0.1", 0)
     try:
@@ -285,7 +285,7 @@ async def test_checks_beyond_those_that_are_taken_do_not_fill_the_log(
 ) -> None:
     """An Envoy makes a check that was dropped again after half a second, each of them."""
     monkeypatch.setattr("node.xds.envoy_health_checks.CHECKS_MAX", 0)
-    checks = Checks()
+    checks = HealthChecks()
     listener = LazyXdsListener(no_grpc, checks)
     port = await listener.start("127.0.0.1", 0)
     try:
@@ -331,9 +331,9 @@ def test_an_instance_that_takes_over_is_withdrawn_from_its_own_group() -> None:
     assert rows() == [(0, "db-1", "HEALTHY"), (1, "spare-1", "UNHEALTHY")]
     (spare,) = next(group for group in targets.values() if group[0].service == "spare")
     name = (ENVOY, label(cluster, key_of(spare)))
-    assert asking.checks.fails(name, asking.connection)
-    assert asking.checks.fails(name, asking.connection)
-    asking.session.settle()
+    assert asking.checks.record_check(name, asking.connection)
+    assert asking.checks.record_check(name, asking.connection)
+    asking.session.run_timers()
     assert rows() == [(0, "db-1", "HEALTHY")]
     gone = {id: group for id, group in targets.items() if group[0].service != "db"}
     asking.revoked = ()

@@ -38,11 +38,11 @@ def test_replaced_filters_are_removed_only_after_their_chain_has_drained() -> No
     before = envoy.has[RBAC], envoy.has[JOINED]
     envoy.change(ALLOW, OTHER)
     assert (envoy.has[RBAC], envoy.has[JOINED]) == before
-    assert envoy.session.settle_at == REMOVAL_DELAY_S
+    assert envoy.session.next_deadline == REMOVAL_DELAY_S
     clock[0] = REMOVAL_DELAY_S
     envoy.follow()
     assert envoy.has.keys().isdisjoint((RBAC, JOINED))
-    assert envoy.session.settle_at is None
+    assert envoy.session.next_deadline is None
 
 
 def test_the_filter_of_a_service_that_lost_all_access_is_removed_at_once() -> None:

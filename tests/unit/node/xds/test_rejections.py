@@ -82,11 +82,11 @@ def test_whom_a_refused_filter_would_restrict_is_admitted_nowhere(envoy: Envoy) 
     envoy.change(HALF, OTHER)
     assert SPIFFE not in envoy.has[WEB], "no policy allows anything"
     assert envoy.has[f"{types.HTTP_RBAC}:api"] == before[f"{types.HTTP_RBAC}:api"]
-    assert WEB in envoy.session.trouble
-    assert envoy.session.settle_at is None or not envoy.session.responses()
+    assert WEB in envoy.session.rejection_summary
+    assert envoy.session.next_deadline is None or not envoy.session.responses()
     envoy.change(ALLOW, OTHER)
     assert envoy.has[WEB] == before[WEB]
-    assert envoy.session.trouble == ""
+    assert envoy.session.rejection_summary == ""
     envoy.change(HALF, OTHER)
     assert SPIFFE not in envoy.has[WEB], "the same again"
 
@@ -100,7 +100,7 @@ def test_a_refused_filter_that_takes_nothing_away_changes_nothing(envoy: Envoy) 
     further = msgspec.structs.replace(HALF, permissions=(*HALF.permissions, EVERYTHING))
     envoy.change(further, OTHER)
     assert envoy.has[WEB] == half
-    assert WEB in envoy.session.trouble
+    assert WEB in envoy.session.rejection_summary
 
 
 def test_a_refused_listener_is_taken_away_where_it_withdraws_something(envoy: Envoy, clock: list[float]) -> None:
@@ -109,13 +109,13 @@ def test_a_refused_listener_is_taken_away_where_it_withdraws_something(envoy: En
     assert types.MESH_LISTENER in envoy.has, "somebody else may come: that can wait"
     envoy.change(OTHER)
     assert types.MESH_LISTENER not in envoy.has
-    assert types.MESH_LISTENER in envoy.session.trouble
+    assert types.MESH_LISTENER in envoy.session.rejection_summary
     clock[0] += RESEND_DELAY_S
     envoy.refuses = lambda name, resource: False
-    envoy.session.settle()
+    envoy.session.run_timers()
     envoy.follow()
     assert types.MESH_LISTENER in envoy.has
-    assert envoy.session.trouble == ""
+    assert envoy.session.rejection_summary == ""
 
 
 def test_refused_roots_close_the_listener_until_they_are_accepted(envoy: Envoy, clock: list[float]) -> None:
@@ -127,7 +127,7 @@ def test_refused_roots_close_the_listener_until_they_are_accepted(envoy: Envoy, 
     assert types.MESH_LISTENER not in envoy.has
     clock[0] += RESEND_DELAY_S
     envoy.refuses = lambda name, resource: False
-    envoy.session.settle()
+    envoy.session.run_timers()
     envoy.follow()
     assert types.MESH_LISTENER in envoy.has
 
@@ -160,5 +160,5 @@ def test_after_a_restart_of_the_agent_a_refusal_cuts_only_what_was_withdrawn_mea
         brought = {types.MESH_LISTENER: version}
         again.session.request(messages.DeltaRequest(type_url=types.LISTENER, initial_resource_versions=brought))
         again.follow()
-        assert again.session.trouble
+        assert again.session.rejection_summary
         assert (types.MESH_LISTENER in again.has) is stays

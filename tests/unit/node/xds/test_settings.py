@@ -162,7 +162,7 @@ def test_a_plans_locality_divides_each_target_and_other_targets_come_last() -> N
 
 def test_settings_need_no_plan() -> None:
     settings = ClusterSettings(web({}), make_snapshot().self)
-    assert settings.nearest_first([[at("n1", "a")]]) == ([[at("n1", "a")]], 0)
+    assert settings.priorities([[at("n1", "a")]]) == ([[at("n1", "a")]], 0)
 
 
 @pytest.mark.parametrize(

@@ -27,22 +27,22 @@ class Context:
 class Session:
     """A session with one message to send."""
 
-    settle_at = None
+    next_deadline = None
     callers: tuple[list[str], bool] = ([], False)
-    trouble = ""
+    rejection_summary = ""
 
     def request(self, request: Any) -> None: ...
 
-    def settle(self) -> None: ...
+    def run_timers(self) -> None: ...
 
-    def know(self, *_: Any) -> None: ...
+    def update_callers(self, *_: Any) -> None: ...
 
     def responses(self) -> list[str]:
         return ["clusters"]
 
 
 class Known:
-    def follow(self, *_: Any, everyone: bool) -> None: ...
+    def watch(self, *_: Any, all_services: bool) -> None: ...
 
     def instances(self) -> None: ...
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from node.xds.types import Rule, extension
 
 _SCHEMES = "(?i)(NTLM|Negotiate|Nego2|Kerberos)( .*)?"
-_FIELDS = ("authorization", "proxy-authorization")
+_AUTH_HEADERS = ("authorization", "proxy-authorization")
 _HAS_CONNECTION_AUTH: list[Rule] = [
     {
         "single_predicate": {
@@ -13,7 +13,7 @@ _HAS_CONNECTION_AUTH: list[Rule] = [
             "value_match": {"safe_regex": {"google_re2": {}, "regex": _SCHEMES}},
         }
     }
-    for field in _FIELDS
+    for field in _AUTH_HEADERS
 ]
 _SKIP = extension("skip", "envoy.extensions.filters.common.matcher.action.v3.SkipFilter")
 _CLIENT_FILTER_STATE: Rule = {
@@ -27,7 +27,7 @@ _NO_CONNECTION_AUTH: Rule = {
     "predicate": {"not_matcher": {"or_matcher": {"predicate": _HAS_CONNECTION_AUTH}}},
     "on_match": {"action": _SKIP},
 }
-OWN_CONNECTION = extension(
+DEDICATED_CONNECTION_FILTER = extension(
     "logins",
     "envoy.extensions.common.matching.v3.ExtensionWithMatcher",
     xds_matcher={"matcher_list": {"matchers": [_NO_CONNECTION_AUTH]}},
@@ -37,7 +37,7 @@ OWN_CONNECTION = extension(
         on_request_headers=[_CLIENT_FILTER_STATE],
     ),
 )
-"""The HTTP filter that sends such requests over upstream connections dedicated to their client.
+"""The HTTP filter that sends requests with these schemes over upstream connections dedicated to their client.
 
 Envoy shares a connection only among requests whose filter state has the same hash. A later request without
 credentials uses a shared, unauthenticated connection, so the app asks for credentials again.
