@@ -1,8 +1,8 @@
-"""ACL tokens: resolves a request's secret to the permissions of its bearer.
+"""ACL tokens: resolves a request's secret to a principal, the token's identity and permissions.
 
 A secret is looked up by its hash in this node's copy of the replicated state. Its permissions are compiled once and
-cached until an ACL row changes. While no server is reachable, cached bearers keep their last permissions, and unknown
-secrets are rejected, except those of this host's sidecars (:mod:`node.agent.cache.tokens`).
+cached until an ACL row changes. While no server is reachable, cached principals keep their last permissions, and
+unknown secrets are rejected, except those of this host's sidecars (:mod:`node.agent.cache.tokens`).
 """
 
 from __future__ import annotations
@@ -56,15 +56,15 @@ caller_token: ContextVar[str] = ContextVar("caller_token", default="")
 SECRET_CHARS_MIN = 32
 SECRET_CHARS_MAX = 512
 CACHE_SIZE = 2048
-"""Size of the LRU cache of bearers."""
+"""Size of the LRU cache of principals."""
 CACHED_TIMEOUT_S = 1.0
-"""How long to wait for the servers when the bearer is cached."""
+"""How long to wait for the servers when the principal is cached."""
 UNCACHED_TIMEOUT_S = 2.0
 """How long to wait for an unknown secret: longer than most elections take."""
 WATCH_WAIT_S = 300.0
 RETRY_S = 1.0
 OUTAGE_S = 5.0
-"""For this long after a failed lookup, and while there is no leader, cached bearers do not wait for a server."""
+"""For this long after a failed lookup, and while there is no leader, cached principals do not wait for a server."""
 NOT_FOUND = "ACL not found"
 ANONYMOUS_NAME = "anonymous"
 """The anonymous token's secret, as Consul shows and accepts it."""
@@ -123,8 +123,8 @@ def bearer_token(headers: Mapping[str, str], query_token: str = "") -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Bearer:
-    """The bearer of a token, and the token's permissions."""
+class Principal:
+    """A resolved token: its identity and permissions."""
 
     accessor_id: str
     authorizer: Authorizer
@@ -133,7 +133,7 @@ class Bearer:
 
 
 class TokenResolver:
-    """Resolves secrets to bearers."""
+    """Resolves secrets to principals."""
 
     def __init__(
         self,
@@ -149,48 +149,48 @@ class TokenResolver:
         self._backend, self._datacenter, self._clock = backend, datacenter, clock
         self.default = WRITE if default_allow else DENY
         self._management_hash = hash_secret(management_secret) if management_secret else ""
-        self._own_bearer = Bearer("", ALLOW_ALL)
-        self._cache: OrderedDict[str, tuple[Any, Bearer | None]] = OrderedDict()
-        """By hash: the query result, and the bearer compiled from it."""
+        self._management_principal = Principal("", ALLOW_ALL)
+        self._cache: OrderedDict[str, tuple[Any, Principal | None]] = OrderedDict()
+        """By hash: the query result, and the principal compiled from it."""
         self.saved_grants: Callable[[str], Grants | None] = lambda hashed: None
         """Returns what is cached on disk for a hash; used only while no server responds."""
         self._failed_at = -math.inf
 
-    async def resolve(self, secret: str) -> Bearer:
-        """Return the bearer of a secret; the anonymous bearer for an empty one. Raises Refused (403)."""
+    async def resolve(self, secret: str) -> Principal:
+        """Return the principal of a secret; the anonymous principal for an empty one. Raises Refused (403)."""
         if len(secret) > SECRET_CHARS_MAX:
             raise Refused(NOT_FOUND, http_status=403)
         with _RESOLVE.labels().measure():
             return await self.resolve_hash(lookup_key(secret))
 
-    async def resolve_hash(self, hashed: str) -> Bearer:
-        """Like `resolve`, by the secret's hash; an empty hash is the anonymous bearer."""
+    async def resolve_hash(self, hashed: str) -> Principal:
+        """Like `resolve`, by the secret's hash; an empty hash is the anonymous principal."""
         if hashed and self._management_hash and hmac.compare_digest(hashed, self._management_hash):
-            return self._own_bearer
-        bearer = await self._look_up(hashed)
-        if bearer is None or self._has_expired(bearer):
+            return self._management_principal
+        principal = await self._look_up(hashed)
+        if principal is None or self._has_expired(principal):
             raise Refused(NOT_FOUND, http_status=403)
-        return bearer
+        return principal
 
-    def resolve_nowait(self, hashed: str) -> Bearer | None:
-        """Return the bearer if it is available without waiting: the same object until its permissions change."""
+    def resolve_nowait(self, hashed: str) -> Principal | None:
+        """Return the principal if it is available without waiting: the same object until its permissions change."""
         if hashed and hashed == self._management_hash:
-            return self._own_bearer
+            return self._management_principal
         found = self._backend.query_now("acl.resolve", self._params(hashed))
-        bearer = None if found is None else self._bearer(hashed, found)
-        return None if bearer is None or self._has_expired(bearer) else bearer
+        principal = None if found is None else self._principal(hashed, found)
+        return None if principal is None or self._has_expired(principal) else principal
 
     def _params(self, hashed: str) -> dict[str, str]:
         return {"secret_hash": hashed, "datacenter": self._datacenter}
 
-    def _has_expired(self, bearer: Bearer) -> bool:
-        return bearer.expires_at is not None and bearer.expires_at <= self._clock()
+    def _has_expired(self, principal: Principal) -> bool:
+        return principal.expires_at is not None and principal.expires_at <= self._clock()
 
-    async def _look_up(self, hashed: str) -> Bearer | None:
+    async def _look_up(self, hashed: str) -> Principal | None:
         params = self._params(hashed)
         found = self._backend.query_now("acl.resolve", params)
         if found is not None and found.raw is not None:
-            return self._bearer(hashed, found)
+            return self._principal(hashed, found)
         cached = self._cache.get(hashed)
         in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
         if in_outage and (last := self._last_known(hashed)) is not None:
@@ -208,15 +208,15 @@ class TokenResolver:
             log.warning("cannot look up an ACL token: %s", error or "the servers do not respond")
             text = "Permission denied: the token cannot be checked now because no server responds; try again"
             raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from None
-        return self._bearer(hashed, found)
+        return self._principal(hashed, found)
 
-    def _last_known(self, hashed: str) -> Bearer | None:
+    def _last_known(self, hashed: str) -> Principal | None:
         if (cached := self._cache.get(hashed)) is not None:
             return cached[1]
         grants = self.saved_grants(hashed)
-        return bearer_of(grants, self.default) if grants is not None else None
+        return principal_of(grants, self.default) if grants is not None else None
 
-    def _bearer(self, hashed: str, found: QueryResult) -> Bearer | None:
+    def _principal(self, hashed: str, found: QueryResult) -> Principal | None:
         cached = self._cache.get(hashed)
         if cached is not None and (cached[0] is found.raw or cached[0] == found.raw):
             self._cache.move_to_end(hashed)
@@ -224,16 +224,19 @@ class TokenResolver:
         if found.raw is None:
             self._cache.pop(hashed, None)
             return None
-        bearer = bearer_of(found.decode(Grants), self.default)
-        self._cache[hashed] = found.raw, bearer
+        principal = principal_of(found.decode(Grants), self.default)
+        self._cache[hashed] = found.raw, principal
         if len(self._cache) > CACHE_SIZE:
             self._cache.popitem(last=False)
-        return bearer
+        return principal
 
     async def until_revoked(
-        self, hashed: str, is_authorized: Callable[[Bearer], bool], on_grants: Callable[[Grants], None] | None = None
+        self,
+        hashed: str,
+        is_authorized: Callable[[Principal], bool],
+        on_grants: Callable[[Grants], None] | None = None,
     ) -> str:
-        """Wait until the token is deleted or expires, or ``is_authorized(bearer)`` is false. Return which, as a
+        """Wait until the token is deleted or expires, or ``is_authorized(principal)`` is false. Return which, as a
         phrase such as "has expired". Until then ``on_grants`` is called with each version of its permissions."""
         if hashed and hashed == self._management_hash:
             await asyncio.get_running_loop().create_future()  # it is never revoked: wait until cancelled
@@ -249,14 +252,14 @@ class TokenResolver:
                 await asyncio.sleep(RETRY_S)
                 continue
             index, wait_s = found.index, WATCH_WAIT_S
-            bearer = self._bearer(hashed, found)
-            if bearer is None:
+            principal = self._principal(hashed, found)
+            if principal is None:
                 return "was deleted"
-            if bearer.expires_at is not None:
-                wait_s = min(wait_s, bearer.expires_at - self._clock())
+            if principal.expires_at is not None:
+                wait_s = min(wait_s, principal.expires_at - self._clock())
                 if wait_s <= 0:
                     return "has expired"
-            if not is_authorized(bearer):
+            if not is_authorized(principal):
                 return "no longer has the required permissions"
             if on_grants is not None:
                 on_grants(found.decode(Grants))
@@ -286,8 +289,8 @@ def initial_management_token(config: ClusterConfig, seal: Callable[[str, str], b
     )
 
 
-def bearer_of(grants: Grants, default: int) -> Bearer:
-    """Return a token's bearer. It has no permissions if this version cannot parse the token's rules."""
+def principal_of(grants: Grants, default: int) -> Principal:
+    """Return a token's principal. It has no permissions if this version cannot parse the token's rules."""
     texts = [*grants.rules]
     texts += [service_rules(identity.service_name) for identity in grants.service_identities]
     texts += [node_rules(identity.node_name) for identity in grants.node_identities]
@@ -305,12 +308,12 @@ def bearer_of(grants: Grants, default: int) -> Bearer:
             expires_at = moment.timestamp() if moment.tzinfo is not None else 0.0
         except ValueError:
             expires_at = 0.0
-    return Bearer(grants.accessor_id, authorizer, expires_at)
+    return Principal(grants.accessor_id, authorizer, expires_at)
 
 
-def is_anonymous(bearer: Bearer) -> bool:
+def is_anonymous(principal: Principal) -> bool:
     """Whether the request had no token."""
-    return bearer.accessor_id == ANONYMOUS_ID
+    return principal.accessor_id == ANONYMOUS_ID
 
 
 class AgentTokens:
@@ -399,14 +402,15 @@ class AccessControl:
         """Return the secret that a request's calls to the servers carry: its own, or the agent's default one."""
         return secret or self.agent_tokens.secret_for("default")
 
-    def has_same_bearer(self, bearer: Bearer, secret: str, hashed: str) -> bool:
-        """Whether a request with this secret still has the same bearer. ``hashed``: the hash that was used before."""
+    def has_same_principal(self, principal: Principal, secret: str, hashed: str) -> bool:
+        """Whether a request with this secret still has the same principal. ``hashed``: the hash that was used
+        before."""
         if not secret and self.agent_tokens.hash_for("default") != hashed:
             return False
-        return self.tokens.resolve_nowait(hashed) is bearer
+        return self.tokens.resolve_nowait(hashed) is principal
 
-    async def bearer(self, secret: str, kind: str = "default") -> Bearer:
-        """Return the bearer of a request's secret; without one, of the agent's own token. Raises Refused (403)."""
+    async def principal(self, secret: str, kind: str = "default") -> Principal:
+        """Return the principal of a request's secret; without one, of the agent's own token. Raises Refused (403)."""
         if len(secret) > SECRET_CHARS_MAX:
             raise Refused(NOT_FOUND, http_status=403)
         return await self.tokens.resolve_hash(self.hash_for(secret, kind))

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from node.errors import BadRequest
-from node.verbs import SealKey, ask
+from node.verbs import SealKey, call_verb
 from raftstate.chain.key_material import SECRET_FIELDS, field_of, sanitized, with_field, without_secrets
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.certificates import INLINE_CERTIFICATE
@@ -37,7 +37,7 @@ async def with_sealed_keys(backend: Reads, command: Any) -> Any:
         key = str((stored or {}).get(FIELD) or "")
         if not key:
             raise BadRequest(f"{command.kind} {command.name!r}: {FIELD} must not be empty: no key is stored yet")
-    key = await ask(backend, SealKey(command.name, str(command.entry.get("Certificate", "")), key))
+    key = await call_verb(backend, SealKey(command.name, str(command.entry.get("Certificate", "")), key))
     return msgspec.structs.replace(command, entry={**command.entry, FIELD: key})
 
 
@@ -51,7 +51,7 @@ async def _with_sealed_secrets(backend: Reads, command: SetConfigEntry) -> SetCo
             stored = (await backend.query("config.get", {"kind": command.kind, "name": command.name})).value
             if not (key := field_of(stored or {}, path)):
                 raise BadRequest(f"{command.kind} {command.name!r}: {path} must not be empty: none is stored yet")
-        entry = with_field(entry, path, await ask(backend, SealKey(command.name, key=key, account=True)))
+        entry = with_field(entry, path, await call_verb(backend, SealKey(command.name, key=key, account=True)))
     return msgspec.structs.replace(command, entry=entry)
 
 

@@ -29,7 +29,7 @@ def needed_by_encoded(command: bytes | msgspec.Raw) -> Needed:
 
 
 def check_leader(needed: Needed, leader_level: int | None) -> None:
-    """Raise Refused if the leader is too old. ``leader_level`` is its response to `node.verbs.ReachLevel`.
+    """Raise Refused if the leader is too old. ``leader_level`` is its response to `node.verbs.RaiseFeatureLevel`.
 
     A leader checks only the other servers. Release 0.3.0 supports level 1, and responds with None.
     """

@@ -1,4 +1,5 @@
-"""Verbs: server operations other than reading and writing rows. Each is a type whose fields are its parameters.
+"""Verbs: the RPC operations of servers, other than reading and writing rows. Each is a type whose fields are its
+parameters.
 
 A verb is sent as its name and its named fields (`node.protocol.OperatorRequest`), because servers of other releases
 may know fewer or more fields. The verbs for mesh traffic are in `node.mesh.reports`.
@@ -16,12 +17,12 @@ from node.errors import BadRequest
 from raftstate.model.request_limits import Demand, LimitShare
 
 A = TypeVar("A")
-Answer = TypeVar("Answer", covariant=True)
+Result = TypeVar("Result", covariant=True)
 Text = Annotated[str, msgspec.Meta(min_length=1)]
 
 
-class Verb(msgspec.Struct, Generic[Answer], frozen=True, omit_defaults=True):
-    """Base class of all verbs. ``Answer`` is the result type."""
+class Verb(msgspec.Struct, Generic[Result], frozen=True, omit_defaults=True):
+    """Base class of all verbs. ``Result`` is the result type."""
 
     verb: ClassVar[str]
 
@@ -29,9 +30,9 @@ class Verb(msgspec.Struct, Generic[Answer], frozen=True, omit_defaults=True):
 V = TypeVar("V", bound=Verb[Any])
 
 
-async def ask(backend: Reads, asked: Verb[A]) -> A:
+async def call_verb(backend: Reads, request: Verb[A]) -> A:
     """Run a verb, on the leader if it requires that. Raises NodeError."""
-    response: A = await backend.operator(asked.verb, msgspec.to_builtins(asked, builtin_types=(bytes,)))
+    response: A = await backend.operator(request.verb, msgspec.to_builtins(request, builtin_types=(bytes,)))
     return response
 
 
@@ -65,7 +66,7 @@ class RaftConfiguration(TypedDict):
     Index: int
 
 
-class AskConfiguration(Verb[RaftConfiguration], frozen=True):
+class GetRaftConfiguration(Verb[RaftConfiguration], frozen=True):
     """Return the servers, as the leader knows them."""
 
     verb = "raft.configuration"
@@ -136,7 +137,7 @@ class RaftStatus(TypedDict):
     members: list[RaftMember]
 
 
-class AskStatus(Verb[RaftStatus], frozen=True):
+class GetRaftStatus(Verb[RaftStatus], frozen=True):
     """Return the responding server's own view of Raft."""
 
     verb = "raft.status"
@@ -168,13 +169,13 @@ class KnownServers(TypedDict):
     Connected: str
 
 
-class AskServers(Verb[KnownServers], frozen=True):
+class GetKnownServers(Verb[KnownServers], frozen=True):
     """Return the servers that the receiving node knows; never forwarded."""
 
     verb = "node.servers"
 
 
-class AskRows(Verb[dict[str, int]], frozen=True):
+class GetRowCounts(Verb[dict[str, int]], frozen=True):
     """Return the row counts of the larger tables in a server's state."""
 
     verb = "state.rows"
@@ -194,13 +195,13 @@ class Block(Verb[Blocked], frozen=True):
     one_way: bool = False
 
 
-class AskLevel(Verb[int], frozen=True):
+class GetFeatureLevel(Verb[int], frozen=True):
     """Return the feature level that a server supports. Older releases do not implement this verb."""
 
     verb = "level.known"
 
 
-class ReachLevel(Verb[int | None], frozen=True):
+class RaiseFeatureLevel(Verb[int | None], frozen=True):
     """Raise the cluster's feature level now, because a write needs it. A rejection names the older servers.
 
     The result is the level that the leader itself supports, which the caller must check: see
@@ -257,13 +258,13 @@ class AutopilotSettings(TypedDict):
     ModifyIndex: int
 
 
-class AskHealth(Verb[AutopilotHealth], frozen=True):
+class GetAutopilotHealth(Verb[AutopilotHealth], frozen=True):
     """Return the health of the servers."""
 
     verb = "autopilot.health"
 
 
-class AskSettings(Verb[AutopilotSettings], frozen=True):
+class GetAutopilotSettings(Verb[AutopilotSettings], frozen=True):
     """Return autopilot's effective settings."""
 
     verb = "autopilot.configuration"
@@ -284,7 +285,7 @@ class JoinTokenAnswer(TypedDict):
     ExpirationTime: str
 
 
-class MakeJoinToken(Verb[JoinTokenAnswer], frozen=True):
+class CreateJoinToken(Verb[JoinTokenAnswer], frozen=True):
     """Create a join token for new hosts."""
 
     verb = "join.token"
@@ -316,7 +317,7 @@ class RotationStatus(TypedDict):
     OldTrustedUntil: str
 
 
-class AskNodeCa(Verb[RotationStatus], frozen=True):
+class GetRotationStatus(Verb[RotationStatus], frozen=True):
     """Return the progress of the node CA rotation."""
 
     verb = "node_ca.status"

@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 
 from node import verbs as v
-from node.access.commands import RunQuery, needs_of
-from node.access.needs import ANY, Need, first_unmet, lacks
+from node.access.commands import RunQuery, required_permissions
+from node.access.permissions import ANY, Permission, denial_message, first_missing
 from node.access.readable import visible_keys
 from node.acl_tokens import TokenResolver, lookup_key
 from node.errors import Refused
@@ -32,15 +32,16 @@ COORDINATES = "_lictor/coordinates/"
 """The key prefix of node coordinates."""
 _SHARED_PREFIXES = (EVENTS, COORDINATES)
 """Key prefixes that every agent may read."""
-_OPEN_VERBS = frozenset({
-    v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskStatus.verb, v.AskServers.verb, v.ReachLevel.verb,
-    v.WriteAcl.verb, v.OpenSecrets.verb, v.WriteBatch.verb, v.SealKey.verb, v.OpenKeys.verb,
-    v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb,
-    mesh.REPORT, mesh.TRAFFIC, mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.TRY, mesh.TRIED,
-    ListExternal.verb, *AGENT_VERBS,
+_UNRESTRICTED_VERBS = frozenset({
+    v.LeaderAddress.verb, v.PeerAddresses.verb, v.GetRaftStatus.verb, v.GetKnownServers.verb,
+    v.RaiseFeatureLevel.verb, v.WriteAcl.verb, v.OpenSecrets.verb, v.WriteBatch.verb, v.SealKey.verb, v.OpenKeys.verb,
+    v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb, mesh.REPORT, mesh.TRAFFIC,
+    mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.TRY, mesh.TRIED, ListExternal.verb, *AGENT_VERBS,
 })  # fmt: skip
 """RPC verbs that need no permission, or check a token themselves."""
-_READING_VERBS = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb, mesh.SEEN})
+_READ_VERBS = frozenset(
+    {v.GetRaftConfiguration.verb, v.GetAutopilotHealth.verb, v.GetAutopilotSettings.verb, mesh.SEEN}
+)
 _KV_PREFIX_QUERIES = frozenset({"kv.list", "kv.keys", "kv.locked"})
 
 ResultFilter = Callable[[Any], Any]
@@ -54,28 +55,32 @@ class RpcAuthorizer:
         """``tokens_required``: whether to check calls that have no token field, as sent by older agents."""
         self._tokens, self._run_query, self._required = tokens, run_query, tokens_required
 
-    def checked(self, token: str | None) -> bool:
+    def is_checked(self, token: str | None) -> bool:
         """Whether a call is checked at all."""
         return token is not None or self._required()
 
-    def knows(self, token: str | None) -> bool:
+    def can_check_now(self, token: str | None) -> bool:
         """Whether a call with this token can be checked without waiting."""
         return self._tokens.resolve_nowait(lookup_key(token or "")) is not None
 
     async def write(self, node: str, token: str | None, command: Any) -> None:
         """Authorize a command. Raises Refused (403)."""
-        if not self.checked(token):
+        if not self.is_checked(token):
             return
         if isinstance(command, c.UpsertPreparedQuery) and command.query.token_hash:
             # Otherwise a caller could use a token by its hash alone, without knowing its secret.
             raise Refused("a prepared query with a token must be written with acl.write", http_status=403)
         if not _is_own_registration(command, node):
-            needs = await _needs(command, self._run_query)
+            permissions = await _required_permissions(command, self._run_query)
         else:
-            needs = await _needs(command, self._query_own_registration)
-            own = _registered_names(await self._run_query("catalog.node", {"node": node}), command)
-            needs = [need for need in needs if not (need.resource == "service" and need.name in own)]
-        await self._require(node, token, needs)
+            permissions = await _required_permissions(command, self._query_own_registration)
+            registered = _registered_names(await self._run_query("catalog.node", {"node": node}), command)
+            permissions = [
+                permission
+                for permission in permissions
+                if not (permission.resource == "service" and permission.name in registered)
+            ]
+        await self._require(node, token, permissions)
 
     async def _query_own_registration(self, query: str, params: dict[str, Any]) -> Any:
         """Run a query for a node's own registration, which may replace whatever checks the node has."""
@@ -83,10 +88,10 @@ class RpcAuthorizer:
 
     async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> ResultFilter | None:
         """Authorize a query; return a filter for its value, if parts of it may be hidden. Raises Refused (403)."""
-        if not self.checked(token):
+        if not self.is_checked(token):
             return None
         if name == "kv.get" and not str(params.get("key", "")).startswith(_SHARED_PREFIXES):
-            await self._require(node, token, [Need("key", READ, str(params.get("key", "")))])
+            await self._require(node, token, [Permission("key", READ, str(params.get("key", "")))])
         elif name in _KV_PREFIX_QUERIES and not str(params.get("prefix", "")).startswith(_SHARED_PREFIXES):
             authorizer = (await self._tokens.resolve(token or "")).authorizer
             is_visible = visible_keys(authorizer, params)
@@ -96,51 +101,51 @@ class RpcAuthorizer:
                 else lambda value: [row for row in value or () if is_visible(row)]
             )
         elif name in ("acl.list", "acl.token"):
-            bearer = await self._tokens.resolve(token or "")
-            if name == "acl.list" or params.get("accessor_id") != bearer.accessor_id:
-                await self._require(node, token, [Need("acl", READ)])
+            principal = await self._tokens.resolve(token or "")
+            if name == "acl.list" or params.get("accessor_id") != principal.accessor_id:
+                await self._require(node, token, [Permission("acl", READ)])
         return None
 
-    def follow(self, token: str | None, name: str) -> None:
+    def subscribe(self, token: str | None, name: str) -> None:
         """Authorize a subscription, whose rows are shared by all of the agent's callers. Raises Refused (403)."""
-        if self.checked(token) and name.startswith(TOKEN_QUERIES):
+        if self.is_checked(token) and name.startswith(TOKEN_QUERIES):
             raise Refused(
                 f"Permission denied: {name} depends on a token: use a query, not a subscription", http_status=403
             )
 
     async def sign(self, node: str, token: str | None, service: str, instance: str) -> None:
         """Authorize a request for a service certificate. A node may get one for each service registered on it."""
-        if not self.checked(token) or instance:  # an instance must be registered on the calling node anyway
+        if not self.is_checked(token) or instance:  # an instance must be registered on the calling node anyway
             return
         existing = await self._run_query("catalog.node", {"node": node})
         if existing and any(row["Service"] == service for row in existing["Services"].values()):
             return
-        await self._require(node, token, [Need("service", WRITE, service)])
+        await self._require(node, token, [Permission("service", WRITE, service)])
 
     async def operate(self, node: str, token: str | None, verb: str) -> None:
         """Authorize an RPC verb. Raises Refused (403)."""
-        if self.checked(token) and verb not in _OPEN_VERBS:
-            await self._require(node, token, [Need("operator", READ if verb in _READING_VERBS else WRITE)])
+        if self.is_checked(token) and verb not in _UNRESTRICTED_VERBS:
+            await self._require(node, token, [Permission("operator", READ if verb in _READ_VERBS else WRITE)])
 
     async def tap(self, node: str, token: str | None, params: Mapping[str, Any]) -> None:
         """Authorize a tap on a service's live calls, whose paths may be sensitive. Raises Refused (403)."""
-        if self.checked(token):
+        if self.is_checked(token):
             service = mesh.read(params.get("request"), mesh.TapRequest).tap.service
-            await self._require(node, token, [Need("service", WRITE, service)])
+            await self._require(node, token, [Permission("service", WRITE, service)])
 
     async def snapshot(self, node: str, token: str | None) -> None:
         """Authorize saving or restoring a snapshot. Raises Refused (403)."""
-        if self.checked(token):
-            await self._require(node, token, [Need("acl", WRITE)])
+        if self.is_checked(token):
+            await self._require(node, token, [Permission("acl", WRITE)])
 
-    async def _require(self, node: str, token: str | None, needs: Iterable[Need]) -> None:
-        own = _node_authorizer(node)
-        unmet = [need for need in needs if not need.met(own)]
-        if not unmet:
+    async def _require(self, node: str, token: str | None, permissions: Iterable[Permission]) -> None:
+        node_grants = _node_authorizer(node)
+        not_granted = [permission for permission in permissions if not permission.is_granted(node_grants)]
+        if not not_granted:
             return
-        bearer = await self._tokens.resolve(token or "")
-        if missing := first_unmet(bearer, unmet):
-            raise Refused(lacks(bearer, missing), http_status=403)
+        principal = await self._tokens.resolve(token or "")
+        if missing := first_missing(principal, not_granted):
+            raise Refused(denial_message(principal, missing), http_status=403)
 
 
 @lru_cache(maxsize=4096)
@@ -148,22 +153,26 @@ def _node_authorizer(node: str) -> Authorizer:
     return compile_rules(parse_rules(node_rules(node)), DENY)
 
 
-async def _needs(command: Any, run_query: RunQuery) -> list[Need]:
-    """Like `needs_of`, except for commands whose HTTP endpoints require different permissions."""
+async def _required_permissions(command: Any, run_query: RunQuery) -> list[Permission]:
+    """Like `required_permissions`, except for commands whose HTTP endpoints require different permissions."""
     match command:
         case c.KVSet() if command.key.startswith(EVENTS):
-            return [Need("event", WRITE, _event_name(command.value), otherwise=Need("key", WRITE, command.key))]
+            return [
+                Permission(
+                    "event", WRITE, _event_name(command.value), otherwise=Permission("key", WRITE, command.key)
+                )
+            ]
         case c.KVDelete() if command.key.startswith(EVENTS):
-            return [Need("event", WRITE, "", ANY, otherwise=Need("key", WRITE, command.key))]
+            return [Permission("event", WRITE, "", ANY, otherwise=Permission("key", WRITE, command.key))]
         case c.KVSet() if command.key.startswith(COORDINATES):
             node = command.key.removeprefix(COORDINATES)
-            return [Need("node", WRITE, node, otherwise=Need("key", WRITE, command.key))]
+            return [Permission("node", WRITE, node, otherwise=Permission("key", WRITE, command.key))]
         case c.RenameNode():  # the new name is unused
-            return [Need("node", WRITE, command.node)]
+            return [Permission("node", WRITE, command.node)]
         case c.DeregisterNode():  # `force-leave`
-            return [Need("node", WRITE, command.node, otherwise=Need("operator", WRITE))]
+            return [Permission("node", WRITE, command.node, otherwise=Permission("operator", WRITE))]
         case _:
-            return list(await needs_of(command, run_query))
+            return list(await required_permissions(command, run_query))
 
 
 def _event_name(value: bytes) -> str:

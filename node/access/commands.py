@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any
 
-from node.access.needs import BELOW, Need, intention_need, node_write, service_write
+from node.access.permissions import BELOW, Permission, intention_permission, node_write, service_write
 from raftstate.acl import READ, WRITE, Authorizer
 from raftstate.chain import KINDS, BadEntry, check_entry
 from raftstate.model.catalog import Check, Node, ServiceInstance
@@ -21,7 +21,7 @@ RunQuery = Callable[[str, dict[str, Any]], Awaitable[Any]]
 """(query, params) -> the result as built-in types."""
 
 
-async def needs_of(command: Any, run_query: RunQuery) -> tuple[Need, ...]:
+async def required_permissions(command: Any, run_query: RunQuery) -> tuple[Permission, ...]:
     """Return the permissions that a command needs. An unknown command needs all permissions."""
     if (static := STATIC_PERMISSIONS.get(type(command))) is not None:
         return static(command)
@@ -30,7 +30,11 @@ async def needs_of(command: Any, run_query: RunQuery) -> tuple[Need, ...]:
         from raftstate.state.families import write_permission  # imported late: client agents seldom need it
 
         permission = write_permission(type(command))
-        return (Need(permission, WRITE),) if permission else (Need("acl", WRITE), Need("operator", WRITE))
+        return (
+            (Permission(permission, WRITE),)
+            if permission
+            else (Permission("acl", WRITE), Permission("operator", WRITE))
+        )
     return tuple(await lookup(command, run_query))
 
 
@@ -44,34 +48,34 @@ def always_permits(token: Authorizer, command: Any) -> bool:
     )
 
 
-def config_need(kind: str, name: str, access: int) -> Need | None:
+def config_permission(kind: str, name: str, access: int) -> Permission | None:
     """Return the permission for reading or writing a configuration entry; None if it needs none."""
     record = KINDS.get(kind)
     if record is None:
-        return Need("operator", access)
+        return Permission("operator", access)
     match record.read if access == READ else record.write:
         case "anyone":
             return None
         case "service":
-            return Need("service", access, name)
+            return Permission("service", access, name)
         case "intentions":
-            return intention_need(name, access)
+            return intention_permission(name, access)
         case resource:
-            return Need(resource, access)
+            return Permission(resource, access)
 
 
-async def _catalog_register(command: c.CatalogRegister, run_query: RunQuery) -> list[Need]:
+async def _catalog_register(command: c.CatalogRegister, run_query: RunQuery) -> list[Permission]:
     existing = await _stored_node(run_query, command.node.node)
-    needs = []
+    permissions = []
     if not (existing and (command.skip_node_update or _same_node(existing["Node"], command.node))):
-        needs.append(node_write(command.node.node))
+        permissions.append(node_write(command.node.node))
     if command.external and command.node.id:
         current_name = await run_query("catalog.node_name", {"id": command.node.id})
         if current_name and current_name != command.node.node:  # the registration renames that node
-            needs.append(node_write(current_name).known_as(node_write(command.node.id)))
+            permissions.append(node_write(current_name).reported_as(node_write(command.node.id)))
     if command.service is not None:
-        needs += _service_needs(command.service, existing)
-    return needs + await _checks_needs(command.checks, existing, run_query, command.service)
+        permissions += _service_permissions(command.service, existing)
+    return permissions + await _checks_permissions(command.checks, existing, run_query, command.service)
 
 
 def _same_node(stored: dict[str, Any], node: Node) -> bool:
@@ -82,21 +86,21 @@ def _same_node(stored: dict[str, Any], node: Node) -> bool:
     ) and node.id in ("", stored["ID"])
 
 
-def registration_needs(service: ServiceInstance, registered_name: str = "") -> list[Need]:
+def registration_permissions(service: ServiceInstance, registered_name: str = "") -> list[Permission]:
     """Return the permissions for registering an instance, through any endpoint.
 
     They cover its own name, the destination service if it is a proxy, and ``registered_name``, under which its ID is
     currently registered.
     """
     names = dict.fromkeys((service.service, destination_of(service)))
-    needs = [service_write(name) for name in names if name]
+    permissions = [service_write(name) for name in names if name]
     if registered_name and registered_name not in names:
-        needs.append(service_write(registered_name).known_as(service_write(service.id)))
-    return needs
+        permissions.append(service_write(registered_name).reported_as(service_write(service.id)))
+    return permissions
 
 
-def _service_needs(service: ServiceInstance, stored: Any) -> list[Need]:
-    return registration_needs(service, next(iter(_stored_name(stored, service.id)), ""))
+def _service_permissions(service: ServiceInstance, stored: Any) -> list[Permission]:
+    return registration_permissions(service, next(iter(_stored_name(stored, service.id)), ""))
 
 
 def _stored_name(stored: Any, service_id: str) -> tuple[str, ...]:
@@ -104,15 +108,15 @@ def _stored_name(stored: Any, service_id: str) -> tuple[str, ...]:
     return (row["Service"],) if row is not None else ()
 
 
-async def _checks_needs(
+async def _checks_permissions(
     checks: Iterable[Check], stored: Any, run_query: RunQuery, instance: ServiceInstance | None = None
-) -> list[Need]:
+) -> list[Permission]:
     """Return the permissions for registering checks on one node.
 
     A service check needs the service's permission and a node check needs the node's. The same applies to any check
     that it replaces. ``instance`` is registered together with the checks.
     """
-    needs: dict[Need, None] = {}
+    permissions: dict[Permission, None] = {}
     for check in checks:
         names = _stored_name(stored, check.service_id) if check.service_id else ()
         if instance is not None and instance.id == check.service_id:
@@ -120,13 +124,13 @@ async def _checks_needs(
         replaced = (await _stored_check(check.node, check.check_id, run_query) if stored else None) or {
             "ServiceName": None
         }
-        need_by_id, replaced_name = service_write(check.service_id), replaced["ServiceName"]
-        needs |= {service_write(name).known_as(need_by_id): None for name in names}
+        by_id, replaced_name = service_write(check.service_id), replaced["ServiceName"]
+        permissions |= {service_write(name).reported_as(by_id): None for name in names}
         if replaced_name and replaced_name not in names:
-            needs[service_write(replaced_name).known_as(service_write(check.check_id))] = None
+            permissions[service_write(replaced_name).reported_as(service_write(check.check_id))] = None
         if not (names or replaced_name) or not check.service_id or replaced_name == "":
-            needs[node_write(check.node)] = None
-    return list(needs)
+            permissions[node_write(check.node)] = None
+    return list(permissions)
 
 
 async def _stored_check(node: str, check_id: str, run_query: RunQuery) -> Any:
@@ -140,74 +144,77 @@ async def _stored_node(run_query: RunQuery, node: str) -> Any:
     return found if found and found["Node"]["Node"] == node else None
 
 
-async def _register_service(command: c.RegisterService, run_query: RunQuery) -> list[Need]:
-    return _service_needs(command.service, await _stored_node(run_query, command.service.node))
+async def _register_service(command: c.RegisterService, run_query: RunQuery) -> list[Permission]:
+    return _service_permissions(command.service, await _stored_node(run_query, command.service.node))
 
 
-async def _register_check(command: c.RegisterCheck, run_query: RunQuery) -> list[Need]:
-    return await _checks_needs((command.check,), await _stored_node(run_query, command.check.node), run_query)
+async def _register_check(command: c.RegisterCheck, run_query: RunQuery) -> list[Permission]:
+    return await _checks_permissions((command.check,), await _stored_node(run_query, command.check.node), run_query)
 
 
-async def _deregister_service(command: c.DeregisterService, run_query: RunQuery) -> list[Need]:
+async def _deregister_service(command: c.DeregisterService, run_query: RunQuery) -> list[Permission]:
     names = _stored_name(await _stored_node(run_query, command.node), command.service_id)
     # The permission for the node suffices: its agent removes services that are no longer registered with it.
     node = node_write(command.node)
-    return [Need("service", WRITE, name, otherwise=node, hidden_as=node) for name in names] or [node]
+    return [Permission("service", WRITE, name, otherwise=node, hidden_as=node) for name in names] or [node]
 
 
-async def _deregister_check(command: c.DeregisterCheck, run_query: RunQuery) -> list[Need]:
+async def _deregister_check(command: c.DeregisterCheck, run_query: RunQuery) -> list[Permission]:
     node = node_write(command.node)
-    found = await check_needs(command.node, command.check_id, run_query)
-    return [Need(need.resource, need.access, need.name, otherwise=node, hidden_as=node) for need in found]
+    found = await check_permissions(command.node, command.check_id, run_query)
+    return [
+        Permission(permission.resource, permission.access, permission.name, otherwise=node, hidden_as=node)
+        for permission in found
+    ]
 
 
-async def check_needs(node: str, check_id: str, run_query: RunQuery) -> list[Need]:
+async def check_permissions(node: str, check_id: str, run_query: RunQuery) -> list[Permission]:
     """Return the permissions for changing a registered check."""
     row = await _stored_check(node, check_id, run_query)
     return [service_write(row["ServiceName"]) if row is not None and row["ServiceName"] else node_write(node)]
 
 
-async def _upsert_intention(command: c.UpsertIntention, run_query: RunQuery) -> list[Need]:
+async def _upsert_intention(command: c.UpsertIntention, run_query: RunQuery) -> list[Permission]:
     row = command.intention
     if not command.resolve:  # the name is a service name, even if it is also an instance ID
-        return [intention_need(row.destination_service or row.destination_name.partition(":")[0], WRITE)]
-    needs = {await _destination(run_query, row.destination_name, row.destination_service)}
+        return [intention_permission(row.destination_service or row.destination_name.partition(":")[0], WRITE)]
+    permissions = {await _destination(run_query, row.destination_name, row.destination_service)}
     existing = await run_query("intentions.get", {"id": row.id}) if row.id else None
     if existing:  # an intention that moves needs the permissions for both destinations
-        needs.add(await _destination(run_query, existing["DestinationName"], existing["DestinationService"]))
-    return list(needs)
+        permissions.add(await _destination(run_query, existing["DestinationName"], existing["DestinationService"]))
+    return list(permissions)
 
 
-async def _delete_intention(command: c.DeleteIntention, run_query: RunQuery) -> list[Need]:
+async def _delete_intention(command: c.DeleteIntention, run_query: RunQuery) -> list[Permission]:
     if command.id:
         existing = await run_query("intentions.get", {"id": command.id})
         if not existing:
-            return [intention_need("*", READ)]
-        need = await _destination(run_query, existing["DestinationName"], existing["DestinationService"])
-        return [need.known_as(intention_need(command.id, WRITE))]
+            return [intention_permission("*", READ)]
+        permission = await _destination(run_query, existing["DestinationName"], existing["DestinationService"])
+        return [permission.reported_as(intention_permission(command.id, WRITE))]
     return [await _destination(run_query, command.destination, "")]
 
 
-async def _destination(run_query: RunQuery, name: str, service: str) -> Need:
+async def _destination(run_query: RunQuery, name: str, service: str) -> Permission:
     """An intention needs the permission for its destination; for an instance, that of its service."""
     if not service and name != "*":
         found = await run_query("intentions.resolve", {"reference": name})
         service = found.get("Service") or ""
-    return intention_need(service or name, WRITE)
+    return intention_permission(service or name, WRITE)
 
 
-async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, run_query: RunQuery) -> list[Need]:
-    need = config_need(command.kind, command.name, WRITE)
-    needs = [need] if need is not None else []
+async def _set_config(command: c.SetConfigEntry | c.DeleteConfigEntry, run_query: RunQuery) -> list[Permission]:
+    permission = config_permission(command.kind, command.name, WRITE)
+    permissions = [permission] if permission is not None else []
     if not isinstance(command, c.SetConfigEntry):
-        return needs
+        return permissions
     if command.kind not in KINDS:
-        return needs  # the state machine rejects it
+        return permissions  # the state machine rejects it
     if _audits(command.entry):  # audit mode suspends the service's intentions
-        needs.append(intention_need("*" if KINDS[command.kind].only_name else command.name, WRITE))
+        permissions.append(intention_permission("*" if KINDS[command.kind].only_name else command.name, WRITE))
     if KINDS[command.kind].write == "service":  # a token with mesh-wide write access may route calls anywhere
-        needs += [Need("service", READ, name) for name in _destinations(command)]
-    return needs
+        permissions += [Permission("service", READ, name) for name in _destinations(command)]
+    return permissions
 
 
 def _destinations(command: c.SetConfigEntry) -> list[str]:
@@ -224,13 +231,13 @@ def _audits(entry: Mapping[str, Any]) -> bool:
     return any(isinstance(value, Mapping) and value.get(MODE_KEY) == AUDIT for value in entry.values())
 
 
-async def _session(command: c.SessionDestroy | c.SessionRenew, run_query: RunQuery) -> list[Need]:
+async def _session(command: c.SessionDestroy | c.SessionRenew, run_query: RunQuery) -> list[Permission]:
     rows = await run_query("session.info", {"id": command.id})
-    need_by_id = Need("session", WRITE, command.id)
-    return [Need("session", WRITE, row["Node"], hidden_as=need_by_id) for row in rows or ()]
+    by_id = Permission("session", WRITE, command.id)
+    return [Permission("session", WRITE, row["Node"], hidden_as=by_id) for row in rows or ()]
 
 
-async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_query: RunQuery) -> list[Need]:
+async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_query: RunQuery) -> list[Permission]:
     """A query needs the permission for its name and its previous name; none if it has only an ID."""
     names, id = [], ""
     match command:
@@ -241,80 +248,82 @@ async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_que
     existing = await run_query("prepared_query.get", {"id": id})
     if existing:
         names.append(existing["Name"] if existing["Name"] or existing["Template"]["Type"] else None)
-    need_by_id = Need("query", WRITE, id)
-    return [Need("query", WRITE, name, hidden_as=need_by_id) for name in dict.fromkeys(names) if name is not None]
+    by_id = Permission("query", WRITE, id)
+    return [Permission("query", WRITE, name, hidden_as=by_id) for name in dict.fromkeys(names) if name is not None]
 
 
-async def _txn(command: c.Txn, run_query: RunQuery) -> list[Need]:
-    return [need for op in command.ops for need in await txn_needs(op, run_query)]
+async def _txn(command: c.Txn, run_query: RunQuery) -> list[Permission]:
+    return [permission for op in command.ops for permission in await txn_permissions(op, run_query)]
 
 
 _DELETES = frozenset({"delete", "delete-cas"})
 _KV_READS = frozenset({"get", "get-or-empty", "check-index", "check-session", "check-not-exists"})
 
 
-async def txn_needs(op: c.TxnOp, run_query: RunQuery) -> list[Need]:
+async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
     """Return the permissions for one operation of a transaction."""
     match op:
         case c.TxnKV():
             if op.verb in _KV_READS:
-                return [Need("key", READ, op.key)]
+                return [Permission("key", READ, op.key)]
             if op.verb == "get-tree":
-                return [Need("key", READ, op.key, BELOW)]
-            return [Need("key", WRITE, op.key, BELOW if op.verb == "delete-tree" else "one")]
+                return [Permission("key", READ, op.key, BELOW)]
+            return [Permission("key", WRITE, op.key, BELOW if op.verb == "delete-tree" else "one")]
         case c.TxnNode():
             access = READ if op.verb == "get" else WRITE
             if op.node.node:
-                return [Need("node", access, op.node.node)]
-            need_by_id = Need("node", access, op.node.id)
+                return [Permission("node", access, op.node.node)]
+            by_id = Permission("node", access, op.node.id)
             name = await run_query("catalog.node_name", {"id": op.node.id})
-            return [Need("node", access, name, hidden_as=need_by_id) if name else need_by_id]
+            return [Permission("node", access, name, hidden_as=by_id) if name else by_id]
         case c.TxnService():
             existing = await _stored_node(run_query, op.service.node)
             if op.verb == "get":
-                names, node = _stored_name(existing, op.service.id), Need("node", READ, op.service.node)
-                return [Need("service", READ, name, hidden_as=node) for name in names] or [node]
+                names, node = _stored_name(existing, op.service.id), Permission("node", READ, op.service.node)
+                return [Permission("service", READ, name, hidden_as=node) for name in names] or [node]
             service = op.service
             if op.verb in _DELETES:
                 return await _deregister_service(c.DeregisterService(service.node, service.id), run_query)
             if service.service:
-                return _service_needs(service, existing)
+                return _service_permissions(service, existing)
             names, node = _stored_name(existing, service.id), node_write(service.node)
-            return [service_write(name).known_as(node) for name in names] or [node]
+            return [service_write(name).reported_as(node) for name in names] or [node]
         case c.TxnCheck():
             if op.verb == "get":
-                found = await check_needs(op.check.node, op.check.check_id, run_query)
-                node = Need("node", READ, op.check.node)
-                return [Need(need.resource, READ, need.name, hidden_as=node) for need in found]
+                found = await check_permissions(op.check.node, op.check.check_id, run_query)
+                node = Permission("node", READ, op.check.node)
+                return [
+                    Permission(permission.resource, READ, permission.name, hidden_as=node) for permission in found
+                ]
             if op.verb in _DELETES:
                 return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), run_query)
-            return await _checks_needs((op.check,), await _stored_node(run_query, op.check.node), run_query)
+            return await _checks_permissions((op.check,), await _stored_node(run_query, op.check.node), run_query)
 
 
-async def _batch(command: c.Batch, run_query: RunQuery) -> list[Need]:
-    needs: dict[Need, None] = {}
+async def _batch(command: c.Batch, run_query: RunQuery) -> list[Permission]:
+    permissions: dict[Permission, None] = {}
     for change in command.changes:
         if isinstance(change.command, c.UpsertPolicy | c.DeletePolicy | c.UpsertRole | c.DeleteRole):
-            needs[Need("acl", WRITE)] = None
+            permissions[Permission("acl", WRITE)] = None
         else:
-            needs |= dict.fromkeys(await needs_of(change.command, run_query))
-    return list(needs)
+            permissions |= dict.fromkeys(await required_permissions(change.command, run_query))
+    return list(permissions)
 
 
-STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Need, ...]]] = {
+STATIC_PERMISSIONS: dict[type, Callable[[Any], tuple[Permission, ...]]] = {
     c.RegisterNode: lambda command: (node_write(command.node.node),),
     c.DeregisterNode: lambda command: (node_write(command.node),),
     c.RenameNode: lambda command: (node_write(command.node), node_write(command.name)),
-    c.SetEntryJwt: lambda command: (intention_need(command.service, WRITE),),
-    c.KVDeleteTree: lambda command: (Need("key", WRITE, command.prefix, BELOW),),
-    c.SessionCreate: lambda command: (Need("session", WRITE, command.session.node),),
-    **dict.fromkeys((c.SetCAConfig, c.Revoke, c.Restore), lambda command: (Need("operator", WRITE),)),
+    c.SetEntryJwt: lambda command: (intention_permission(command.service, WRITE),),
+    c.KVDeleteTree: lambda command: (Permission("key", WRITE, command.prefix, BELOW),),
+    c.SessionCreate: lambda command: (Permission("session", WRITE, command.session.node),),
+    **dict.fromkeys((c.SetCAConfig, c.Revoke, c.Restore), lambda command: (Permission("operator", WRITE),)),
     **dict.fromkeys(
-        (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock), lambda command: (Need("key", WRITE, command.key),)
+        (c.KVSet, c.KVDelete, c.KVCas, c.KVLock, c.KVUnlock), lambda command: (Permission("key", WRITE, command.key),)
     ),
 }
 """The commands whose permissions depend only on the command."""
-STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, RunQuery], Awaitable[list[Need]]]] = {
+STATE_DEPENDENT_PERMISSIONS: dict[type, Callable[[Any, RunQuery], Awaitable[list[Permission]]]] = {
     c.RegisterService: _register_service,
     c.RegisterCheck: _register_check,
     c.CatalogRegister: _catalog_register,

@@ -12,8 +12,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from node.access.commands import config_need
-from node.access.needs import Need
+from node.access.commands import config_permission
+from node.access.permissions import Permission
 from raftstate.acl import READ, WRITE, Authorizer
 from raftstate.acl.rules import INTENTION
 from raftstate.model.wire import consul_name
@@ -33,7 +33,7 @@ class Rule:
     is not a list is a single row."""
     value: Callable[[Authorizer, Mapping[str, Any], Any], Any] | None = None
     """For a value that is not made of rows: returns its visible part."""
-    needs: Need | None = None
+    permission: Permission | None = None
     """The permission without which the query is rejected."""
     unlisted: Callable[[Authorizer], IsVisible] | None = None
     """Returns a predicate for rows that are omitted from lists without reporting the result as filtered."""
@@ -153,8 +153,8 @@ def visible_keys(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
 
 def _config(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
     def is_visible(row: Any) -> bool:
-        need = config_need(row["Kind"], row["Name"], READ)
-        return need is None or need.met(token)
+        permission = config_permission(row["Kind"], row["Name"], READ)
+        return permission is None or permission.is_granted(token)
 
     return is_visible
 
@@ -178,8 +178,8 @@ def _unlisted_queries(token: Authorizer) -> IsVisible:
 
 
 _PUBLIC = Rule()
-_ACL = Rule(needs=Need("acl", READ))
-_OPERATOR = Rule(needs=Need("operator", READ))
+_ACL = Rule(permission=Permission("acl", READ))
+_OPERATOR = Rule(permission=Permission("operator", READ))
 _NODES = _rule_by_field("node", "node")
 _CHECKS = _INSTANCES = Rule(_NODE_AND_SERVICE, _flat_rows)
 _HEALTH = Rule(_NODE_AND_SERVICE, _health)
@@ -237,4 +237,4 @@ def rule_of(query: str) -> Rule | None:
     from raftstate.state.families import read_permission  # imported late: client agents seldom need it
 
     permission = read_permission(query)
-    return Rule(needs=Need(permission, READ)) if permission else None
+    return Rule(permission=Permission(permission, READ)) if permission else None

@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 
 from node import verbs as v
-from node.access.needs import Need, first_unmet, lacks
+from node.access.permissions import Permission, denial_message, first_missing
 from node.access.readable import rule_of
-from node.acl_tokens import Bearer
+from node.acl_tokens import Principal
 from node.backend import Contact, QueryResult, ReadMode, Reads
 from node.errors import Refused
 from node.mesh.reports import TRY
@@ -32,9 +32,9 @@ APPLIED_AFTER_FILTERING = {
     "catalog.services": ("node_meta",),
 }
 """By query: the parameters that are applied after ACL filtering, because their effect could reveal hidden rows."""
-FREE_VERBS = frozenset({
-    v.LeaderAddress.verb, v.PeerAddresses.verb, v.AskServers.verb, v.WriteAcl.verb, v.OpenSecrets.verb, v.Logout.verb,
-    v.WriteBatch.verb, TRY,
+UNRESTRICTED_VERBS = frozenset({
+    v.LeaderAddress.verb, v.PeerAddresses.verb, v.GetKnownServers.verb, v.WriteAcl.verb, v.OpenSecrets.verb,
+    v.Logout.verb, v.WriteBatch.verb, TRY,
 })  # fmt: skip
 """RPC verbs that reveal nothing hidden, or check the token themselves."""
 
@@ -42,25 +42,25 @@ FREE_VERBS = frozenset({
 class Reader:
     """The permissions of a request's token. They are looked up again after each wait."""
 
-    def __init__(self, bearer: Bearer, resolve: Callable[[], Awaitable[Bearer]]) -> None:
-        self.bearer, self._resolve = bearer, resolve
+    def __init__(self, principal: Principal, resolve: Callable[[], Awaitable[Principal]]) -> None:
+        self.principal, self._resolve = principal, resolve
 
-    async def renew(self) -> None:
+    async def refresh(self) -> None:
         """Look the token up again. Raises Refused if it no longer exists."""
-        self.bearer = await self._resolve()
+        self.principal = await self._resolve()
 
-    def may(self, resource: str, name: str) -> bool:
+    def can_read(self, resource: str, name: str) -> bool:
         """Whether the token may read a resource."""
-        return self.bearer.authorizer.allows(resource, name, READ)
+        return self.principal.authorizer.allows(resource, name, READ)
 
     def can_read_all(self, *resources: str) -> bool:
         """Whether the token may read everything of these kinds."""
-        return all(self.bearer.authorizer.allows_all(resource, READ) for resource in resources)
+        return all(self.principal.authorizer.allows_all(resource, READ) for resource in resources)
 
-    def require(self, need: Need) -> None:
+    def require(self, permission: Permission) -> None:
         """Raise Refused (403) if the token lacks a permission."""
-        if unmet := first_unmet(self.bearer, (need,)):
-            raise Refused(lacks(self.bearer, unmet), http_status=403)
+        if missing := first_missing(self.principal, (permission,)):
+            raise Refused(denial_message(self.principal, missing), http_status=403)
 
     def can_read_result(self, name: str, params: Mapping[str, Any]) -> bool:
         """Whether the token may read every result of a query. Raises Refused if it may not run the query."""
@@ -70,16 +70,16 @@ class Reader:
                 f"Permission denied: no ACL rule is defined for reading {name}: please report this bug",
                 http_status=403,
             )
-        if rule.needs is not None:
-            self.require(rule.needs)
-        return rule.passes(self.bearer.authorizer, params)
+        if rule.permission is not None:
+            self.require(rule.permission)
+        return rule.passes(self.principal.authorizer, params)
 
-    async def cut(self, name: str, params: Mapping[str, Any], value: Any) -> tuple[Any, bool]:
+    async def filter_result(self, name: str, params: Mapping[str, Any], value: Any) -> tuple[Any, bool]:
         """Return the part of a query's value that the token may read, and whether anything was removed. Raises
         Refused."""
         if self.can_read_result(name, params) or value is None:
             return value, False
-        token, rule = self.bearer.authorizer, rule_of(name)
+        token, rule = self.principal.authorizer, rule_of(name)
         assert rule is not None
         if rule.value is not None:
             visible = rule.value(token, params, value)
@@ -95,11 +95,11 @@ class Reader:
         return rows, len(rows) < len(value)
 
 
-async def _unprivileged() -> Bearer:
-    return Bearer("", DENY_ALL)
+async def _unprivileged() -> Principal:
+    return Principal("", DENY_ALL)
 
 
-UNPRIVILEGED = Reader(Bearer("", DENY_ALL), _unprivileged)
+UNPRIVILEGED = Reader(Principal("", DENY_ALL), _unprivileged)
 """A reader without permissions, which sees only public data."""
 
 
@@ -132,20 +132,20 @@ class FilteredBackend:
         if self._reader.can_read_result(name, params):
             result = await self._backend.query(name, params, mode=mode, min_index=min_index, wait_s=wait_s)
             if wait_s:
-                await self._reader.renew()
+                await self._reader.refresh()
             if not wait_s or self._reader.can_read_result(name, params):
                 return result
             wait_s = 0.0  # the token lost permissions during the wait
         requested = {key: value for key, value in params.items() if key not in APPLIED_AFTER_FILTERING.get(name, ())}
         result = await self._backend.query(name, requested, mode=mode, min_index=min_index, wait_s=wait_s)
         if wait_s:
-            await self._reader.renew()
+            await self._reader.refresh()
         if name == "discovery.chain":
             return result.with_value(await self._plan(mode, **params), filtered=False)
-        value, filtered = await self._reader.cut(name, params, result.raw)
+        value, filtered = await self._reader.filter_result(name, params, result.raw)
         if "tags" in params and not filtered:
             others = {key: value for key, value in params.items() if key != "tags"}
-            _, filtered = await self._reader.cut(
+            _, filtered = await self._reader.filter_result(
                 name, others, (await self._backend.query(name, others, mode=mode)).raw
             )
         if separator := params.get("separator"):
@@ -179,7 +179,7 @@ class FilteredBackend:
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """See Reads.newer."""
         await self._backend.newer(name, params, min_index, wait_s)
-        await self._reader.renew()
+        await self._reader.refresh()
 
     def contact(self) -> Contact:
         """See Reads.contact."""
@@ -188,6 +188,6 @@ class FilteredBackend:
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
         """See Reads.operator. A verb that reveals data needs the operator permission, unless its endpoint overrides
         that."""
-        if verb not in FREE_VERBS:
-            self._reader.require(Need("operator", WRITE))
+        if verb not in UNRESTRICTED_VERBS:
+            self._reader.require(Permission("operator", WRITE))
         return await self._backend.operator(verb, params)

@@ -33,7 +33,7 @@ from node.errors import NodeError
 from node.external.sharing import CAPABILITIES_META
 from node.host.data_dir import node_id
 from node.tasks import Tasks
-from node.verbs import AskHealth, RemovePeer, TransferLeader, ask
+from node.verbs import GetAutopilotHealth, RemovePeer, TransferLeader, call_verb
 from node.version import LICTOR_VERSION
 from raftstate.model.catalog import ALL_GATEWAYS, ENVOY_DRAIN_REASON, NODE_WARNING, VERSION_META, WARNING, Node
 
@@ -216,7 +216,7 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
 
     Return why it is still a peer; empty if it was removed or is the only voter. Raises NodeError.
     """
-    health = await ask(backend, AskHealth())
+    health = await call_verb(backend, GetAutopilotHealth())
     own_id = next((row["ID"] for row in health["Servers"] if row["Name"] == server), server)
     others = [row for row in health["Servers"] if row["Voter"] and row["ID"] != own_id]
     if not others:
@@ -226,6 +226,6 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
         return f"only {healthy} of the other {len(others)} servers are healthy, too few for a quorum"
     await deregister()
     if any(row["ID"] == own_id and row["Leader"] for row in health["Servers"]):
-        await ask(backend, TransferLeader())  # otherwise the others would wait for an election timeout
-    await ask(backend, RemovePeer(own_id))
+        await call_verb(backend, TransferLeader())  # otherwise the others would wait for an election timeout
+    await call_verb(backend, RemovePeer(own_id))
     return ""

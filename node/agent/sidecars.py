@@ -300,7 +300,13 @@ class SidecarFeed:
             elif self._gateway:
                 address = str(settings_of(self._proxy.config).get("bind_address") or "")
                 certificates = self._certificates = GatewayCertificates(
-                    service, self._options.node, self._views.ask, self._view_set, self._wake.set, leaf, self._views
+                    service,
+                    self._options.node,
+                    self._views.call_verb,
+                    self._view_set,
+                    self._wake.set,
+                    leaf,
+                    self._views,
                 )
                 self._listeners = GatewayListeners(
                     self._identity,

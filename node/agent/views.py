@@ -19,7 +19,7 @@ from node.backend import Backend, ViewEvent
 from node.errors import BadRequest, NodeError
 from node.reads.views import Rows, canonical, merge
 from node.tasks import Tasks
-from node.verbs import A, Verb, ask
+from node.verbs import A, Verb, call_verb
 
 log = logging.getLogger("lictor.agent.views")
 
@@ -144,9 +144,9 @@ class Views:
     def __len__(self) -> int:
         return len(self._views)
 
-    async def ask(self, verb: Verb[A]) -> A:
+    async def call_verb(self, verb: Verb[A]) -> A:
         """Send a request to the servers, for data that is in no view. Raises the errors of :mod:`node.errors`."""
-        return await ask(self._backend, verb)
+        return await call_verb(self._backend, verb)
 
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
         """Return the view, held until :meth:`release`."""

@@ -49,7 +49,16 @@ from node.reads.replies import SIGN_TIMEOUT_S, as_applied, as_result
 from node.reads.views import Rows, as_delta, merge
 from node.rpc.client import ClientConnection
 from node.simulated_partitions import FaultFilter
-from node.verbs import AskServers, Block, ReachLevel, RotateRoot, WriteAcl, WriteBatch, ask, decode_verb
+from node.verbs import (
+    Block,
+    GetKnownServers,
+    RaiseFeatureLevel,
+    RotateRoot,
+    WriteAcl,
+    WriteBatch,
+    call_verb,
+    decode_verb,
+)
 from raftstate.model.levels import Needed
 from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import needed_by
@@ -143,7 +152,7 @@ class RpcBackend:
         """
         if needed.level:
             try:
-                check_leader(needed, await ask(self, ReachLevel(needed.level, needed.by)))
+                check_leader(needed, await call_verb(self, RaiseFeatureLevel(needed.level, needed.by)))
             except BadRequest:
                 raise level_error(needed.by, [f"{self.link.server} or the leader runs an older release"]) from None
 
@@ -286,7 +295,7 @@ class RpcBackend:
         if verb == Block.verb:
             requested = decode_verb(Block, params)
             return {"Blocked": self._faults.block(requested.peers, one_way=requested.one_way)}
-        if verb == AskServers.verb:
+        if verb == GetKnownServers.verb:
             servers = [{"Node": name, "Address": address} for name, address in self.link.known.current().items()]
             return {"Servers": servers, "Connected": self.link.server}
         if verb in (WriteAcl.verb, WriteBatch.verb):

@@ -55,9 +55,9 @@ class ViewDirectory:
         if self._access is None:
             return ALLOW_ALL
         access, hashed = self._access, self._access.hash_for("", "dns")
-        bearer = await access.bearer("", "dns")
-        depend_on(lambda: access.hash_for("", "dns") == hashed and access.tokens.resolve_nowait(hashed) is bearer)
-        return bearer.authorizer
+        principal = await access.principal("", "dns")
+        depend_on(lambda: access.hash_for("", "dns") == hashed and access.tokens.resolve_nowait(hashed) is principal)
+        return principal.authorizer
 
     def start(self) -> None:
         """Subscribe to the service names and the nodes."""
@@ -127,7 +127,7 @@ class ViewDirectory:
         wanted = query.service
         backend: Reads = self._backend
         if self._access is not None:
-            backend, _ = await backend_for(backend, self._access, query, await self._access.bearer("", "dns"))
+            backend, _ = await backend_for(backend, self._access, query, await self._access.principal("", "dns"))
         rows, _ = await instances(backend, wanted, "stale")
         here = await location_near(backend, wanted.near, self._own, client) or NOWHERE
         targets = (target_of(without_ignored_checks(row, wanted), self._datacenter, here) for row in rows)

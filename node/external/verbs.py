@@ -33,14 +33,14 @@ class AssignedChecks(msgspec.Struct, frozen=True):
     checks: tuple[AssignedCheck, ...] = ()
 
 
-class AskAssignedChecks(Verb[dict[str, Any]], frozen=True):
+class GetAssignedChecks(Verb[dict[str, Any]], frozen=True):
     """Return the calling agent's `AssignedChecks`."""
 
     verb = "external.assigned"
     by: str = ""
 
 
-class TellResult(Verb[bool], frozen=True):
+class ReportResult(Verb[bool], frozen=True):
     """Write a check's result. Returns False if the check has changed; the agent then refetches its assignment."""
 
     verb = "external.result"
@@ -60,7 +60,7 @@ class RemoveInstance(Verb[bool], frozen=True):
     by: str = ""
 
 
-AGENT_VERBS = frozenset({AskAssignedChecks.verb, TellResult.verb, RemoveInstance.verb})
+AGENT_VERBS = frozenset({GetAssignedChecks.verb, ReportResult.verb, RemoveInstance.verb})
 """Verbs whose ``by`` field is the calling agent."""
 
 

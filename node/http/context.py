@@ -8,7 +8,7 @@ from typing import Any, Protocol
 
 from aiohttp import web
 
-from node.access.needs import Need
+from node.access.permissions import Permission
 from node.access.reading import Reader
 from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
@@ -110,7 +110,7 @@ class Context:
 
     def may_read(self, resource: str, name: str) -> bool:
         """Whether the request's token may read a resource."""
-        return self.reader is None or self.reader.may(resource, name)
+        return self.reader is None or self.reader.can_read(resource, name)
 
 
 Handler = Callable[[Context, web.Request], Awaitable[web.StreamResponse]]
@@ -126,11 +126,11 @@ class Access:
     """The permission that a token needs for an endpoint.
 
     Source: the "ACL required" tables of Consul's API pages. In every case, the handler sees only what the token may
-    read (`node.http.acl.limited`).
+    read (`node.http.acl.filtered_context`).
     """
 
     kind: str
-    needs: Callable[[Context, web.Request], Iterable[Need]] | None = None
+    permissions: Callable[[Context, web.Request], Iterable[Permission]] | None = None
     unfiltered: bool = False
     """Whether the required permissions, if any, cover everything that the handler reads."""
 
@@ -146,29 +146,31 @@ FILTER = Access("filter")
 """No permission is required, but results are filtered to what the token may read."""
 
 
-def by_path(needs: Callable[[Context, web.Request], Iterable[Need]], *, unfiltered: bool = False) -> Access:
+def by_path(
+    permissions: Callable[[Context, web.Request], Iterable[Permission]], *, unfiltered: bool = False
+) -> Access:
     """Return the rule for an endpoint whose required permissions depend on the path and query."""
-    return Access("path", needs, unfiltered)
+    return Access("path", permissions, unfiltered)
 
 
 def requires_read(resource: str, parameter: str = "") -> Access:
     """Return the rule that requires read access to what a path parameter names. ``parameter`` defaults to
     ``resource``.
     """
-    return by_path(lambda ctx, request: (Need(resource, READ, request.match_info[parameter or resource]),))
+    return by_path(lambda ctx, request: (Permission(resource, READ, request.match_info[parameter or resource]),))
 
 
 def requires_write(resource: str, parameter: str = "") -> Access:
     """Like `requires_read`, but for write access."""
-    return by_path(lambda ctx, request: (Need(resource, WRITE, request.match_info[parameter or resource]),))
+    return by_path(lambda ctx, request: (Permission(resource, WRITE, request.match_info[parameter or resource]),))
 
 
 def _requires(resource: str, access: int) -> Access:
-    return by_path(lambda ctx, request: (Need(resource, access),), unfiltered=True)
+    return by_path(lambda ctx, request: (Permission(resource, access),), unfiltered=True)
 
 
 def _requires_on_agent(access: int) -> Access:
-    return by_path(lambda ctx, request: (Need("agent", access, ctx.agent.options.node),), unfiltered=True)
+    return by_path(lambda ctx, request: (Permission("agent", access, ctx.agent.options.node),), unfiltered=True)
 
 
 AGENT_READ, AGENT_WRITE = _requires_on_agent(READ), _requires_on_agent(WRITE)

@@ -9,7 +9,7 @@ from node.http.context import Context
 from node.http.errors import BadRequest
 from node.server.admission import require_within_limits
 from node.server.key_admission import require_loadable_cas
-from node.verbs import ReachLevel, ask
+from node.verbs import RaiseFeatureLevel, call_verb
 from raftstate.chain import INTENTIONS, BadEntry
 from raftstate.model.intention import Intention
 from raftstate.state import commands as c
@@ -27,7 +27,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
     ``policies`` maps the IDs of the stored ACL policies to their names.
     """
     if (needed := needed_by(command)).level:
-        await ask(ctx.unfiltered, ReachLevel(needed.level, needed.by))
+        await call_verb(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.by))
     command = await with_sealed_keys(ctx.backend, command)
     store = scratch_store(
         ctx.agent.options.datacenter,

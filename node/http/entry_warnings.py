@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from node.access.commands import config_need
+from node.access.commands import config_permission
 from node.http.context import Context
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS
@@ -38,5 +38,5 @@ async def warnings_of(ctx: Context, commands: Iterable[Any]) -> list[str]:
 
 
 def _may_read(ctx: Context, kind: str, name: str) -> bool:
-    need = config_need(kind, name, READ)
+    need = config_permission(kind, name, READ)
     return need is None or ctx.may_read(need.resource, need.name)

@@ -29,7 +29,7 @@ def may_diagnose(ctx: Context) -> bool:
     reader = ctx.reader
     return reader is None or (
         reader.can_read_all("service", "node")
-        and reader.may("mesh", "")
+        and reader.can_read("mesh", "")
         and reader.can_read_result("intentions.list", {})
     )
 

@@ -27,7 +27,7 @@ from node.http.redaction import without_private_keys
 from node.http.request_log import Exchange, logs_every_request
 from node.http.request_metrics import count_response, path_of
 from node.http.respond import empty, json_response, query_headers
-from node.http.response_forms import apply_format
+from node.http.response_formats import apply_format
 from node.http.writing import REQUEST_ID_HEADER
 from raftstate.model.filter import load_parser
 from raftstate.model.input_warnings import WARNING_HEADER, WarningsTo

@@ -5,14 +5,14 @@ from __future__ import annotations
 
 from aiohttp import web
 
-from node.access.needs import ANY, Need, first_unmet, lacks
-from node.acl_tokens import Bearer
+from node.access.permissions import ANY, Permission, denial_message, first_missing
+from node.acl_tokens import Principal
 from node.errors import Refused
 from raftstate.acl import READ
 
-BEARER = web.RequestKey("lictor.acl.bearer", Bearer)
+PRINCIPAL = web.RequestKey("lictor.acl.bearer", Principal)
 """The request's token; not set if access control is off or the endpoint is open."""
-NEEDS = web.RequestKey("lictor.acl.needs", tuple[Need, ...])
+PERMISSIONS = web.RequestKey("lictor.acl.needs", tuple[Permission, ...])
 """The permissions that were checked for the request."""
 COMMAND_AUTHORIZED = web.RequestKey("lictor.acl.covered", bool)
 """Whether the endpoint's permission check covers the command that it writes, so that it is not checked again."""
@@ -22,8 +22,8 @@ TOKEN_WATCHED = web.RequestKey("lictor.acl.watched", bool)
 
 def may_read(request: web.Request, resource: str, name: str) -> bool:
     """Whether the request's token may read a resource."""
-    bearer = request.get(BEARER)
-    return bearer is None or bearer.authorizer.allows(resource, name, READ)
+    principal = request.get(PRINCIPAL)
+    return principal is None or principal.authorizer.allows(resource, name, READ)
 
 
 def require_any_read(request: web.Request, *resources: str) -> None:
@@ -31,23 +31,27 @@ def require_any_read(request: web.Request, *resources: str) -> None:
 
     Call it before returning "not found", so that such a token gets the same error whether or not the resource exists.
     """
-    bearer = request.get(BEARER)
-    if bearer is None:
+    principal = request.get(PRINCIPAL)
+    if principal is None:
         return
-    unmet = [need for resource in resources if first_unmet(bearer, (need := Need(resource, READ, "", ANY),))]
-    if len(unmet) == len(resources):
-        raise Refused(lacks(bearer, unmet[0]), http_status=403)
+    missing = [
+        permission
+        for resource in resources
+        if first_missing(principal, (permission := Permission(resource, READ, "", ANY),))
+    ]
+    if len(missing) == len(resources):
+        raise Refused(denial_message(principal, missing[0]), http_status=403)
 
 
-def require_permissions(request: web.Request, *needs: Need) -> None:
+def require_permissions(request: web.Request, *permissions: Permission) -> None:
     """Raise Refused (403) unless the request's token has all these permissions. Does nothing if ACLs are disabled.
 
     A streamed response ends when the token loses one of them.
     """
-    bearer = request.get(BEARER)
-    if bearer is None:
+    principal = request.get(PRINCIPAL)
+    if principal is None:
         return
-    if unmet := first_unmet(bearer, needs):
-        raise Refused(lacks(bearer, unmet), http_status=403)
-    if needs:
-        request[NEEDS] = (*request.get(NEEDS, ()), *needs)
+    if missing := first_missing(principal, permissions):
+        raise Refused(denial_message(principal, missing), http_status=403)
+    if permissions:
+        request[PERMISSIONS] = (*request.get(PERMISSIONS, ()), *permissions)

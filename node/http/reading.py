@@ -116,8 +116,8 @@ async def _read_view(ctx: Context, name: str, params: dict[str, Any] | None, opt
         headers |= {"X-Cache": "HIT" if was_cached else "MISS", "Age": str(int(age_s))}
         rows, hidden = list(view.rows.values()), False
         if ctx.reader is not None:
-            await ctx.reader.renew()  # the token may have changed during a wait
-            rows, hidden = await ctx.reader.cut(name, params or {}, rows)
+            await ctx.reader.refresh()  # the token may have changed during a wait
+            rows, hidden = await ctx.reader.filter_result(name, params or {}, rows)
         return ReadResult(rows, view.index, headers | filtered_by_acls(hidden), options)
     finally:
         ctx.agent.views.release(view)

@@ -6,12 +6,12 @@ from typing import Any
 
 from aiohttp import web
 
-from node.access.commands import RunQuery, needs_of, txn_needs
-from node.access.needs import Need, first_unmet, is_hidden, lacks
-from node.acl_tokens import Bearer
+from node.access.commands import RunQuery, required_permissions, txn_permissions
+from node.access.permissions import Permission, denial_message, first_missing, is_hidden
+from node.acl_tokens import Principal
 from node.errors import Refused
 from node.http.context import Context
-from node.http.permit import BEARER, COMMAND_AUTHORIZED, require_permissions
+from node.http.permit import COMMAND_AUTHORIZED, PRINCIPAL, require_permissions
 from node.reads.views import canonical
 from raftstate.state import commands as c
 
@@ -21,33 +21,37 @@ async def authorize_command(ctx: Context, request: web.Request, command: Any) ->
 
     Raises Refused (403), and the backend's errors.
     """
-    bearer = request.get(BEARER)
-    if bearer is None:  # an open endpoint must not write
+    principal = request.get(PRINCIPAL)
+    if principal is None:  # an open endpoint must not write
         raise Refused("Permission denied: an open endpoint tried to write; please report this bug", http_status=403)
-    if bearer.authorizer.allows_everything or request.get(COMMAND_AUTHORIZED):
+    if principal.authorizer.allows_everything or request.get(COMMAND_AUTHORIZED):
         return
-    require_permissions(request, *await needs_of(command, _cached_queries(ctx)))
+    require_permissions(request, *await required_permissions(command, _cached_queries(ctx)))
 
 
 async def denied_operations(ctx: Context, request: web.Request, ops: tuple[c.TxnOp, ...]) -> list[dict[str, Any]]:
     """Return an error for each operation of a transaction that the token does not permit."""
-    bearer = request.get(BEARER)
-    if bearer is None or bearer.authorizer.allows_everything:
+    principal = request.get(PRINCIPAL)
+    if principal is None or principal.authorizer.allows_everything:
         return []
     run_query, errors = _cached_queries(ctx), []
     for number, op in enumerate(ops):
-        if unmet := first_unmet(bearer, await txn_needs(op, run_query)):
-            errors.append({"OpIndex": number, "What": _denial(bearer, op, unmet)})
+        if missing := first_missing(principal, await txn_permissions(op, run_query)):
+            errors.append({"OpIndex": number, "What": _denial(principal, op, missing)})
     request[COMMAND_AUTHORIZED] = not errors
     return errors
 
 
-def _denial(bearer: Bearer, op: c.TxnOp, unmet: Need) -> str:
+def _denial(principal: Principal, op: c.TxnOp, missing: Permission) -> str:
     """Return why an operation is denied. A row that the token may not read is reported as missing."""
-    hidden_as = unmet.hidden_as
-    if hidden_as is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(bearer, unmet):
-        return lacks(bearer, unmet)
-    return lacks(bearer, hidden_as) if first_unmet(bearer, (hidden_as,)) else f"{c.named_row(op)} doesn't exist"
+    hidden_as = missing.hidden_as
+    if hidden_as is None or isinstance(op, c.TxnKV) or op.verb != "get" or not is_hidden(principal, missing):
+        return denial_message(principal, missing)
+    return (
+        denial_message(principal, hidden_as)
+        if first_missing(principal, (hidden_as,))
+        else f"{c.named_row(op)} doesn't exist"
+    )
 
 
 def _cached_queries(ctx: Context) -> RunQuery:

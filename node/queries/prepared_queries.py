@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from node.access.reading import FilteredBackend, Reader
-from node.acl_tokens import AccessControl, Bearer
+from node.acl_tokens import AccessControl, Principal
 from node.backend import QueryResult, ReadMode, Reads
 from node.errors import Refused
 from node.queries.locality import Location, distance, location_of_instance, location_of_node
@@ -73,11 +73,11 @@ def _has_meta(meta: Mapping[str, str], required: Mapping[str, str]) -> bool:
 
 
 async def backend_for(
-    unfiltered: Reads, access: AccessControl, query: PreparedQuery, requester: Bearer
+    unfiltered: Reads, access: AccessControl, query: PreparedQuery, requester: Principal
 ) -> tuple[Reads, Reader]:
     """Return a backend that reads with the query's own token, or else the caller's. Raises Refused (403)."""
 
-    async def resolve() -> Bearer:
+    async def resolve() -> Principal:
         return await access.tokens.resolve_hash(query.token_hash) if query.token_hash else requester
 
     reader = Reader(await resolve(), resolve)

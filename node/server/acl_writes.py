@@ -16,14 +16,14 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from node.access.commands import RunQuery, needs_of
-from node.access.needs import first_unmet, lacks
+from node.access.commands import RunQuery, required_permissions
+from node.access.permissions import denial_message, first_missing
 from node.acl_tokens import TokenResolver, hash_secret
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.host.text_files import NotText, read_text
 from node.server.token_secrets import TokenSecrets, method_name, query_name
-from node.verbs import OpenSecrets, Outcome, WriteAcl, ask
+from node.verbs import OpenSecrets, Outcome, WriteAcl, call_verb
 from raftstate.acl import WRITE
 from raftstate.state import commands as c
 
@@ -109,8 +109,8 @@ class AclWrites:
             command = c.BootstrapACL(command.token, reset_index)
         elif isinstance(command, c.UpsertPreparedQuery):
             principal = await self._tokens.resolve(token)
-            if unmet := first_unmet(principal, await needs_of(command, self._run_query)):
-                raise Refused(lacks(principal, unmet), http_status=403)
+            if unmet := first_missing(principal, await required_permissions(command, self._run_query)):
+                raise Refused(denial_message(principal, unmet), http_status=403)
         elif not await self._may_write(token):
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)
         if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._validate is not None:
@@ -146,7 +146,7 @@ class AclWrites:
 
 async def open_secrets(backend: Backend, token: str, sealed: Mapping[str, bytes]) -> dict[str, str]:
     """Return secrets by name, if the caller's ``token`` may write tokens; from any node."""
-    return await ask(backend, OpenSecrets(token, dict(sealed))) if sealed else {}
+    return await call_verb(backend, OpenSecrets(token, dict(sealed))) if sealed else {}
 
 
 async def write_acl(
@@ -156,4 +156,4 @@ async def write_acl(
 
     ``secret``: the secret of the token that the command writes.
     """
-    return unwrap_outcome(await ask(backend, encode_write(token, command, request_id or "", secret)))
+    return unwrap_outcome(await call_verb(backend, encode_write(token, command, request_id or "", secret)))

@@ -10,13 +10,13 @@ from typing import Any
 
 import msgspec
 
-from node.access.commands import RunQuery, needs_of
-from node.access.needs import first_unmet, lacks
+from node.access.commands import RunQuery, required_permissions
+from node.access.permissions import denial_message, first_missing
 from node.acl_tokens import TokenResolver
 from node.backend import Applied, Backend
 from node.errors import BadRequest, Refused
 from node.server.acl_writes import to_outcome, unwrap_outcome
-from node.verbs import Outcome, WriteBatch, ask
+from node.verbs import Outcome, WriteBatch, call_verb
 from raftstate.state import commands as c
 
 _ACL_CHANGES = (c.UpsertPolicy, c.DeletePolicy, c.UpsertRole, c.DeleteRole)
@@ -45,8 +45,8 @@ class BatchWrites:
         command = decode_batch(request)
         if self._tokens is not None:
             principal = await self._tokens.resolve(request.token)
-            if unmet := first_unmet(principal, await needs_of(command, self._run_query)):
-                raise Refused(lacks(principal, unmet), http_status=403)
+            if unmet := first_missing(principal, await required_permissions(command, self._run_query)):
+                raise Refused(denial_message(principal, unmet), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)
         return to_outcome(await self._apply(command, request_id=request.request_id or None))
@@ -54,4 +54,4 @@ class BatchWrites:
 
 async def write_batch(backend: Backend, token: str, command: c.Batch, request_id: str | None = None) -> Any:
     """Write a batch from any node; return its value. Raises Refused."""
-    return unwrap_outcome(await ask(backend, WriteBatch(token, _encoder.encode(command), request_id or "")))
+    return unwrap_outcome(await call_verb(backend, WriteBatch(token, _encoder.encode(command), request_id or "")))

@@ -29,14 +29,14 @@ from node.external.sharing import (
 )
 from node.external.verbs import (
     NO_AGENT,
-    AskAssignedChecks,
     AssignedCheck,
     AssignedChecks,
     ExternalCheck,
     ExternalNode,
+    GetAssignedChecks,
     ListExternal,
     RemoveInstance,
-    TellResult,
+    ReportResult,
 )
 from node.server_names import SERVER_SERVICE
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, STATUSES, Check, Node
@@ -90,7 +90,7 @@ class ExternalChecks:
 
     # -- verbs -----------------------------------------------------------------------------------------------------
 
-    async def assigned(self, request: AskAssignedChecks) -> AssignedChecks:
+    async def assigned(self, request: GetAssignedChecks) -> AssignedChecks:
         """Return the checks assigned to an agent."""
         if not (version := self.version(request.by)):
             return AssignedChecks()
@@ -100,7 +100,7 @@ class ExternalChecks:
             tuple([AssignedCheck(address, item.check) for address, item in assignments if item.agent == request.by]),
         )
 
-    async def record_result(self, request: TellResult) -> bool:
+    async def record_result(self, request: ReportResult) -> bool:
         """Write a result if it has changed. Raises Refused if the check is not assigned to the agent."""
         if request.status not in STATUSES:
             raise BadRequest(f"{request.verb}: status must be one of {', '.join(STATUSES)}")

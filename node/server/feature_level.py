@@ -17,7 +17,7 @@ from node.errors import BadRequest, NodeError, Refused
 from node.levels import check_leader, level_error, needed_by_encoded
 from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.peers import PeerConnections
-from node.verbs import AskLevel, ReachLevel
+from node.verbs import GetFeatureLevel, RaiseFeatureLevel
 from raftstate.errors import RaftError
 from raftstate.model.levels import LEVEL, Needed
 from raftstate.replica.replica import Replica
@@ -69,7 +69,9 @@ class FeatureLevel:
     async def require(self, needed: Needed) -> None:
         """Return once the cluster has reached a level. Raises Refused, naming the servers that do not support it."""
         try:
-            check_leader(needed, await self._operator(ReachLevel.verb, {"level": needed.level, "by": needed.by}))
+            check_leader(
+                needed, await self._operator(RaiseFeatureLevel.verb, {"level": needed.level, "by": needed.by})
+            )
         except BadRequest:  # the leader is older and does not know the verb
             raise level_error(needed.by, _describe_older_servers(await self._query_levels(), needed.level)) from None
 
@@ -132,7 +134,7 @@ class FeatureLevel:
                     log.debug("server: the feature level stays at %d: %s", self.current, error)
             await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
 
-    async def reach(self, request: ReachLevel) -> int:
+    async def reach(self, request: RaiseFeatureLevel) -> int:
         """Raise the level now if the other servers support it, and return this server's own. Raises Refused."""
         if self.current < request.level and (
             outdated := _describe_older_servers(await self._raise_level(), request.level)
@@ -152,7 +154,7 @@ class FeatureLevel:
 
     # -- supported levels ------------------------------------------------------------------------------------------
 
-    async def supported_level(self, request: AskLevel) -> int:
+    async def supported_level(self, request: GetFeatureLevel) -> int:
         """Return the level that this server supports."""
         return LEVEL
 
@@ -166,7 +168,7 @@ class FeatureLevel:
         """Return the level that a server supports: 0 for an older release, None if it does not respond."""
         try:
             connection = await self._peers.get(server, address)
-            response = await connection.call(OPERATOR, encode(OperatorRequest(AskLevel.verb)), QUERY_TIMEOUT_S)
+            response = await connection.call(OPERATOR, encode(OperatorRequest(GetFeatureLevel.verb)), QUERY_TIMEOUT_S)
             return msgspec.msgpack.decode(response, type=int)
         except BadRequest:
             return 0

@@ -18,7 +18,7 @@ from node.acme.orders import CertificateOrders
 from node.ca.authority import MeshCa
 from node.config import SERVER, ClusterConfig, NodeConfig
 from node.errors import NodeError, OlderRelease, PkiError
-from node.external.verbs import AskAssignedChecks, ListExternal, RemoveInstance, TellResult
+from node.external.verbs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.host.data_dir import node_id
 from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC, TRIED, TRY
 from node.protocol import CERTIFICATE, OPERATOR, CertificateReply, Heartbeat
@@ -68,16 +68,16 @@ from node.tls.expiry import read_certificates
 from node.tls.node_warnings import NodeWarnings
 from node.tls.renewal import CertificateRenewal
 from node.verbs import (
-    AskLevel,
-    AskNodeCa,
+    CreateJoinToken,
+    GetFeatureLevel,
+    GetRotationStatus,
     Login,
     LoginCallback,
     LoginUrl,
     Logout,
-    MakeJoinToken,
     OpenKeys,
     OpenSecrets,
-    ReachLevel,
+    RaiseFeatureLevel,
     RenewAcmeCertificate,
     RotateNodeCa,
     SealKey,
@@ -298,8 +298,8 @@ class ServerNode:
         level = verbs.level = self.backend.writes.level = FeatureLevel(
             self.replica, self.peers, self.backend.apply, self.backend.operator
         )
-        verbs.add(AskLevel, level.supported_level)
-        verbs.add(ReachLevel, level.reach, on_leader=True)
+        verbs.add(GetFeatureLevel, level.supported_level)
+        verbs.add(RaiseFeatureLevel, level.reach, on_leader=True)
         return level
 
     def _make_mesh(self, verbs: OperatorVerbs) -> MeshTraffic:
@@ -317,8 +317,8 @@ class ServerNode:
 
     def _make_external(self, verbs: OperatorVerbs) -> ExternalChecks:
         external = ExternalChecks(lambda: self.nodes.store, self.backend.apply)
-        verbs.add(AskAssignedChecks, external.assigned)
-        verbs.add(TellResult, external.record_result)
+        verbs.add(GetAssignedChecks, external.assigned)
+        verbs.add(ReportResult, external.record_result)
         verbs.add(RemoveInstance, external.remove)
         verbs.add(ListExternal, external.list_nodes)
         return external
@@ -361,9 +361,9 @@ class ServerNode:
             alive=self.nodes.is_taken,
             shared_key=self._shared_key,
         )
-        verbs.add(MakeJoinToken, certificates.make_join_token, on_leader=True)
+        verbs.add(CreateJoinToken, certificates.make_join_token, on_leader=True)
         verbs.add(RotateNodeCa, certificates.rotate, on_leader=True)
-        verbs.add(AskNodeCa, certificates.status, on_leader=True)
+        verbs.add(GetRotationStatus, certificates.status, on_leader=True)
         return certificates
 
     def _make_listener(self) -> Listener:

@@ -25,7 +25,14 @@ from node.tls.contexts import TlsFiles
 from node.tls.expiry import read_certificates
 from node.tls.join_tokens import JoinToken, create_token, derive_token
 from node.tls.node_ca import NodeCa
-from node.verbs import AskNodeCa, JoinTokenAnswer, MakeJoinToken, RotateNodeCa, RotationAnswer, RotationStatus
+from node.verbs import (
+    CreateJoinToken,
+    GetRotationStatus,
+    JoinTokenAnswer,
+    RotateNodeCa,
+    RotationAnswer,
+    RotationStatus,
+)
 from raftstate.clock import utc_now
 from raftstate.model.kv import INTERNAL_PREFIX, KVEntry
 from raftstate.state.commands import KVCas
@@ -144,7 +151,7 @@ class NodeCertificates:
 
     # -- joining ---------------------------------------------------------------------------------------------------
 
-    async def make_join_token(self, request: MakeJoinToken) -> JoinTokenAnswer:
+    async def make_join_token(self, request: CreateJoinToken) -> JoinTokenAnswer:
         """Return a token for new hosts. Raises BadRequest, Refused."""
         role, ttl_s = request.role or CLIENT, request.ttl_s or JOIN_TTL_S
         if role not in ROLES:
@@ -204,7 +211,7 @@ class NodeCertificates:
         log.warning("node CA: rotation started; the new CA is trusted in addition to the old one")
         return {"Trusted": len(rotating.trusted)}
 
-    async def status(self, request: AskNodeCa) -> RotationStatus:
+    async def status(self, request: GetRotationStatus) -> RotationStatus:
         """Return the current rotation step, and the nodes that it is waiting for."""
         ca = self.ca()
         if ca is None:

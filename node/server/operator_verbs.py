@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 OPERATOR_TIMEOUT_S = 30.0
 ADD_TIMEOUT_S = 60.0
 SNAPSHOT_TIMEOUT_S = 600.0
-READ_ONLY_VERBS = frozenset({v.AskConfiguration.verb, v.AskHealth.verb, v.AskSettings.verb})
+READ_ONLY_VERBS = frozenset({v.GetRaftConfiguration.verb, v.GetAutopilotHealth.verb, v.GetAutopilotSettings.verb})
 """The leader's read-only verbs."""
 _COUNTED_TABLES = ("nodes", "services", "checks", "intentions", "kv", "sessions", "config_entries", "tokens")
 
@@ -62,20 +62,20 @@ class OperatorVerbs:
         """The cluster's feature level."""
         self._leader_verbs: dict[str, Handler] = {}
         self._local_verbs: dict[str, Handler] = {}
-        self.add(v.AskConfiguration, self._configuration, on_leader=True)
+        self.add(v.GetRaftConfiguration, self._configuration, on_leader=True)
         self.add(v.AddPeer, self._add_peer, on_leader=True)
         self.add(v.RemovePeer, self._remove_peer, on_leader=True)
         self.add(v.Leave, self._leave, on_leader=True)
         self.add(v.TransferLeader, self._transfer_leader, on_leader=True)
-        self.add(v.AskHealth, self._autopilot_health, on_leader=True)
-        self.add(v.AskSettings, self._autopilot_settings, on_leader=True)
+        self.add(v.GetAutopilotHealth, self._autopilot_health, on_leader=True)
+        self.add(v.GetAutopilotSettings, self._autopilot_settings, on_leader=True)
         self.add(v.RotateRoot, self._rotate_root, on_leader=True)
-        self.add(v.AskStatus, self._raft_status)
+        self.add(v.GetRaftStatus, self._raft_status)
         self.add(v.LeaderAddress, self._leader_address)
         self.add(v.PeerAddresses, self._peer_addresses)
         self.add(v.Block, self._block)
-        self.add(v.AskServers, self._servers)
-        self.add(v.AskRows, self._state_rows)
+        self.add(v.GetKnownServers, self._servers)
+        self.add(v.GetRowCounts, self._state_rows)
 
     def add(self, kind: type[v.V], run: Callable[[v.V], Awaitable[Any]], *, on_leader: bool = False) -> None:
         """Add a verb that runs on any server, or with ``on_leader`` only on the leader."""
@@ -127,7 +127,7 @@ class OperatorVerbs:
 
     # -- leader verbs ----------------------------------------------------------------------------------------------
 
-    async def _configuration(self, request: v.AskConfiguration) -> v.RaftConfiguration:
+    async def _configuration(self, request: v.GetRaftConfiguration) -> v.RaftConfiguration:
         await self._replica.reads.barrier("consistent" if request.consistent else "default")
         members = ((member.id, member.address, member.voter) for member in self._replica.members())
         servers = raft_servers(members, self._replica.leader, self._names())
@@ -169,11 +169,11 @@ class OperatorVerbs:
         if not moved and target != self._replica.leader:
             await self._replica.membership.transfer_leadership(target)
 
-    async def _autopilot_health(self, request: v.AskHealth) -> v.AutopilotHealth:
+    async def _autopilot_health(self, request: v.GetAutopilotHealth) -> v.AutopilotHealth:
         await self._replica.reads.barrier("default")
         return self._health()
 
-    async def _autopilot_settings(self, request: v.AskSettings) -> v.AutopilotSettings:
+    async def _autopilot_settings(self, request: v.GetAutopilotSettings) -> v.AutopilotSettings:
         await self._replica.reads.barrier("default")
         return self._autopilot()
 
@@ -182,7 +182,7 @@ class OperatorVerbs:
 
     # -- local verbs -----------------------------------------------------------------------------------------------
 
-    async def _raft_status(self, request: v.AskStatus) -> v.RaftStatus:
+    async def _raft_status(self, request: v.GetRaftStatus) -> v.RaftStatus:
         replica, names = self._replica, self._names()
         if replica.started:
             status = replica.status()
@@ -224,13 +224,13 @@ class OperatorVerbs:
     async def _block(self, request: v.Block) -> v.Blocked:
         return {"Blocked": self._faults.block(list(map(self._id_of, request.peers)), one_way=request.one_way)}
 
-    async def _state_rows(self, request: v.AskRows) -> dict[str, int]:
+    async def _state_rows(self, request: v.GetRowCounts) -> dict[str, int]:
         """Return the row counts of the state's larger tables."""
         machine = self._replica.machine
         assert isinstance(machine, StateMachine)
         return {table: len(getattr(machine.store, table).rows) for table in _COUNTED_TABLES}
 
-    async def _servers(self, request: v.AskServers) -> v.KnownServers:
+    async def _servers(self, request: v.GetKnownServers) -> v.KnownServers:
         names = self._names()
         return {
             "Servers": [

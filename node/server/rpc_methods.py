@@ -43,7 +43,7 @@ from node.server.liveness import heartbeat_interval_s
 from node.server.operator_verbs import OperatorVerbs
 from node.tasks import Tasks
 from node.tls.clock import HostClock
-from node.verbs import Block, MakeJoinToken, OpenKeys, ShareLimits
+from node.verbs import Block, CreateJoinToken, OpenKeys, ShareLimits
 from raftstate.errors import RaftError
 from raftstate.state.envelope import any_command
 
@@ -124,7 +124,7 @@ class ServerRpc:
         request = decode(call.body, ApplyRequest)
         _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
         if (access := self._access_of(call)) is not None:
-            if not access.knows(request.token):
+            if not access.can_check_now(request.token):
                 return False
             _run_synchronously(access.write(call.peer.node, request.token, _command(request.command)))
         return self._backend.writes.submit_raw(request, call.remaining_s(), reply.send)
@@ -173,7 +173,7 @@ class ServerRpc:
         request = decode(call.body, SubscribeRequest)
         _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
         if (access := self._access_of(call)) is not None:
-            access.follow(request.token, request.name)
+            access.subscribe(request.token, request.name)
         return request
 
     def feed(self, call: Call, feed: Feed) -> bool:
@@ -206,8 +206,8 @@ class ServerRpc:
         if request.verb == Block.verb:
             raise BadRequest("faults must be set through each node's own API, not over RPC")
         access = self._access_of(call)
-        checked = call.peer.role == SERVER or (access is not None and access.checked(request.token))
-        if request.verb == MakeJoinToken.verb and request.params.get("role") == SERVER and not checked:
+        checked = call.peer.role == SERVER or (access is not None and access.is_checked(request.token))
+        if request.verb == CreateJoinToken.verb and request.params.get("role") == SERVER and not checked:
             # Otherwise an agent's certificate could be traded for a server's, and for the cluster key.
             raise Refused(
                 "without ACLs, a join token for a server must be created on a server: point -http-addr at one",

@@ -25,7 +25,7 @@ from node.server.bootstrap import (
 from node.server.joining import join_if_unknown, leave_before_rejoin, wait_until_voter
 from node.server.peers import PeerConnections
 from node.server.rejoin import JOIN, LEAVE, Marker, RejoinMarker
-from node.verbs import AskStatus
+from node.verbs import GetRaftStatus
 from raftstate.errors import RaftError
 from raftstate.raft.membership import Member, Members, decode_members
 from raftstate.raft.pysyncobj_adapter import CLUSTER_ID, MEMBERS
@@ -167,7 +167,7 @@ class RaftStartup:
             )
         except BadRequest:
             # Version 0.1.0 does not know the verb. Such a server has cluster state from its first start on.
-            body = await connection.call(OPERATOR, encode(OperatorRequest(AskStatus.verb)), QUERY_TIMEOUT_S)
+            body = await connection.call(OPERATOR, encode(OperatorRequest(GetRaftStatus.verb)), QUERY_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]
             return BootstrapStatus(
                 MEMBER, members=tuple(Member(row["id"], row["address"], row["voter"]) for row in rows)

@@ -18,7 +18,7 @@ from typing import Any, NoReturn
 import grpc
 import msgspec
 
-from node.access.needs import first_unmet, lacks
+from node.access.permissions import denial_message, first_missing
 from node.acl_tokens import AccessControl
 from node.agent.agent import LocalAgent
 from node.agent.definitions import BadDefinition, ServiceDefinition
@@ -26,7 +26,7 @@ from node.agent.sidecars import ENVOY_PID, SidecarFeed
 from node.agent.streams.manager import StreamInUse
 from node.agent.streams.registration import UnknownTarget
 from node.errors import NodeError, Refused
-from node.http.acl.registration_needs import registration_needs
+from node.http.acl.registration_permissions import registration_permissions
 from node.input.consul_json import BadJson, loads
 from node.tasks import wait_for_event
 from node.version import unsupported_envoy
@@ -239,11 +239,13 @@ class XdsServer:
         access = self._access
         if access is None:
             return lambda: None
-        needs = tuple(registration_needs(self._agent, definition))
-        bearer = await access.bearer(token)
-        if unmet := first_unmet(bearer, needs):
-            raise Refused(lacks(bearer, unmet), http_status=403)
-        return lambda: self._agent.sidecar_tokens.watch(access, definition.service_id(), token, bearer, needs)
+        permissions = tuple(registration_permissions(self._agent, definition))
+        principal = await access.principal(token)
+        if missing := first_missing(principal, permissions):
+            raise Refused(denial_message(principal, missing), http_status=403)
+        return lambda: self._agent.sidecar_tokens.watch(
+            access, definition.service_id(), token, principal, permissions
+        )
 
     def _removal_check(self, sidecar_id: str, feed: SidecarFeed) -> Callable[[], bool]:
         """Return a function that tells whether the sidecar was deregistered, or its token rejected."""

@@ -13,7 +13,7 @@ from msgspec import to_builtins
 from node import verbs as v
 from node.backend import APPLY_TIMEOUT_S, Applied, Contact, OnApplied, QueryResult, ReadMode, ViewEvent
 from node.errors import Refused, Unreachable
-from node.external.verbs import AskAssignedChecks, ListExternal, RemoveInstance, TellResult
+from node.external.verbs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.reads.store_reads import StoreReads, outcome
 from node.server.acl_writes import decode_write
@@ -58,8 +58,8 @@ class LocalBackend:
         self.mesh = MeshTraffic(node, _no_server, tuple, tuple)
         self.external = ExternalChecks(lambda: self.machine.store, self.apply)
         self._external: dict[str, tuple[type[v.Verb[Any]], Any]] = {
-            AskAssignedChecks.verb: (AskAssignedChecks, self.external.assigned),
-            TellResult.verb: (TellResult, self.external.record_result),
+            GetAssignedChecks.verb: (GetAssignedChecks, self.external.assigned),
+            ReportResult.verb: (ReportResult, self.external.record_result),
             RemoveInstance.verb: (RemoveInstance, self.external.remove),
             ListExternal.verb: (ListExternal, self.external.list_nodes),
         }
@@ -167,7 +167,7 @@ class LocalBackend:
         if (external := self._external.get(verb)) is not None:
             kind_of_ask, run = external
             return from_msgpack(to_msgpack(await run(v.decode_verb(kind_of_ask, params or {}))), object)
-        if verb == v.ReachLevel.verb:
+        if verb == v.RaiseFeatureLevel.verb:
             return None
         if verb == "status.peers":
             return [self._address]

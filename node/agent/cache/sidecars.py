@@ -187,9 +187,9 @@ class SidecarViews:
         self._refcounts = Counter[View]()
         self._changed = False
 
-    async def ask(self, verb: Verb[A]) -> A:
-        """See :meth:`Views.ask`."""
-        return await self._cache.views.ask(verb)
+    async def call_verb(self, verb: Verb[A]) -> A:
+        """See :meth:`Views.call_verb`."""
+        return await self._cache.views.call_verb(verb)
 
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:
         """Return the view, held until :meth:`release`."""

@@ -10,8 +10,8 @@ from collections.abc import Callable, Container
 
 import msgspec
 
-from node.access.needs import Need, first_unmet
-from node.acl_tokens import AccessControl, Bearer
+from node.access.permissions import Permission, first_missing
+from node.acl_tokens import AccessControl, Principal
 from node.agent.cache.files import CacheFiles
 from node.tasks import Tasks
 from raftstate.model.acl import ANONYMOUS_ID, Grants
@@ -25,7 +25,7 @@ class TokenFile(msgspec.Struct, frozen=True):
     sidecar_id: str
     secret_hash: str
     accessor_id: str
-    needs: tuple[Need, ...]
+    needs: tuple[Permission, ...]
     """The permissions that the stream requires."""
     is_default: bool = False
     """Whether the sidecar sent no token, so that the agent's default token is used."""
@@ -58,12 +58,19 @@ class SidecarTokens:
         await self._tasks.close()
 
     def watch(
-        self, access: AccessControl, sidecar_id: str, secret: str, bearer: Bearer, needs: tuple[Need, ...]
+        self,
+        access: AccessControl,
+        sidecar_id: str,
+        secret: str,
+        principal: Principal,
+        permissions: tuple[Permission, ...],
     ) -> None:
         """Watch the token of a stream that has opened, replacing the sidecar's previous one."""
         hashed = access.hash_for(secret)
         grants = self._saved_grants(hashed)
-        self._start_watch(access, TokenFile(sidecar_id, hashed, bearer.accessor_id, needs, not secret, grants))
+        self._start_watch(
+            access, TokenFile(sidecar_id, hashed, principal.accessor_id, permissions, not secret, grants)
+        )
         self._write(sidecar_id)
 
     def forget(self, sidecar_id: str) -> None:
@@ -102,11 +109,11 @@ class SidecarTokens:
         self._files.put(FOLDER, sidecar_id, lambda: token)
 
     async def _watch(self, access: AccessControl, sidecar_id: str) -> None:
-        needs = self._tokens[sidecar_id].needs
+        permissions = self._tokens[sidecar_id].needs
         while True:
             reason = await access.tokens.until_revoked(
                 self._tokens[sidecar_id].secret_hash,
-                lambda bearer: first_unmet(bearer, needs) is None,
+                lambda principal: first_missing(principal, permissions) is None,
                 lambda grants: self._update(sidecar_id, grants=grants, accessor_id=grants.accessor_id),
             )
             self._update(sidecar_id, grants=None)

@@ -10,7 +10,7 @@ import msgspec
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
-from node.verbs import ProxyDemands, ShareLimits, ask
+from node.verbs import ProxyDemands, ShareLimits, call_verb
 from raftstate.model.request_limits import LimitShare, joined_demands, limit_ids
 from raftstate.model.sidecar import SidecarAck
 
@@ -39,7 +39,7 @@ class LimitShares:
             delay_s = REPORT_INTERVAL_S
             if demands := self._collect():
                 try:
-                    response = await ask(backend, ShareLimits(node, demands))
+                    response = await call_verb(backend, ShareLimits(node, demands))
                 except (BadRequest, Refused) as error:
                     log.debug("agent: the servers do not support shared rate limits: %s", error)
                     delay_s = UNSUPPORTED_RETRY_S

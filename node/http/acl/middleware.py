@@ -11,17 +11,17 @@ from typing import Any, cast
 from aiohttp import web
 from aiohttp.typedefs import Middleware
 
-from node.access.needs import first_unmet, lacks
+from node.access.permissions import denial_message, first_missing
 from node.access.reading import UNPRIVILEGED, Reader
-from node.acl_tokens import AccessControl, Bearer, bearer_token, caller_token, is_anonymous
+from node.acl_tokens import AccessControl, Principal, bearer_token, caller_token, is_anonymous
 from node.errors import Refused
 from node.http.acl.anonymous import mask_filtering
-from node.http.acl.limited import filtered_context
+from node.http.acl.filtered_context import filtered_context
 from node.http.body import Body
 from node.http.context import OPEN, REQUEST_CONTEXT, Context, Route
 from node.http.errors import HttpError
 from node.http.middleware import cross_site_error
-from node.http.permit import BEARER, COMMAND_AUTHORIZED, NEEDS, TOKEN_WATCHED, require_permissions
+from node.http.permit import COMMAND_AUTHORIZED, PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, require_permissions
 from raftstate.acl import DENY
 
 log = logging.getLogger("lictor.acl")
@@ -62,29 +62,31 @@ def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[
             if not access.unfiltered:
                 request[REQUEST_CONTEXT] = filtered_context(ctx, UNPRIVILEGED)
             return await handler(request)
-        bearer = await control.bearer(secret)
-        request[BEARER] = bearer
-        if access.needs is not None:
-            require_permissions(request, *access.needs(ctx, request))
+        principal = await control.principal(secret)
+        request[PRINCIPAL] = principal
+        if access.permissions is not None:
+            require_permissions(request, *access.permissions(ctx, request))
             request[COMMAND_AUTHORIZED] = access.kind == "path"
         is_blocking = any(name in request.query for name in _BLOCKING_PARAMS)
-        if not access.unfiltered and (is_blocking or not bearer.authorizer.allows_everything):
-            request[REQUEST_CONTEXT] = filtered_context(ctx, Reader(bearer, partial(control.bearer, secret)))
+        if not access.unfiltered and (is_blocking or not principal.authorizer.allows_everything):
+            request[REQUEST_CONTEXT] = filtered_context(ctx, Reader(principal, partial(control.principal, secret)))
         if route.streams and request.method != "PUT":  # a restore may replace its own token
             return await _run_while_authorized(control, secret, request, handler)
         response = await handler(request)
         if is_blocking:
             # A blocking query may have waited for minutes: check the token's current permissions.
-            bearer = await control.bearer(secret)
-            if unmet := first_unmet(bearer, request.get(NEEDS, ())):
-                raise Refused(lacks(bearer, unmet), http_status=403)
-        if is_anonymous(bearer):
-            mask_filtering(request, response, bearer.authorizer)
+            principal = await control.principal(secret)
+            if missing := first_missing(principal, request.get(PERMISSIONS, ())):
+                raise Refused(denial_message(principal, missing), http_status=403)
+        if is_anonymous(principal):
+            mask_filtering(request, response, principal.authorizer)
         if "X-Consul-Index" in response.headers:
             response.headers[DEFAULT_POLICY_HEADER] = default
         content = cast(Any, request.content)
         if isinstance(content, Body) and content.recorded_query is not None:
-            content.still_authorized = partial(control.has_same_bearer, bearer, secret, control.hash_for(secret))
+            content.still_authorized = partial(
+                control.has_same_principal, principal, secret, control.hash_for(secret)
+            )
         return response
 
     return enforce
@@ -95,8 +97,8 @@ async def _run_while_authorized(
 ) -> web.StreamResponse:
     """Run a streaming handler, and close the connection when the token loses a permission that it needs."""
 
-    def still_authorized(bearer: Bearer) -> bool:
-        return first_unmet(bearer, request.get(NEEDS, ())) is None
+    def still_authorized(principal: Principal) -> bool:
+        return first_missing(principal, request.get(PERMISSIONS, ())) is None
 
     async def watch() -> None:
         reason = await control.tokens.until_revoked(control.hash_for(secret), still_authorized)

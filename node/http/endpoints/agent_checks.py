@@ -5,7 +5,7 @@ from __future__ import annotations
 from aiohttp import web
 
 from node.agent.definitions import CheckDefinition
-from node.http.acl.registration_needs import CHECK_WRITE, check_needs
+from node.http.acl.registration_permissions import CHECK_WRITE, check_permissions
 from node.http.context import BODY, FILTER, Context, Routes
 from node.http.errors import BadRequest
 from node.http.options import path_part, read_options
@@ -35,7 +35,7 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
     definition = await body_as(ctx, request, CheckDefinition)
     if not definition.name:
         raise BadRequest("Missing check name")
-    require_permissions(request, *check_needs(ctx.agent, definition))
+    require_permissions(request, *check_permissions(ctx.agent, definition))
     await ctx.agent.registrations.register_check(definition)
     return empty()
 

@@ -8,16 +8,16 @@ import contextlib
 import msgspec
 from aiohttp import web
 
-from node.access.needs import service_write
+from node.access.permissions import service_write
 from node.agent.definitions import ServiceDefinition
 from node.agent.sidecars import SidecarFeed
 from node.http.acl.middleware import request_token
-from node.http.acl.registration_needs import SERVICE_WRITE, registration_needs
+from node.http.acl.registration_permissions import SERVICE_WRITE, registration_permissions
 from node.http.context import BODY, OPEN, Context, Routes, requires_write
 from node.http.endpoints.certificate_authority import roots
 from node.http.errors import BadRequest, NotFound
 from node.http.options import path_part, read_options
-from node.http.permit import BEARER, NEEDS, TOKEN_WATCHED, require_permissions
+from node.http.permit import PERMISSIONS, PRINCIPAL, TOKEN_WATCHED, require_permissions
 from node.http.respond import empty, json_response, query_headers
 from node.http.responses.connect import Authorization, Roots
 from node.http.writing import body_as
@@ -126,7 +126,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     if definition.id and definition.id != sidecar_id:
         raise BadRequest(f"the ID in the body ({definition.id!r}) does not match the ID in the path ({sidecar_id!r})")
     definition = msgspec.structs.replace(definition, id=sidecar_id)
-    require_permissions(request, *registration_needs(ctx.agent, definition))
+    require_permissions(request, *registration_permissions(ctx.agent, definition))
     acks = request.headers.get(ACKS_HEADER, "") == "1"
     replaces = request.headers.get(REPLACES_HEADER, "")[:20]
     streams = ctx.agent.streams
@@ -144,7 +144,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         if ctx.access is not None and not is_replaced:
             request[TOKEN_WATCHED] = True
             secret = request_token(request)
-            ctx.agent.sidecar_tokens.watch(ctx.access, sidecar_id, secret, request[BEARER], request[NEEDS])
+            ctx.agent.sidecar_tokens.watch(ctx.access, sidecar_id, secret, request[PRINCIPAL], request[PERMISSIONS])
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
         with contextlib.suppress(ConnectionError):  # the sidecar may have disconnected
             await response.prepare(request)

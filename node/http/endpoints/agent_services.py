@@ -11,10 +11,10 @@ from typing import Any, cast
 from aiohttp import web
 from msgspec.structs import replace
 
-from node.access.needs import Need, node_write
+from node.access.permissions import Permission, node_write
 from node.agent.definitions import ServiceDefinition
 from node.agent.local import Item, LocalService
-from node.http.acl.registration_needs import SERVICE_WRITE, registration_needs
+from node.http.acl.registration_permissions import SERVICE_WRITE, registration_permissions
 from node.http.context import BODY, FILTER, Context, Routes, by_path, requires_read
 from node.http.errors import BadRequest, NotFound
 from node.http.options import path_part, query_bool, read_options, wait_of
@@ -81,7 +81,7 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     if rendered is None:
         require_any_read(request, "service")
         raise NotFound(f"unknown service ID: {service_id}")
-    require_permissions(request, Need("service", READ, rendered.service))
+    require_permissions(request, Permission("service", READ, rendered.service))
     # A sidecar listens on the node's advertised address, but its token may lack agent:read to look that up.
     headers = {"X-Consul-ContentHash": rendered.content_hash, "X-Lictor-Node-Address": ctx.agent.options.address}
     return json_response(rendered, headers=headers)
@@ -110,7 +110,7 @@ async def register(ctx: Context, request: web.Request) -> web.StreamResponse:
     if provided:
         query_bool(request, "replace-existing-checks")
     replace_checks = provided in ("", "true")  # Consul accepts no other spelling of true here
-    require_permissions(request, *registration_needs(ctx.agent, definition))
+    require_permissions(request, *registration_permissions(ctx.agent, definition))
     await ctx.agent.registrations.register_service(definition, replace_checks=replace_checks)
     return empty()
 

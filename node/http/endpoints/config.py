@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.access.commands import config_need
-from node.access.needs import Need
+from node.access.commands import config_permission
+from node.access.permissions import Permission
 from node.certificate_keys import without_key
 from node.http.context import COMMAND, FILTER, Context, Routes, by_path, requires_read
 from node.http.endpoints.chain import chain_response
@@ -61,12 +61,12 @@ def _validated_kind(request: web.Request) -> str:
     return kind
 
 
-def _needs(ctx: Context, request: web.Request) -> tuple[Need, ...]:
-    need = config_need(request.match_info["kind"], request.match_info["name"], READ)
-    return () if need is None else (need,)
+def _permissions(ctx: Context, request: web.Request) -> tuple[Permission, ...]:
+    permission = config_permission(request.match_info["kind"], request.match_info["name"], READ)
+    return () if permission is None else (permission,)
 
 
-@routes.add("GET", "/v1/config/{kind}/{name:.*}", access=by_path(_needs), response=dict[str, Any])
+@routes.add("GET", "/v1/config/{kind}/{name:.*}", access=by_path(_permissions), response=dict[str, Any])
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A configuration entry."""
     kind, name = _validated_kind(request), request.match_info["name"]

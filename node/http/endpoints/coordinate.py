@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 from aiohttp import web
 
-from node.access.needs import node_write
+from node.access.permissions import node_write
 from node.http.context import BODY, FILTER, OPEN_UNFILTERED, Context, Routes, requires_read
 from node.http.endpoints.registrations import check_datacenter
 from node.http.errors import BadRequest, HttpError

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from aiohttp import web
 from msgspec.structs import replace
 
-from node.access.needs import Need, intention_need
+from node.access.permissions import Permission, intention_permission
 from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
 from node.http.context import BODY, Context, Routes
 from node.http.endpoints.gateways import ingress_routes_to
@@ -34,7 +34,7 @@ routes = Routes("outside", read=BODY)
 async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The ingress routes to a service by gateway, listener and route, each with any problem that blocks it."""
     service = request.match_info["service"]
-    require_permissions(request, Need("service", READ, service), intention_need(service, READ))
+    require_permissions(request, Permission("service", READ, service), intention_permission(service, READ))
     entries = await entries_of(ctx.unfiltered)
     paths = [path for path in await ingress_routes_to(ctx, service, entries) if ctx.may_read("service", path.gateway)]
     paths = [_without_hidden_auth(ctx, path) for path in paths]

@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET, UnsetType
 
-from node.access.needs import Need, intention_need
+from node.access.permissions import Permission, intention_permission
 from node.http.context import COMMAND, FILTER, Context, Routes, by_path
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import new_id, uuid_of
@@ -196,12 +196,12 @@ async def delete_exact(ctx: Context, request: web.Request) -> web.StreamResponse
     return json_response(True)
 
 
-def _match_needs(ctx: Context, request: web.Request) -> list[Need]:
-    return [intention_need(name.rpartition("/")[2], READ) for name in request.query.getall("name", [])]
+def _match_permissions(ctx: Context, request: web.Request) -> list[Permission]:
+    return [intention_permission(name.rpartition("/")[2], READ) for name in request.query.getall("name", [])]
 
 
 @routes.add(
-    "GET", "/v1/connect/intentions/match", access=by_path(_match_needs), response=dict[str, list[IntentionRow]]
+    "GET", "/v1/connect/intentions/match", access=by_path(_match_permissions), response=dict[str, list[IntentionRow]]
 )
 async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The intentions that match a source or destination, highest precedence first."""
@@ -223,12 +223,15 @@ async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
     return query_response(result, found)
 
 
-def _check_needs(ctx: Context, request: web.Request) -> tuple[Need]:
-    return (Need("service", READ, request.query.get("destination", "").rpartition("/")[2]),)
+def _check_permissions(ctx: Context, request: web.Request) -> tuple[Permission]:
+    return (Permission("service", READ, request.query.get("destination", "").rpartition("/")[2]),)
 
 
 @routes.add(
-    "GET", "/v1/connect/intentions/check", access=by_path(_check_needs, unfiltered=True), response=IntentionCheck
+    "GET",
+    "/v1/connect/intentions/check",
+    access=by_path(_check_permissions, unfiltered=True),
+    response=IntentionCheck,
 )
 async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Check whether a source may connect to a destination. As in Consul, L7 intentions count as deny."""

@@ -7,7 +7,7 @@ from typing import Any, Never
 
 from aiohttp import web
 
-from node.access.needs import Need
+from node.access.permissions import Permission
 from node.http.context import COMMAND, FILTER, OPEN, Access, Context, Routes
 from node.http.errors import BadRequest, HttpError
 from node.http.options import path_part, query_uint
@@ -23,10 +23,10 @@ RESERVED_PREFIX = "_lictor/"
 """Prefix of Lictor's internal keys. They are read-only, and visible only to requests that name the prefix."""
 
 
-def _needs(ctx: Context, request: web.Request) -> tuple[Need, ...]:
+def _permissions(ctx: Context, request: web.Request) -> tuple[Permission, ...]:
     """A single key needs the read permission; lists are filtered."""
     is_list = "recurse" in request.query or "keys" in request.query
-    return () if is_list else (Need("key", READ, request.match_info["key"]),)
+    return () if is_list else (Permission("key", READ, request.match_info["key"]),)
 
 
 def check_writable(key: str) -> None:
@@ -47,7 +47,7 @@ def decoded_value(ctx: Context, key: str, value: str) -> bytes:
 
 
 @routes.add(
-    "GET", "/v1/kv/{key:.*}", access=Access("filter", _needs), response=list[KVEntry | str], text="text/plain"
+    "GET", "/v1/kv/{key:.*}", access=Access("filter", _permissions), response=list[KVEntry | str], text="text/plain"
 )
 async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Read a key. ``?recurse`` returns all keys under a prefix, and ``?keys`` only their names."""

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.access.needs import Need
+from node.access.permissions import Permission
 from node.errors import Refused
 from node.http.context import FILTER, OPERATOR_READ, Context, Routes, requires_write
 from node.http.endpoints.intentions import IntentionBody, name_of, prepare_intention
@@ -82,7 +82,7 @@ async def _pairs(ctx: Context, request: web.Request) -> tuple[list[dict[str, Any
     Methods and paths require ``operator:read``.
     """
     try:
-        require_permissions(request, Need("operator", READ))
+        require_permissions(request, Permission("operator", READ))
         pairs = (await ctx.unfiltered.operator(SEEN, {}))["Pairs"]
     except Refused as error:
         if error.http_status != 403:

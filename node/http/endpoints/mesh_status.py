@@ -22,7 +22,7 @@ from node.http.responses.mesh import MeshStatus
 from node.mesh.problems import STOPPED, Mesh, find_problems
 from node.queries.gateways import certificate_statuses_of, entries_of
 from node.server_names import SERVER_SERVICE
-from node.verbs import AskHealth, ask
+from node.verbs import GetAutopilotHealth, call_verb
 from proxy.authz import compile_policy
 from raftstate.model.catalog import (
     CRITICAL,
@@ -163,7 +163,7 @@ async def _external(ctx: Context) -> list[ExternalNode]:
     """Return the external nodes; none if the servers do not respond."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            found = msgspec.convert(await ask(ctx.unfiltered, ListExternal()), list[ExternalNode])
+            found = msgspec.convert(await call_verb(ctx.unfiltered, ListExternal()), list[ExternalNode])
     except (NodeError, TimeoutError):
         return []
     return [node for node in found if ctx.may_read("node", node.node)]
@@ -186,7 +186,7 @@ async def _unreachable_servers(ctx: Context) -> frozenset[str]:
     """Return the servers that the leader has lost contact with. Their checks turn critical a few seconds later."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            health = await ask(ctx.unfiltered, AskHealth())
+            health = await call_verb(ctx.unfiltered, GetAutopilotHealth())
     except (NodeError, TimeoutError):
         return frozenset()  # fall back on the health checks
     return frozenset(

@@ -7,7 +7,7 @@ from typing import TypedDict, cast
 from aiohttp import web
 from msgspec import field
 
-from node.acl_tokens import Bearer
+from node.acl_tokens import Principal
 from node.backend import ReadMode, Reads
 from node.http.acl.middleware import request_token
 from node.http.body import ReadBack
@@ -16,7 +16,7 @@ from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest, NotFound
 from node.http.ids import new_id
 from node.http.options import query_bool, read_options
-from node.http.permit import BEARER, require_any_read
+from node.http.permit import PRINCIPAL, require_any_read
 from node.http.reading import consistency_name, headers_of, query_response, read
 from node.http.respond import empty, freshness, json_response
 from node.http.responses.catalog import HealthRow
@@ -195,16 +195,16 @@ def query_row(row: PreparedQuery, token: str) -> PreparedQueryRow:
 
 async def _query_responses(ctx: Context, request: web.Request, rows: list[PreparedQuery]) -> list[PreparedQueryRow]:
     """Return the responses for queries. Their tokens are shown only with ``acl:write``."""
-    bearer = request.get(BEARER)
+    principal = request.get(PRINCIPAL)
     secrets: dict[str, str] = {}
-    if bearer is not None and _can_write_tokens(bearer):
+    if principal is not None and _can_write_tokens(principal):
         sealed = {query_name(row.id): row.sealed_token for row in rows if row.sealed_token}
         secrets = await open_secrets(ctx.unfiltered, request_token(request), sealed)
     return [query_row(row, secrets.get(query_name(row.id), HIDDEN) if row.token_hash else "") for row in rows]
 
 
-def _can_write_tokens(bearer: Bearer) -> bool:
-    return bearer.authorizer.allows("acl", "", WRITE)
+def _can_write_tokens(principal: Principal) -> bool:
+    return principal.authorizer.allows("acl", "", WRITE)
 
 
 @routes.add("GET", "/v1/query", response=list[PreparedQueryRow])
@@ -226,7 +226,7 @@ async def query(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 
 async def _may_read(ctx: Context, row: PreparedQuery) -> bool:
-    return ctx.reader is None or bool((await ctx.reader.cut("prepared_query.list", {}, [row]))[0])
+    return ctx.reader is None or bool((await ctx.reader.filter_result("prepared_query.list", {}, [row]))[0])
 
 
 def _mode(request: web.Request) -> ReadMode:
@@ -256,8 +256,8 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
     backend: Reads = ctx.unfiltered
     is_restricted = False
     if ctx.access is not None:
-        backend, reader = await backend_for(ctx.unfiltered, ctx.access, row, request[BEARER])
-        if not reader.may("service", row.service.service) and not await _may_read(ctx, row):
+        backend, reader = await backend_for(ctx.unfiltered, ctx.access, row, request[PRINCIPAL])
+        if not reader.can_read("service", row.service.service) and not await _may_read(ctx, row):
             raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
         is_restricted = not reader.can_read_all("service", "node")
     found, result = await instances(backend, row.service, mode, connect=connect)

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from node.access.needs import Need, intention_need
+from node.access.permissions import Permission, intention_permission
 from node.agent.traffic import endpoints_of, mode_of
 from node.diagnosis.evidence import proxies_of
 from node.diagnosis.failures import failures, sustained
@@ -91,8 +91,8 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
         await resolve_reference(ctx, query["source"]),
         await resolve_reference(ctx, query["destination"]),
     )
-    needs = (Need("service", READ, source[0]), Need("service", READ, destination[0]))
-    require_permissions(request, *needs, intention_need(destination[0], READ))
+    permissions = (Permission("service", READ, source[0]), Permission("service", READ, destination[0]))
+    require_permissions(request, *permissions, intention_permission(destination[0], READ))
     requested = (method or "GET", path or "/") if path or method else None
     facts, reason = await diagnose_calls(ctx, source, destination, requested)
     probes = tuple(

@@ -17,7 +17,7 @@ from aiohttp.http import RawRequestMessage
 from multidict import CIMultiDict, CIMultiDictProxy
 from yarl import URL
 
-from node.acl_tokens import Bearer
+from node.acl_tokens import Principal
 
 HEAD_BYTES_MAX = 8000
 """Largest plain head; below aiohttp's limit for a single line."""
@@ -40,7 +40,7 @@ _NOT_PLAIN = frozenset(
 class ParsedHeaders:
     """The parsed header lines of a head; requests with the same bytes share one object."""
 
-    __slots__ = ("bearer", "body_size", "headers", "looked_up_at", "may_write", "raw", "token_hash")
+    __slots__ = ("body_size", "headers", "looked_up_at", "may_write", "principal", "raw", "token_hash")
 
     def __init__(self, headers: CIMultiDictProxy[str], raw: tuple[tuple[bytes, bytes], ...], body_size: int) -> None:
         self.headers, self.raw = headers, raw
@@ -49,8 +49,8 @@ class ParsedHeaders:
         """Whether a write with these headers may take the fast path of `writes.py`; None until checked."""
         self.token_hash: str | None = None
         """The hash of the token in these headers; empty if there is none, and None until a write needs it."""
-        self.bearer: Bearer | None = None
-        """The token's bearer, if it was known at ``looked_up_at`` (event loop time)."""
+        self.principal: Principal | None = None
+        """The token's principal, if it was known at ``looked_up_at`` (event loop time)."""
         self.looked_up_at = -1.0
 
 

@@ -121,8 +121,8 @@ class FastWrites:
             return False  # the anonymous token, or the agent's own one, which may change
         now = self._loop.time()
         if fields.looked_up_at != now:  # once per event loop iteration
-            fields.bearer, fields.looked_up_at = access.tokens.resolve_nowait(fields.token_hash), now
-        return fields.bearer is not None and always_permits(fields.bearer.authorizer, command)
+            fields.principal, fields.looked_up_at = access.tokens.resolve_nowait(fields.token_hash), now
+        return fields.principal is not None and always_permits(fields.principal.authorizer, command)
 
     def _on_applied(
         self, connection: Client, head: Head, path: str, body: bytes, outcome: Applied | NodeError

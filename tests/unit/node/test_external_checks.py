@@ -18,7 +18,7 @@ from node.agent.options import AgentOptions
 from node.backend import Applied
 from node.errors import Refused
 from node.external.sharing import CAPABILITIES_META, NODE_HEALTH
-from node.external.verbs import ExternalCheck, ListExternal, RemoveInstance, TellResult
+from node.external.verbs import ExternalCheck, ListExternal, RemoveInstance, ReportResult
 from node.server import external_checks
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node, ServiceInstance
 from raftstate.state.commands import CatalogRegister, RegisterCheck, Txn
@@ -137,7 +137,7 @@ async def test_an_agent_writes_nothing_but_results_of_its_own_checks(server: Ser
     (stranger,) = {"one", "two"} - {checks["tcp"].checked_by}
     for check_id, by in (("tcp", stranger), ("tcp", ""), ("by-hand", "one"), ("by-hand", ""), (SERF_HEALTH, "one")):
         with pytest.raises(Refused, match="is not assigned to"):
-            await server.external.record_result(TellResult("db", check_id, PASSING, by=by))
+            await server.external.record_result(ReportResult("db", check_id, PASSING, by=by))
         with pytest.raises(Refused, match="is not assigned to"):
             await server.external.remove(RemoveInstance("db", check_id, by=by))
 

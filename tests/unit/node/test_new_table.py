@@ -12,10 +12,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cli.main import main
-from node.access.commands import needs_of
-from node.access.needs import Need
+from node.access.commands import required_permissions
+from node.access.permissions import Permission
 from node.access.reading import FilteredBackend, Reader
-from node.acl_tokens import Bearer
+from node.acl_tokens import Principal
 from node.errors import Refused
 from node.levels import needed_by_encoded
 from raftstate.acl import DENY, WRITE, compile_rules, parse_rules
@@ -53,12 +53,14 @@ def test_it_is_checked() -> None:
 async def test_it_is_guarded_and_shown() -> None:
     backend = LocalBackend()
     (await backend.apply(SetPeer(Peer("eu")))).unwrap()
-    assert await needs_of(SetPeer(Peer("eu")), lambda query, params: pytest.fail(query)) == (Need("mesh", WRITE),)
+    assert await required_permissions(SetPeer(Peer("eu")), lambda query, params: pytest.fail(query)) == (
+        Permission("mesh", WRITE),
+    )
 
     def reader(rules: str) -> FilteredBackend:
-        bearer = Bearer("a", compile_rules(parse_rules(rules), DENY))
+        bearer = Principal("a", compile_rules(parse_rules(rules), DENY))
 
-        async def same() -> Bearer:
+        async def same() -> Principal:
             return bearer
 
         return FilteredBackend(backend, Reader(bearer, same))

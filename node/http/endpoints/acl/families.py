@@ -13,7 +13,7 @@ from node.http.acl.middleware import request_token
 from node.http.context import Context, Handler, Routes
 from node.http.errors import BadRequest, HttpError, NotFound
 from node.http.ids import new_id, uuid_of
-from node.http.permit import BEARER
+from node.http.permit import PRINCIPAL
 from node.http.reading import query_response, read
 from node.http.respond import json_response
 from node.http.writing import body_as, request_id
@@ -54,8 +54,8 @@ async def replace(ctx: Context, request: web.Request, what: str, command: AclCom
 
 async def decrypt_secrets(ctx: Context, request: web.Request, sealed: Mapping[str, bytes]) -> dict[str, str]:
     """Decrypt secrets and return them by name; none if the request's token lacks ``acl:write``."""
-    bearer = request.get(BEARER)
-    if bearer is None or not bearer.authorizer.allows("acl", "", WRITE):
+    principal = request.get(PRINCIPAL)
+    if principal is None or not principal.authorizer.allows("acl", "", WRITE):
         return {}
     return await open_secrets(ctx.unfiltered, request_token(request), sealed)
 

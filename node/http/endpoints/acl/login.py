@@ -12,7 +12,7 @@ from node.http.endpoints.acl.tokens import respond_with_token
 from node.http.respond import json_response
 from node.http.responses.acl import AuthUrlRow, TokenRow
 from node.http.writing import body_as
-from node.verbs import Login, LoginCallback, LoginUrl, Logout, NewToken, Verb, ask
+from node.verbs import Login, LoginCallback, LoginUrl, Logout, NewToken, Verb, call_verb
 from raftstate.model.wire import Wire
 
 routes = Routes("login", when_enabled, write=OPEN_UNFILTERED)
@@ -45,7 +45,7 @@ class CallbackBody(Wire, frozen=True):
 
 
 async def _token(ctx: Context, request: web.Request, verb: Verb[NewToken]) -> web.Response:
-    token = await ask(ctx.backend, verb)
+    token = await call_verb(ctx.backend, verb)
     with using_token(token["secret"]):
         return await respond_with_token(ctx, request, token["accessor_id"], token["secret"])
 
@@ -60,7 +60,7 @@ async def login(ctx: Context, request: web.Request) -> web.StreamResponse:
 @routes.add("POST", "/v1/acl/logout", response=bool)
 async def logout(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete the request's own token, if it was created by a login."""
-    return json_response(await ask(ctx.backend, Logout(request_token(request))))
+    return json_response(await call_verb(ctx.backend, Logout(request_token(request))))
 
 
 @routes.add("POST", "/v1/acl/oidc/auth-url", body=AuthUrlBody, response=AuthUrlRow)
@@ -68,7 +68,7 @@ async def auth_url(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Return the URL at which a browser logs in to an auth method's OIDC provider."""
     body = await body_as(ctx, request, AuthUrlBody)
     requested = LoginUrl(body.auth_method, body.redirect_uri, body.client_nonce, body.meta or {})
-    return json_response({"AuthURL": await ask(ctx.backend, requested)})
+    return json_response({"AuthURL": await call_verb(ctx.backend, requested)})
 
 
 @routes.add("POST", "/v1/acl/oidc/callback", body=CallbackBody, response=TokenRow)

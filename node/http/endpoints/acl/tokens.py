@@ -276,8 +276,8 @@ async def own(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The request's own token."""
     assert ctx.access is not None
     secret = request_token(request)
-    bearer = await ctx.access.bearer(secret)
-    accessor_id = bearer.accessor_id
+    principal = await ctx.access.principal(secret)
+    accessor_id = principal.accessor_id
     if not accessor_id:  # this host's acl_token_file secret, which is valid regardless of cluster state
         params = {"secret_hash": ctx.access.hash_for(secret), "datacenter": ctx.agent.options.datacenter}
         found = await ctx.backend.query("acl.resolve", params)

@@ -119,4 +119,4 @@ async def test_a_restarted_agent_knows_only_the_tokens_of_its_sidecars_until_the
             assert accessor in (await eventually(lambda: node.agent.local.checks.get(CHECK))).row.output
             monkeypatch.setattr(backend, "query", unreachable)
             with pytest.raises(Refused):
-                await access.bearer(secret)
+                await access.principal(secret)

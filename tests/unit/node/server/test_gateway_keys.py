@@ -71,7 +71,7 @@ async def test_a_key_is_sealed_kept_and_opened_for_its_gateway(tmp_path: Path) -
         views = Views(one)
         held = ViewSet(views, changed.set)
         certificates = GatewayCertificates(
-            "edge", "client-1", views.ask, held, changed.set, LeafEntry("edge", "edge")
+            "edge", "client-1", views.call_verb, held, changed.set, LeafEntry("edge", "edge")
         )
         async with asyncio.timeout(PATIENCE_S):
             while (found := certificates.for_listener(LISTENER)) is None:
@@ -103,7 +103,7 @@ async def test_gateways_show_what_the_leader_has_ordered(tmp_path: Path) -> None
         views = Views(one)
         held = ViewSet(views, changed.set)
         certificates = GatewayCertificates(
-            "edge", "client-1", views.ask, held, changed.set, LeafEntry("edge", "edge")
+            "edge", "client-1", views.call_verb, held, changed.set, LeafEntry("edge", "edge")
         )
         challenges = GatewayChallenges(held)
         for number in range(2):

@@ -22,7 +22,7 @@ from node.server.node_certificates import NodeCertificates
 from node.tls.certificates import create_csr, create_node_ca
 from node.tls.contexts import Peer
 from node.tls.join_tokens import create_token
-from node.verbs import AskNodeCa, MakeJoinToken, RotateNodeCa
+from node.verbs import CreateJoinToken, GetRotationStatus, RotateNodeCa
 from raftstate.model.kv import KVEntry
 from raftstate.state.commands import KVCas
 
@@ -53,7 +53,7 @@ def certificates(tls_dir: Path) -> NodeCertificates:
 
 async def test_a_join_token_is_made_as_soon_as_the_first_server_has_started(tmp_path: Path) -> None:
     create_node_ca(tmp_path)
-    token = await certificates(tmp_path).make_join_token(MakeJoinToken("server"))
+    token = await certificates(tmp_path).make_join_token(CreateJoinToken("server"))
     assert token["Role"] == "server"
     assert token["Token"]
 
@@ -69,23 +69,23 @@ async def test_a_host_joins_as_soon_as_the_first_server_has_started(tmp_path: Pa
 
 async def test_without_the_key_of_the_node_ca_the_refusal_says_where_to_copy_it(tmp_path: Path) -> None:
     with pytest.raises(Refused, match=r"copy ca-key\.pem into a server's tls_dir"):
-        await certificates(tmp_path).make_join_token(MakeJoinToken())
+        await certificates(tmp_path).make_join_token(CreateJoinToken())
 
 
 async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_path: Path) -> None:
     create_node_ca(tmp_path)
     servers = certificates(tmp_path)
     await servers.share_key()
-    assert await servers.status(AskNodeCa()) == {"Step": "", "WaitsFor": [], "OldTrustedUntil": ""}
+    assert await servers.status(GetRotationStatus()) == {"Step": "", "WaitsFor": [], "OldTrustedUntil": ""}
     await servers.rotate(RotateNodeCa())
     servers.ca()
     behind = LaggingNodes(quiet_s=5.0)
     behind.report("s", ["web"], now=100.0)
     await servers.advance_rotation(behind, ["s"], now=101.0)
-    assert await servers.status(AskNodeCa()) == {"Step": "trust", "WaitsFor": ["web"], "OldTrustedUntil": ""}
+    assert await servers.status(GetRotationStatus()) == {"Step": "trust", "WaitsFor": ["web"], "OldTrustedUntil": ""}
     behind.report("s", [], now=102.0)
     await servers.advance_rotation(behind, ["s"], now=108.0)
-    status = await servers.status(AskNodeCa())
+    status = await servers.status(GetRotationStatus())
     assert (status["Step"], status["WaitsFor"]) == ("retire", [])
     kept = datetime.datetime.fromisoformat(status["OldTrustedUntil"]) - datetime.datetime.now(datetime.UTC)
     assert datetime.timedelta(hours=71) < kept < datetime.timedelta(hours=73)

@@ -35,8 +35,8 @@ class _FilteredItems(Mapping[str, T]):
     def _may_read(self, item: T) -> bool:
         row = item.row
         if isinstance(row, Check):
-            return can_read_instance(self._reader.bearer.authorizer, row.node, row.service_name)
-        return self._reader.may("service", row.service)
+            return can_read_instance(self._reader.principal.authorizer, row.node, row.service_name)
+        return self._reader.can_read("service", row.service)
 
     def __getitem__(self, id: str) -> T:
         item = self._all[id]
@@ -74,7 +74,7 @@ class FilteredTraffic(MeshView):
         """See MeshView.read."""
         index, value = await self._unfiltered.read(min_index, wait_s)
         if wait_s:
-            await self._reader.renew()
+            await self._reader.refresh()
         visible = {
             "Pairs": [row for row in value["Pairs"] if self._may_read("service", row["Source"], row["Destination"])],
             "Sidecars": [
@@ -95,8 +95,8 @@ class FilteredTraffic(MeshView):
     def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
         """Return a sidecar's state. Its failures and dependencies may name any service, node or entry."""
         visible = row | {"LeftOut": [item for item in row["LeftOut"] if self._may_read("service", item["Service"])]}
-        is_unrestricted = self._reader.can_read_all("service", "node") and self._reader.may("mesh", "")
+        is_unrestricted = self._reader.can_read_all("service", "node") and self._reader.can_read("mesh", "")
         return visible if is_unrestricted else visible | {"Observations": None, "Dependencies": None}
 
     def _may_read(self, resource: str, *names: str) -> bool:
-        return all(self._reader.may(resource, name) for name in names)
+        return all(self._reader.can_read(resource, name) for name in names)

@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from aiohttp import web
 from msgspec.structs import replace
 
-from node.access.commands import registration_needs as row_needs
-from node.access.needs import Need, node_write, service_write
+from node.access.commands import registration_permissions as row_permissions
+from node.access.permissions import Permission, node_write, service_write
 from node.agent.agent import LocalAgent
 from node.agent.definitions import CheckDefinition, ServiceDefinition, sidecar_of
 from node.agent.registrations import unknown_check, unknown_service
@@ -20,53 +20,58 @@ from node.http.permit import may_read, require_any_read
 from raftstate.acl import READ
 
 
-def registration_needs(agent: LocalAgent, definition: ServiceDefinition) -> list[Need]:
+def registration_permissions(agent: LocalAgent, definition: ServiceDefinition) -> list[Permission]:
     """Return the permissions needed to register a service: for its name, its sidecar, and any service it replaces.
 
     Anything that a gateway's process registers alongside the gateway needs only the gateway's permission.
     """
     existing = agent.local.services.get(definition.service_id())
     row = definition.to_row(agent.options.node)
-    needs = row_needs(row, existing.row.service if existing is not None else "")
+    permissions = row_permissions(row, existing.row.service if existing is not None else "")
     for check in definition.all_checks():
-        needs += _replacement_permissions(agent, check) + _alias_needs(agent, check)
+        permissions += _replacement_permissions(agent, check) + _alias_permissions(agent, check)
     if (gateway := agent.local.gateway_of(row)) is not None:
         proxy_write, gateway_write = service_write(row.service), service_write(gateway.row.service)
-        return [gateway_write if replace(need, hidden_as=None) == proxy_write else need for need in needs]
+        return [
+            gateway_write if replace(permission, hidden_as=None) == proxy_write else permission
+            for permission in permissions
+        ]
     sidecar = sidecar_of(definition, 0, "")
-    return needs if sidecar is None else needs + registration_needs(agent, sidecar)
+    return permissions if sidecar is None else permissions + registration_permissions(agent, sidecar)
 
 
-def check_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
+def check_permissions(agent: LocalAgent, definition: CheckDefinition) -> list[Permission]:
     """Return the permissions needed to register a check: write access to its service, or to the node."""
     service = agent.local.services.get(definition.service_id)
-    needs = [service_write(service.row.service).known_as(service_write(definition.service_id))] if service else []
+    permissions = (
+        [service_write(service.row.service).reported_as(service_write(definition.service_id))] if service else []
+    )
     if not definition.service_id:
-        needs.append(node_write(agent.options.node))
-    return needs + _replacement_permissions(agent, definition) + _alias_needs(agent, definition)
+        permissions.append(node_write(agent.options.node))
+    return permissions + _replacement_permissions(agent, definition) + _alias_permissions(agent, definition)
 
 
-def _replacement_permissions(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
+def _replacement_permissions(agent: LocalAgent, definition: CheckDefinition) -> list[Permission]:
     """Return the permission needed to replace an existing check."""
     id = definition.check_id or definition.name
     if (existing := agent.local.checks.get(id)) is None:
         return []
     if not existing.row.service_name:
         return [node_write(agent.options.node)]
-    return [service_write(existing.row.service_name).known_as(service_write(id))]
+    return [service_write(existing.row.service_name).reported_as(service_write(id))]
 
 
-def _alias_needs(agent: LocalAgent, definition: CheckDefinition) -> list[Need]:
+def _alias_permissions(agent: LocalAgent, definition: CheckDefinition) -> list[Permission]:
     """Return the permissions needed to read the service or node that an alias check mirrors."""
     id, node = definition.alias_service, definition.alias_node
     if node and node != agent.options.node:
-        return [Need("node", READ, node), *([Need("service", READ, id)] if id else [])]
+        return [Permission("node", READ, node), *([Permission("service", READ, id)] if id else [])]
     aliased = agent.local.services.get(id)
-    need_by_id = Need("service", READ, id)
-    return [Need("service", READ, aliased.row.service, hidden_as=need_by_id)] if aliased is not None else []
+    by_id = Permission("service", READ, id)
+    return [Permission("service", READ, aliased.row.service, hidden_as=by_id)] if aliased is not None else []
 
 
-def _service_permissions(ctx: Context, request: web.Request) -> Iterable[Need]:
+def _service_in_path(ctx: Context, request: web.Request) -> Iterable[Permission]:
     id = request.match_info["id"]
     existing = ctx.agent.local.services.get(id)
     if existing is not None:
@@ -79,7 +84,7 @@ def _service_permissions(ctx: Context, request: web.Request) -> Iterable[Need]:
     return ()
 
 
-def _check_permissions(ctx: Context, request: web.Request) -> Iterable[Need]:
+def _check_in_path(ctx: Context, request: web.Request) -> Iterable[Permission]:
     id = request.match_info["id"]
     existing = ctx.agent.local.checks.get(id)
     if existing is not None:
@@ -92,7 +97,7 @@ def _check_permissions(ctx: Context, request: web.Request) -> Iterable[Need]:
     return ()
 
 
-SERVICE_WRITE, CHECK_WRITE = by_path(_service_permissions), by_path(_check_permissions)
+SERVICE_WRITE, CHECK_WRITE = by_path(_service_in_path), by_path(_check_in_path)
 """Permission to change the local service or check whose ID is in the path. The handler rejects an unknown ID, and an
 ID hidden by ACLs is treated as unknown.
 """
