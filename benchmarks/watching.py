@@ -74,7 +74,7 @@ async def sidecar(api: Api, number: int) -> None:
     await asyncio.to_thread(api.put, "/v1/agent/service/register", {"Name": name, "Port": 40_000 + number})
     traffic = TrafficReports(Counts(), time.time())
     trials = Mock(close=AsyncMock(), outcomes=tuple)
-    stream = UpdateStream(api, f"{name}-proxy", definition, traffic, trials, say=print, applied=lambda: None)
+    stream = UpdateStream(api, f"{name}-proxy", definition, traffic, trials, log=print, on_applied=lambda: None)
     await stream.open(60.0)
     try:
         async for _ in stream.updates():

@@ -72,7 +72,7 @@ class Follower:
 
     def __init__(self) -> None:
         self.sidecar = Proxy(SidecarOptions(public_port=0))
-        self.stream = UpdateStream(Api(), "web-1-proxy", {}, Mock(), Mock(), say=print, applied=lambda: None)
+        self.stream = UpdateStream(Api(), "web-1-proxy", {}, Mock(), Mock(), log=print, on_applied=lambda: None)
 
     async def apply(self, line: bytes) -> None:
         update = self.stream.read(line)

@@ -26,8 +26,8 @@ from cli.connection import (
     AgentAddress,
     TlsSettings,
     basic_auth,
+    resolve_token,
     setting,
-    token_of,
     wants_https,
 )
 from cli.errors import AgentDown, CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected, UsageError
@@ -42,7 +42,7 @@ GRACE_S = 2.0
 """Extra time beyond our own deadline. The agent waits for a leader too, and its error is more useful than a timeout.
 """
 PROBE_TIMEOUT_S = 1.0
-DOWN = "servers are down"
+SERVERS_DOWN = "servers are down"
 """Part of the error that a server returns when there is no quorum."""
 REQUEST_ID_HEADER = "X-Lictor-Request-Id"
 
@@ -132,7 +132,7 @@ class Api:
         return cls(
             address=address,
             wait_s=args.seconds("wait", DEFAULT_WAIT_S),
-            token=token_of(args),
+            token=resolve_token(args),
             tls=TlsSettings.of(args),
             query=query,
             datacenter=args.text("datacenter"),
@@ -155,23 +155,23 @@ class Api:
         """Read and decode a list; see :meth:`report_filtered`. With ``allow_404``, a 404 is an empty list."""
         response = self.get(path, params, allow_404=allow_404)
         rows = response.json() if response.status == 200 else []
-        self.report_filtered(response, nothing_left=not rows)
+        self.report_filtered(response, is_empty=not rows)
         return rows
 
-    def report_filtered(self, answer: Response, *, nothing_left: bool) -> None:
+    def report_filtered(self, response: Response, *, is_empty: bool) -> None:
         """Print a note if ACLs filtered the response.
 
         Raises :class:`CliError` if nothing is left, because an empty table would suggest that nothing exists.
         """
-        restricted = answer.headers.get(RESTRICTED_HEADER, "")
-        if answer.headers.get(FILTERED_HEADER, "").lower() != "true" and not restricted:
+        restricted = response.headers.get(RESTRICTED_HEADER, "")
+        if response.headers.get(FILTERED_HEADER, "").lower() != "true" and not restricted:
             return
         hidden = "the token is not allowed to read" if self.token else "no token was given, so ACLs hide"
         advice = "Pass a token with read access: -token-file FILE, or LICTOR_HTTP_TOKEN"
         if restricted == "some":
             note(f"Note: no token was given, so ACLs may hide some of the results. {advice}")
             return
-        if nothing_left and not self.prints_json:
+        if is_empty and not self.prints_json:
             raise CliError(f"{hidden} the requested data. {advice}")
         note(f"Note: {hidden} some of the results. {advice}")
 
@@ -182,14 +182,14 @@ class Api:
         *,
         allow_404: bool = False,
         accepted: tuple[int, ...] = (),
-        held_s: float = 0.0,
+        blocking_wait_s: float = 0.0,
     ) -> Response:
         """Send a GET. A status other than 200 is an error unless ``allow_404`` or ``accepted`` permits it.
 
-        ``held_s`` is the wait time of a blocking query, which is added to the timeout.
+        ``blocking_wait_s`` is the wait time of a blocking query, which is added to the timeout.
         """
         statuses = (200, *accepted, *([404] if allow_404 else ()))
-        return self._request_with_retries(Request("GET", path, params), statuses, held_s=held_s)
+        return self._request_with_retries(Request("GET", path, params), statuses, blocking_wait_s=blocking_wait_s)
 
     def put(self, path: str, body: Any = None, params: Params = ()) -> Response:
         """Write with PUT; ``body`` is sent as JSON unless it is bytes."""
@@ -215,17 +215,17 @@ class Api:
             Request(method, path, params, payload), (200, 404) if allow_404 else (200,), once=once
         )
 
-    def read_stream(self, path: str, params: Params = (), *, silence_s: float | None = 60.0) -> Iterator[bytes]:
-        """Stream the body of a GET, such as a snapshot. ``silence_s`` is the idle timeout."""
+    def read_stream(self, path: str, params: Params = (), *, idle_timeout_s: float | None = 60.0) -> Iterator[bytes]:
+        """Stream the body of a GET, such as a snapshot. ``idle_timeout_s`` is the idle timeout."""
         try:
             with self._exchange(Request("GET", path, params), timeout_s=60.0) as (connection, response):
-                if silence_s is None and connection.sock is not None:
+                if idle_timeout_s is None and connection.sock is not None:
                     connection.sock.settimeout(None)
                 if response.status != 200:
                     raise _error_for(response.status, response.read())
                 while chunk := response.read1(65536):
                     yield chunk
-        except _Broken as error:
+        except _ConnectionLost as error:
             raise CliError(f"the response was cut short: {error}; nothing usable was received") from None
 
     def put_file(self, path: str, file: BinaryIO) -> Response:
@@ -233,51 +233,51 @@ class Api:
         try:
             with self._exchange(Request("PUT", path, body=file), timeout_s=120.0) as (_, response):
                 body = response.read()
-        except _Broken as error:
-            raise self._lost("PUT", str(error)) from None
+        except _ConnectionLost as error:
+            raise self._connection_lost_error("PUT", str(error)) from None
         if response.status != 200:
             raise _error_for(response.status, body)
         return Response(200, response.headers, body)
 
     def _request_with_retries(
-        self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0
+        self, request: Request, accepted: tuple[int, ...], *, once: bool = False, blocking_wait_s: float = 0.0
     ) -> Response:
-        writes = request.method != "GET"
+        is_write = request.method != "GET"
         deadline = time.monotonic() + self.wait_s
-        pause_s, sent, warned = 0.05, False, False
+        backoff_s, sent, warned = 0.05, False, False
         while True:
-            left_s = max(deadline - time.monotonic(), 0.5)
+            remaining_s = max(deadline - time.monotonic(), 0.5)
             problem: CliError
             try:
-                with self._exchange(request, timeout_s=left_s + held_s + GRACE_S) as (_, response):
+                with self._exchange(request, timeout_s=remaining_s + blocking_wait_s + GRACE_S) as (_, response):
                     content = response.read()
             except NoAgent as error:
                 if not sent:
                     raise
                 problem = OutcomeUnknown(f"{error}; an earlier attempt of this write may have been applied")
-            except _Broken as error:
-                sent = sent or writes
-                problem = self._lost(request.method, str(error))
+            except _ConnectionLost as error:
+                sent = sent or is_write
+                problem = self._connection_lost_error(request.method, str(error))
             else:
                 if response.status in accepted:
                     return Response(response.status, response.headers, content)
                 problem = _error_for(response.status, content, response.getheader(REASON_HEADER))
-                if isinstance(problem, _TimedOut) and writes:
+                if isinstance(problem, _TimedOut) and is_write:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
                     raise problem
-                if not warned and DOWN in str(problem):
+                if not warned and SERVERS_DOWN in str(problem):
                     warned = True
                     note(f"{problem}. Retrying until -wait expires")
                 sent = sent or isinstance(problem, OutcomeUnknown)
-            if time.monotonic() + pause_s >= deadline or (once and sent):
+            if time.monotonic() + backoff_s >= deadline or (once and sent):
                 if sent and not isinstance(problem, OutcomeUnknown):
                     problem = OutcomeUnknown(f"{problem} (an earlier attempt may have been applied)")
                 raise problem
-            time.sleep(pause_s * random.uniform(0.5, 1.0))
-            pause_s = min(pause_s * 1.6, 0.5)
+            time.sleep(backoff_s * random.uniform(0.5, 1.0))
+            backoff_s = min(backoff_s * 1.6, 0.5)
 
-    def _lost(self, method: str, reason: str) -> CliError:
+    def _connection_lost_error(self, method: str, reason: str) -> CliError:
         if method == "GET" and self.is_reachable():
             return NoLeader(
                 f"the agent at {self.address} is running, but got no response from the cluster in time ({reason}). "
@@ -301,7 +301,7 @@ class Api:
         try:
             with self._exchange(Request("GET", "/v1/agent/version"), timeout_s=PROBE_TIMEOUT_S):
                 return True
-        except (_Broken, CliError):
+        except (_ConnectionLost, CliError):
             return False
 
     @contextmanager
@@ -310,21 +310,21 @@ class Api:
     ) -> Iterator[tuple[http.client.HTTPConnection, http.client.HTTPResponse]]:
         """Send one request, and close the connection once the response is read.
 
-        Raises :class:`NoAgent` if nothing was sent, and :class:`_Broken` for a later failure.
+        Raises :class:`NoAgent` if nothing was sent, and :class:`_ConnectionLost` for a later failure.
         """
         connection = self.endpoint.connection(self.tls, timeout_s)
         try:
             connection.connect()
         except (OSError, UnicodeError) as error:
             connection.close()
-            raise self._unreachable(error) from None
-        reads = request.method == "GET"
-        pairs = [*self.query.items()] if reads else []
+            raise self._connect_error(error) from None
+        is_read = request.method == "GET"
+        pairs = [*self.query.items()] if is_read else []
         pairs += request.params.items() if isinstance(request.params, Mapping) else request.params
         pairs += [("dc", self.datacenter)] if self.datacenter else []
         query = urllib.parse.urlencode(pairs, errors="surrogateescape")
         target = self.endpoint.prefix + request.path + (f"?{query}" if query else "")
-        headers = self.credentials if reads else {REQUEST_ID_HEADER: request.id, **self.credentials}
+        headers = self.credentials if is_read else {REQUEST_ID_HEADER: request.id, **self.credentials}
         if request.body is not None:
             kind = "json" if isinstance(request.body, bytes) else "octet-stream"
             headers["Content-Type"] = f"application/{kind}"
@@ -340,11 +340,11 @@ class Api:
                 warn(warning)
             yield connection, response
         except (OSError, http.client.HTTPException) as error:
-            raise _Broken(_describe(error)) from error
+            raise _ConnectionLost(_describe(error)) from error
         finally:
             connection.close()
 
-    def _unreachable(self, error: OSError | UnicodeError) -> NoAgent:
+    def _connect_error(self, error: OSError | UnicodeError) -> NoAgent:
         if isinstance(error, ssl.SSLCertVerificationError):
             return NoAgent(
                 f"cannot verify the certificate of the agent at {self.address}: {error.verify_message.rstrip('.')}. "
@@ -361,7 +361,7 @@ class Api:
         )
 
 
-class _Broken(Exception):
+class _ConnectionLost(Exception):
     """The connection failed after it was established."""
 
 
@@ -395,16 +395,16 @@ def _error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
     """Convert an error response. Consul's API uses status 500 for many errors, so the text has to identify them."""
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
     lowered = text.lower()
-    if DOWN in lowered:
+    if SERVERS_DOWN in lowered:
         return NoLeader(f"{text}. Start one of them; if their disks are lost: docs/tasks/operations.md, Lost quorum")
     if "no cluster leader" in lowered:
         return NoLeader(f"{text}: the election did not finish in time. See: lictor members; lictor cluster status")
     if "outcome" in lowered and "unknown" in lowered:
-        known, _, _ = text.partition(
+        summary, _, _ = text.partition(
             ": read the state back"
         )  # the rest is advice for programs that manage request ids
         return OutcomeUnknown(
-            f"{known}, because a quorum of servers did not confirm it. Check whether it was applied, then run the "
+            f"{summary}, because a quorum of servers did not confirm it. Check whether it was applied, then run the "
             "command again. To check for a leader: lictor status"
         )
     if status == 503 and "no server" in lowered:

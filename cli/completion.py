@@ -21,8 +21,8 @@ commands = Commands()
 
 
 @dataclass
-class Following:
-    """What can follow a command prefix."""
+class Completions:
+    """The subcommands and flags that can follow a command prefix."""
 
     words: list[Choice] = field(default_factory=list)
     flags: list[Flag] = field(default_factory=list)
@@ -39,43 +39,45 @@ class Following:
         }
 
 
-def choices(families: Mapping[str, Mapping[str, Command]]) -> dict[str, Following]:
+def choices(families: Mapping[str, Mapping[str, Command]]) -> dict[str, Completions]:
     """Return the subcommands and flags that can follow each command prefix, such as ``acl token``."""
-    found: dict[str, Following] = {"": Following([(word, ALL[word][1]) for word in families])}
+    completions: dict[str, Completions] = {"": Completions([(word, ALL[word][1]) for word in families])}
     for word, commands in families.items():
-        found[word] = Following()
+        completions[word] = Completions()
         for name, command in commands.items():
             parts = name.split()
             for length in range(1, len(parts)):
-                before = " ".join(parts[:length])
-                words = found.setdefault(before, Following()).words
+                prefix = " ".join(parts[:length])
+                words = completions.setdefault(prefix, Completions()).words
                 if parts[length] not in [word for word, _ in words]:
                     words.append((parts[length], command.summary if length == len(parts) - 1 else ""))
-            found.setdefault(name, Following()).flags.extend(command.flags)
-            found[name].takes_services = bool(_SERVICE.search(command.words))
-    return found
+            completions.setdefault(name, Completions()).flags.extend(command.flags)
+            completions[name].takes_services = bool(_SERVICE.search(command.words))
+    return completions
 
 
-def _service_positions(found: Mapping[str, Following]) -> dict[str, str]:
+def _service_positions(completions: Mapping[str, Completions]) -> dict[str, str]:
     """Return where service names are offered (``yes``), and the exceptions (``no``).
 
     A key is ``COMMAND/`` for positional arguments, or ``COMMAND/-FLAG`` for the value of a flag.
     """
-    positions = {f"{key}/": "yes" for key, item in found.items() if item.takes_services}
-    for key, item in found.items():
+    positions = {f"{key}/": "yes" for key, item in completions.items() if item.takes_services}
+    for key, item in completions.items():
         for flag, is_service in item.value_flags.items():
             if is_service or item.takes_services:
                 positions[f"{key}/-{flag}"] = "yes" if is_service else "no"
     return positions
 
 
-def bash(found: Mapping[str, Following]) -> str:
+def bash(completions: Mapping[str, Completions]) -> str:
     """Return the completion for bash."""
-    words = "\n".join(f'    ["{key}/"]="{" ".join(word for word, _ in item.words)}"' for key, item in found.items())
-    flags = "\n".join(
-        f'    ["{key}/"]="{" ".join(f"-{flag.name}" for flag in item.flags)}"' for key, item in found.items()
+    words = "\n".join(
+        f'    ["{key}/"]="{" ".join(word for word, _ in item.words)}"' for key, item in completions.items()
     )
-    services = "\n".join(f'    ["{key}"]={value}' for key, value in _service_positions(found).items())
+    flags = "\n".join(
+        f'    ["{key}/"]="{" ".join(f"-{flag.name}" for flag in item.flags)}"' for key, item in completions.items()
+    )
+    services = "\n".join(f'    ["{key}"]={value}' for key, value in _service_positions(completions).items())
     return f"""# bash completion for lictor
 declare -gA _lictor_words=(
 {words}
@@ -113,15 +115,15 @@ def _zsh_quoted(text: str) -> str:
     return "'" + text.replace("'", "'\\''") + "'"
 
 
-def zsh(found: Mapping[str, Following]) -> str:
+def zsh(completions: Mapping[str, Completions]) -> str:
     """Return the completion for zsh."""
     cases = []
-    for key, item in found.items():
-        listed = " ".join(_zsh_quoted(f"{word}:{about}") for word, about in item.words)
+    for key, item in completions.items():
+        listed = " ".join(_zsh_quoted(f"{word}:{description}") for word, description in item.words)
         options = " ".join(_zsh_quoted(f"-{flag.name}:{flag.help}") for flag in item.flags)
         cases.append(f"        {_zsh_quoted(key)}) words_=({listed}); flags_=({options}) ;;")
-    known = " ".join(_zsh_quoted(key) for key in found if key)
-    services = " ".join(f"{_zsh_quoted(key)} {value}" for key, value in _service_positions(found).items())
+    known = " ".join(_zsh_quoted(key) for key in completions if key)
+    services = " ".join(f"{_zsh_quoted(key)} {value}" for key, value in _service_positions(completions).items())
     return f"""#compdef lictor
 _lictor() {{
     local word key="" longer
@@ -158,9 +160,9 @@ def _fish_quoted(text: str) -> str:
     return "'" + text.replace("\\", "\\\\").replace("'", "\\'") + "'"
 
 
-def fish(found: Mapping[str, Following]) -> str:
+def fish(completions: Mapping[str, Completions]) -> str:
     """Return the completion for fish."""
-    known = " ".join(_fish_quoted(key) for key in found if key)
+    known = " ".join(_fish_quoted(key) for key in completions if key)
     lines = [
         "# fish completion for lictor",
         f"set -g __lictor_known {known}",
@@ -177,9 +179,11 @@ def fish(found: Mapping[str, Following]) -> str:
         "end",
     ]
     services = "-f -a '(__lictor_services)'"
-    for key, item in found.items():
+    for key, item in completions.items():
         when = f"complete -c lictor -n {_fish_quoted(f'__lictor_after {_fish_quoted(key)}')}"
-        lines += [f"{when} -f -a {_fish_quoted(word)} -d {_fish_quoted(about)}" for word, about in item.words]
+        lines += [
+            f"{when} -f -a {_fish_quoted(word)} -d {_fish_quoted(description)}" for word, description in item.words
+        ]
         lines += [f"{when} {services}"] if item.takes_services else []
         for flag in item.flags:
             value = "" if flag.switch else f" -r {services}" if item.value_flags[flag.name] else " -r"

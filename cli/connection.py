@@ -65,7 +65,7 @@ def _variable(suffix: str) -> tuple[str, str]:
     return next(((name, os.environ[name]) for name in names if os.environ.get(name)), ("", ""))
 
 
-def _switch(suffix: str, *, default: bool) -> bool:
+def _bool_variable(suffix: str, *, default: bool) -> bool:
     name, text = _variable(suffix)
     if not text:
         return default
@@ -95,7 +95,7 @@ class TlsSettings:
             setting(args, "client-cert"),
             setting(args, "client-key"),
             _without_port(setting(args, "tls-server-name")),
-            _switch("HTTP_SSL_VERIFY", default=True),
+            _bool_variable("HTTP_SSL_VERIFY", default=True),
         )
 
     def _trust_directory(self, context: ssl.SSLContext) -> None:
@@ -164,10 +164,10 @@ class AgentAddress:
         scheme = scheme.lower() if is_url else "http"
         if scheme == "unix":
             if not rest:
-                raise _not_an_address(text, "the socket's path is missing")
+                raise _invalid_address(text, "the socket's path is missing")
             return cls("unix", path=rest)
         if scheme not in ("http", "https"):
-            raise _not_an_address(text, f"unsupported scheme {scheme!r}")
+            raise _invalid_address(text, f"unsupported scheme {scheme!r}")
         if scheme == "http" and https:
             scheme = "https"
         if rest.count(":") > 1 and "[" not in rest:
@@ -176,11 +176,11 @@ class AgentAddress:
             parts = urllib.parse.urlsplit(f"//{rest}")
             host, port = parts.hostname, parts.port
         except ValueError as error:
-            raise _not_an_address(text, str(error)) from None
+            raise _invalid_address(text, str(error)) from None
         if not host or parts.username or parts.password or parts.query or parts.fragment or port == 0:
-            raise _not_an_address(text, "only a host, a port and a path are allowed")
-        usual = {"http": (HTTP_PORT, 80), "https": (HTTPS_PORT, 443)}[scheme][bool(is_url)]
-        return cls(scheme, host, port or usual, parts.path.rstrip("/"))
+            raise _invalid_address(text, "only a host, a port and a path are allowed")
+        default_port = {"http": (HTTP_PORT, 80), "https": (HTTPS_PORT, 443)}[scheme][bool(is_url)]
+        return cls(scheme, host, port or default_port, parts.path.rstrip("/"))
 
     @property
     def prefix(self) -> str:
@@ -203,9 +203,9 @@ class AgentAddress:
         return http.client.HTTPConnection(self.host, self.port, timeout=timeout_s)
 
 
-def _not_an_address(text: str, why: str) -> UsageError:
+def _invalid_address(text: str, reason: str) -> UsageError:
     return UsageError(
-        f"invalid agent address {text!r} ({why}). Expected HOST:PORT, http(s)://HOST:PORT or unix:///PATH"
+        f"invalid agent address {text!r} ({reason}). Expected HOST:PORT, http(s)://HOST:PORT or unix:///PATH"
     )
 
 
@@ -232,10 +232,10 @@ class _UnixConnection(http.client.HTTPConnection):
 
 def wants_https() -> bool:
     """Whether the environment asks for TLS (``CONSUL_HTTP_SSL``)."""
-    return _switch("HTTP_SSL", default=False)
+    return _bool_variable("HTTP_SSL", default=False)
 
 
-def token_of(args: Args) -> str:
+def resolve_token(args: Args) -> str:
     """Return the ACL token, or "". Flags take precedence over the environment, and a token over a token file.
 
     Raises :class:`CliError` for a malformed token. Errors never include the token.
@@ -243,7 +243,7 @@ def token_of(args: Args) -> str:
     if args.given("token") and args.given("token-file"):
         raise UsageError("-token and -token-file are mutually exclusive; use only one")
     if not args.given("token-file") and (token := setting(args, "token").strip()):
-        return _checked(token, "the ACL token")
+        return _validate_token(token, "the ACL token")
     path = setting(args, "token-file")
     if not path:
         return ""
@@ -251,10 +251,10 @@ def token_of(args: Args) -> str:
         token = read_text(path).strip()
     except (OSError, NotText) as error:
         raise CliError(f"the token file {path} cannot be read: {error}") from None
-    return _checked(token, f"the token in {path}") if token else ""
+    return _validate_token(token, f"the token in {path}") if token else ""
 
 
-def _checked(token: str, what: str) -> str:
+def _validate_token(token: str, what: str) -> str:
     if not _CREDENTIAL.fullmatch(token):
         raise UsageError(
             f"{what} is not valid: it contains a space, a line break or another character that is not allowed"

@@ -83,7 +83,7 @@ class Flag:
     """Flags of one group are shown together, below the command's own."""
     variable: str = ""
     """The suffix of its environment variables, ``LICTOR_…`` and ``CONSUL_…``."""
-    goes_with: tuple[str, ...] = ()
+    required_by: tuple[str, ...] = ()
     """Flags that require this one. When it follows one of them, it is always parsed as a flag, not as data."""
 
 
@@ -109,10 +109,10 @@ class Args:
         """Return whether the flag was given."""
         return name in self._values
 
-    def refuse(self, flags: Iterable[Flag], why: str) -> None:
-        """Raise :class:`UsageError` if any of these flags was given; ``why`` explains why they do not apply."""
-        if typed := [f"-{flag.name}" for flag in flags if flag.name in self._values]:
-            raise UsageError(f"{', '.join(typed)}: {why}")
+    def refuse(self, flags: Iterable[Flag], reason: str) -> None:
+        """Raise :class:`UsageError` if any of these flags was given; ``reason`` explains why they do not apply."""
+        if given_flags := [f"-{flag.name}" for flag in flags if flag.name in self._values]:
+            raise UsageError(f"{', '.join(given_flags)}: {reason}")
 
     def value(self, name: str) -> Any:
         """Return the parsed value of a flag that was given."""
@@ -144,16 +144,16 @@ class Args:
 
     def pairs(self, name: str) -> dict[str, str]:
         """Return the ``KEY=VALUE`` pairs of a flag that may be repeated. Raises :class:`UsageError`."""
-        return pairs_of(name, self.many(name), "=")
+        return split_pairs(name, self.many(name), "=")
 
 
-def pairs_of(name: str, texts: Iterable[str], mark: str) -> dict[str, str]:
-    """Split a flag's values into key and value at ``mark``. The last value of a key wins. Raises UsageError."""
+def split_pairs(name: str, texts: Iterable[str], separator: str) -> dict[str, str]:
+    """Split a flag's values into key and value at ``separator``. The last value of a key wins. Raises UsageError."""
     result: dict[str, str] = {}
     for text in texts:
-        key, found, value = text.partition(mark)
+        key, found, value = text.partition(separator)
         if not found or not key.strip():
-            raise UsageError(f"flag -{name} must be KEY{mark}VALUE, not {text!r}")
+            raise UsageError(f"flag -{name} must be KEY{separator}VALUE, not {text!r}")
         if result.get(key.strip(), value) != value:
             warn(f"flag -{name} sets {key.strip()!r} more than once; the last value is used")
         result[key.strip()] = value
@@ -169,7 +169,9 @@ class Command:
     """Returns the exit code; None means 0."""
     flags: tuple[Flag, ...] = ()
     words: str = ""
-    """How the usage line shows the positional arguments, such as ``SOURCE [DESTINATION]``; `words_of` counts them."""
+    """How the usage line shows the positional arguments, such as ``SOURCE [DESTINATION]``; `argument_count_range`
+    counts them.
+    """
     rest: bool = False
     """Whether a program to run may follow, after ``--``."""
     program_after: int | None = None
@@ -204,17 +206,17 @@ class Commands(dict[str, Command]):
         """
 
         def register(run: Run) -> Run:
-            summary, _, more = inspect.cleandoc(run.__doc__ or "").partition("\n\n")
+            summary, _, doc_details = inspect.cleandoc(run.__doc__ or "").partition("\n\n")
             rendered = " ".join(summary.split()).removesuffix(".")
             self[name] = Command(
-                rendered, run, flags, words, rest, program_after, more + details, example, data_after
+                rendered, run, flags, words, rest, program_after, doc_details + details, example, data_after
             )
             return run
 
         return register
 
 
-def words_of(synopsis: str) -> tuple[int, int | None]:
+def argument_count_range(synopsis: str) -> tuple[int, int | None]:
     """Return the minimum and maximum number of arguments for a synopsis such as ``SOURCE [DESTINATION]``.
 
     ``NODE…`` means any number, and ``A | B`` means either one.
@@ -233,8 +235,8 @@ class HelpRequested(Exception):
 
 def suggest(word: str, known: Sequence[str]) -> str:
     """Return `` Did you mean …?`` for a word close to a known one; otherwise an empty string."""
-    near = most_similar(word, known)
-    return f" Did you mean {near!r}?" if near else ""
+    closest = most_similar(word, known)
+    return f" Did you mean {closest!r}?" if closest else ""
 
 
 def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
@@ -266,29 +268,29 @@ def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
                 break
             words.append(argument)
             continue
-        spelled, has_value, text = argument.removeprefix("-").removeprefix("-").partition("=")
-        flag = known.get(spelled) or (_FORMAT if spelled == "format" and "json" in known else None)
+        given_name, has_value, text = argument.removeprefix("-").removeprefix("-").partition("=")
+        flag = known.get(given_name) or (_FORMAT if given_name == "format" and "json" in known else None)
         if flag is None:
             advice = f" If {argument} is not a flag, put -- before it." if command.words else ""
-            raise UsageError(f"{where}: {_unknown(name, spelled, known, advice)}")
+            raise UsageError(f"{where}: {_unknown(name, given_name, known, advice)}")
         if not has_value:
             if not flag.switch and not arguments:
-                raise UsageError(f"{where}: flag -{spelled} needs a value ({flag.value})")
+                raise UsageError(f"{where}: flag -{given_name} needs a value ({flag.value})")
             if not flag.switch and _is_flag(arguments[0], known):
                 raise UsageError(
-                    f"{where}: flag -{spelled} needs a value ({flag.value}), and {arguments[0]} is a flag. To use "
-                    f"it as the value, write -{spelled}={arguments[0]}"
+                    f"{where}: flag -{given_name} needs a value ({flag.value}), and {arguments[0]} is a flag. To use "
+                    f"it as the value, write -{given_name}={arguments[0]}"
                 )
             text = "true" if flag.switch else arguments.pop(0)
         try:
             value = go_bool(text) if flag.switch else flag.parse(text if flag.parse is str else text.strip())
         except ValueError as error:
-            raise UsageError(f"{where}: flag -{spelled} must be {error}, not {text!r}") from None
+            raise UsageError(f"{where}: flag -{given_name} must be {error}, not {text!r}") from None
         if flag.many:
             values.setdefault(flag.name, []).append(value)
         else:
             if values.get(flag.name, value) != value:
-                warn(f"{where}: flag -{spelled} is given more than once; the last value is used")
+                warn(f"{where}: flag -{given_name} is given more than once; the last value is used")
             values[flag.name] = value
     _check(command, where, values, words)
     return Args(values, words, rest)
@@ -304,12 +306,12 @@ _FORMAT = Flag("json", "", "json|pretty", parse=_is_json)
 """``-format``, as several of Consul's commands spell ``-json``."""
 
 
-def _unknown(name: str, spelled: str, known: Iterable[str], advice: str) -> str:
+def _unknown(name: str, given_name: str, known: Iterable[str], advice: str) -> str:
     """Return the error message for an unknown flag."""
-    if (reason := flag_reason(name, spelled)) is not None:
-        return f"-{spelled} is not supported: {reason}"
-    hint = suggest(f"-{spelled}", [f"-{spelling}" for spelling in known])
-    return f"unknown flag -{spelled}.{hint or advice} See: lictor {name} -help"
+    if (reason := flag_reason(name, given_name)) is not None:
+        return f"-{given_name} is not supported: {reason}"
+    hint = suggest(f"-{given_name}", [f"-{spelling}" for spelling in known])
+    return f"unknown flag -{given_name}.{hint or advice} See: lictor {name} -help"
 
 
 def _flag_name(argument: str) -> str:
@@ -329,7 +331,7 @@ def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag],
     if argument == "--":
         return False
     if _is_flag(argument, known):
-        return not following and provided.keys().isdisjoint(known[_flag_name(argument)].goes_with)
+        return not following and provided.keys().isdisjoint(known[_flag_name(argument)].required_by)
     return not following or (argument not in HELP and _is_flag(following[0], known))
 
 
@@ -337,11 +339,11 @@ def _check(command: Command, where: str, values: Mapping[str, Any], words: list[
     missing = [f"-{flag.name}" for flag in command.flags if flag.required and flag.name not in values]
     if missing:
         raise UsageError(f"{where}: missing {' and '.join(missing)}. See: {where} -help")
-    least, limit = words_of(command.words)
-    if len(words) < least:
+    minimum, maximum = argument_count_range(command.words)
+    if len(words) < minimum:
         raise UsageError(f"{where}: expects {command.words}. See: {where} -help")
-    if limit is not None and len(words) > limit:
-        raise UsageError(f"{where}: unexpected argument {words[limit]!r}. See: {where} -help")
+    if maximum is not None and len(words) > maximum:
+        raise UsageError(f"{where}: unexpected argument {words[maximum]!r}. See: {where} -help")
 
 
 def synopsis(command: Command, name: str) -> str:
@@ -359,10 +361,10 @@ def usage(command: Command, name: str) -> str:
         lines += ["", *(f"  {text}".rstrip() for text in command.details.strip("\n").split("\n"))]
     if command.example:
         lines += ["", "Example:", f"  lictor {name} {command.example}"]
-    own = [flag for flag in command.flags if not flag.group]
+    command_flags = [flag for flag in command.flags if not flag.group]
     shared = [flag for flag in command.flags if flag.group]
-    if own:
-        lines += ["", "Flags:", *_flag_lines(own)]
+    if command_flags:
+        lines += ["", "Flags:", *_flag_lines(command_flags)]
     if shared:
         lines += ["", f"Flags for connecting to the {shared[0].group}:", *_flag_lines(shared)]
         lines += ["", "Each flag's environment variable is in brackets. CONSUL_… works as well as LICTOR_…."]
@@ -372,10 +374,10 @@ def usage(command: Command, name: str) -> str:
 def _flag_lines(flags: Sequence[Flag]) -> list[str]:
     rendered = [f"  -{flag.name}" + ("" if flag.switch else f" {flag.value}") for flag in flags]
     width = min(max(len(text) for text in rendered), 34)
-    return [f"{text:<{width}}  {_described(flag)}" for text, flag in zip(rendered, flags, strict=True)]
+    return [f"{text:<{width}}  {_flag_help(flag)}" for text, flag in zip(rendered, flags, strict=True)]
 
 
-def _described(flag: Flag) -> str:
+def _flag_help(flag: Flag) -> str:
     """Return a flag's help with its environment variable and whether it must be given."""
     variable = f" [LICTOR_{flag.variable}]" if flag.variable else ""
     return flag.help + variable + (" (required)" if flag.required else "")
@@ -391,6 +393,6 @@ def family_usage(word: str, summary: str, commands: Mapping[str, Command]) -> st
 
 def command_lines(word: str, commands: Mapping[str, Command]) -> list[str]:
     """Return a help line for each subcommand of a family."""
-    below = {name.removeprefix(f"{word} "): command for name, command in commands.items() if name != word}
-    width = max(map(len, below), default=0)
-    return [f"  {name:<{width}}  {command.summary}" for name, command in below.items()]
+    subcommands = {name.removeprefix(f"{word} "): command for name, command in commands.items() if name != word}
+    width = max(map(len, subcommands), default=0)
+    return [f"  {name:<{width}}  {command.summary}" for name, command in subcommands.items()]

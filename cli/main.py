@@ -27,7 +27,7 @@ from cli.flags import (
 )
 from cli.output import called_as_consul, note, say, warning_printer
 from cli.standard_streams import StdoutError, discard_stdout, prepare_streams
-from cli.unsupported import reason_of
+from cli.unsupported import command_reason
 from raftstate.model.input_warnings import WarningsTo
 
 HELP_WORDS = (*HELP, "help")
@@ -129,7 +129,7 @@ CONSUL_ERROR, CONSUL_UNKNOWN = 1, 127
 def _consul_exit_code(argv: Sequence[str]) -> int:
     """Return the exit code that the Consul CLI would use for an error."""
     word = ALIASES.get(argv[0], argv[0])
-    if word not in FAMILIES and reason_of(argv) is None:
+    if word not in FAMILIES and command_reason(argv) is None:
         return CONSUL_UNKNOWN
     return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSUL_ERROR  # for it, 1 means denied
 
@@ -158,9 +158,9 @@ CONSUL_FAMILIES = {"tls": "cli.commands.tls_consul"}
 
 def load(word: str) -> dict[str, Command]:
     """Import a family's module and return its commands by full name."""
-    own = FAMILIES[word][0]
+    module = FAMILIES[word][0]
     commands: Commands = importlib.import_module(
-        CONSUL_FAMILIES.get(word, own) if called_as_consul() else own
+        CONSUL_FAMILIES.get(word, module) if called_as_consul() else module
     ).commands
     return {name: command for name, command in commands.items() if name.partition(" ")[0] == word}
 
@@ -173,12 +173,12 @@ def find(commands: Mapping[str, Command], word: str, argv: Sequence[str]) -> tup
             return name, list(argv[count:])
     if not argv or argv[0] in HELP_WORDS:
         raise HelpRequested
-    typed = " ".join(part for part in argv[:2] if not part.startswith("-"))
+    entered = " ".join(part for part in argv[:2] if not part.startswith("-"))
     names = [name.partition(" ")[2] for name in commands]
     if (len(argv) == 1 or argv[1] in HELP) and any(name.startswith(f"{argv[0]} ") for name in names):
         raise HelpRequested
-    hint = suggest(typed, names) or f" Available commands: {', '.join(names)}."
-    raise UsageError(f"lictor {word}: unknown command {typed or argv[0]!r}.{hint}")
+    hint = suggest(entered, names) or f" Available commands: {', '.join(names)}."
+    raise UsageError(f"lictor {word}: unknown command {entered or argv[0]!r}.{hint}")
 
 
 def run(argv: Sequence[str]) -> int:
@@ -191,8 +191,8 @@ def run(argv: Sequence[str]) -> int:
     if list(argv[:2]) == ["connect", "ca"]:
         argv = argv[1:]  # Consul nests these under `connect`
     word = ALIASES.get(argv[0], argv[0])
-    if (absent := reason_of([word, *argv[1:]])) is not None:
-        raise CliError(f"lictor {absent[0]} is not supported: {absent[1]}")
+    if (unsupported := command_reason([word, *argv[1:]])) is not None:
+        raise CliError(f"lictor {unsupported[0]} is not supported: {unsupported[1]}")
     if word not in FAMILIES:
         raise UsageError(f"lictor: unknown command {argv[0]!r}.{suggest(word, list(FAMILIES))} See: lictor -help")
     if word in PROXIES:
@@ -201,13 +201,13 @@ def run(argv: Sequence[str]) -> int:
         prepare_handover()
     commands = load(word)
     try:
-        name, left = find(commands, word, argv[1:])
+        name, arguments = find(commands, word, argv[1:])
     except HelpRequested:
         say(family_usage(word, FAMILIES[word][1], commands))
         return 0 if argv[-1] in HELP_WORDS else CONSUL_ERROR if called_as_consul() else EXIT_USAGE
     command = commands[name]
     try:
-        args = parse(command, name, left)
+        args = parse(command, name, arguments)
     except HelpRequested:
         say(usage(command, name))
         if name == word and len(commands) > 1:
@@ -255,11 +255,11 @@ def main(argv: Sequence[str] | None = None) -> int:
     except Exception as error:
         if os.environ.get(TRACEBACK):
             raise
-        note(f"Error: {_bug(error)}")
+        note(f"Error: {_internal_error_message(error)}")
         return EXIT_FAILED
 
 
-def _bug(error: Exception) -> str:
+def _internal_error_message(error: Exception) -> str:
     frame = traceback.extract_tb(error.__traceback__)[-1]
     where = f"{Path(frame.filename).name}:{frame.lineno}"
     if isinstance(error, OSError) and error.strerror:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from cli.output import named
+from cli.output import name_list
 
 UNKNOWN = "unknown"
 EARLY_RELEASES = "0.1.0-0.3.0"
@@ -13,14 +13,14 @@ EARLY_RELEASES = "0.1.0-0.3.0"
 _ALIVE = 1
 
 
-def displayed(reported: str | None) -> str:
+def display_version(reported: str | None) -> str:
     """Return a reported version as it is shown to users."""
     return EARLY_RELEASES if reported == "0.1.0" else reported or UNKNOWN
 
 
 def version_of(member: Mapping[str, Any]) -> str:
     """Return a member's version as it is shown to users."""
-    return displayed((member.get("Tags") or {}).get("lictor"))
+    return display_version((member.get("Tags") or {}).get("lictor"))
 
 
 def by_version(members: Iterable[Mapping[str, Any]]) -> dict[str, list[str]]:
@@ -37,5 +37,5 @@ def mixed_versions(members: Iterable[Mapping[str, Any]]) -> str:
     groups = by_version(members)
     if len(groups) < 2:
         return ""
-    parts = [f"{version} on {named(sorted(names))}" for version, names in sorted(groups.items())]
+    parts = [f"{version} on {name_list(sorted(names))}" for version, names in sorted(groups.items())]
     return f"agents run mixed versions: {'; '.join(parts)}"

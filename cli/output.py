@@ -16,7 +16,7 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, TextIO
 
-NAMED_MAX = 5
+NAMES_SHOWN_MAX = 5
 """How many names a line lists; the rest are only counted."""
 _CODES = {"green": "32", "red": "31", "yellow": "33", "bold": "1", "dim": "2", "cyan": "36"}
 # C0 and C1 controls, line and paragraph separators, bidirectional overrides, and lone surrogates.
@@ -32,9 +32,9 @@ class Styled(str):
 
     def __new__(cls, text: object, style: str) -> Styled:
         """Create styled text; ``style`` is a colour, ``bold`` or ``dim``."""
-        built = super().__new__(cls, text)
-        built.style = style
-        return built
+        styled = super().__new__(cls, text)
+        styled.style = style
+        return styled
 
 
 def one_line(value: object) -> str:
@@ -42,7 +42,7 @@ def one_line(value: object) -> str:
     return _IN_LINE.sub(_escape, str(value))
 
 
-def several_lines(value: object) -> str:
+def escape_controls(value: object) -> str:
     """Return text with control characters escaped, except line breaks and tabs."""
     return _IN_TEXT.sub(_escape, str(value).replace("\r\n", "\n"))
 
@@ -58,7 +58,7 @@ def has_colours(stream: TextIO | None = None) -> bool:
 
 
 def _render(part: object, stream: TextIO) -> str:
-    text = several_lines(part)
+    text = escape_controls(part)
     return f"\x1b[{_CODES[part.style]}m{text}\x1b[0m" if isinstance(part, Styled) and has_colours(stream) else text
 
 
@@ -70,7 +70,7 @@ def say(*parts: object, end: str = "\n") -> None:
 def note(text: object) -> None:
     """Print a diagnostic to stderr, ignoring write errors."""
     with suppress(OSError):
-        print(several_lines(text), file=sys.stderr, flush=True)
+        print(escape_controls(text), file=sys.stderr, flush=True)
 
 
 def warning_printer() -> Callable[[str], None]:
@@ -88,21 +88,21 @@ def as_text(value: object) -> str:
     return json.dumps(value, ensure_ascii=False) if isinstance(value, bool | dict | list) else str(value)
 
 
-def named(names: Sequence[str]) -> str:
+def name_list(names: Sequence[str]) -> str:
     """Return the first few names, comma-separated, and a count of the rest."""
-    rendered = ", ".join(names[:NAMED_MAX])
-    return rendered + (f" and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else "")
+    rendered = ", ".join(names[:NAMES_SHOWN_MAX])
+    return rendered + (f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else "")
 
 
-def print_table(head: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str = "") -> None:
+def print_table(headings: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str = "") -> None:
     """Print rows in columns two spaces apart, like the Consul CLI.
 
     If there are no rows, `empty` goes to stderr, because a header alone does not show whether something is wrong.
     """
-    cells = [[_cell(value) for value in row] for row in (head, *rows)]
+    cells = [[_cell(value) for value in row] for row in (headings, *rows)]
     if len(cells) == 1 and empty:
         note(empty)
-    widths = [max(len(row[column]) for row in cells) for column in range(len(head))]
+    widths = [max(len(row[column]) for row in cells) for column in range(len(headings))]
     for row in cells:
         padded = (_styled_as(cell, cell.ljust(width)) for cell, width in zip(row, widths, strict=True))
         print("  ".join(_render(cell, sys.stdout) for cell in padded).rstrip())
@@ -126,13 +126,13 @@ def unicode_escaped(text: str) -> str:
     return _IN_TEXT.sub(lambda match: f"\\u{ord(match[0]):04x}", text)
 
 
-def print_value(value: bytes, before: str = "") -> None:
+def print_value(value: bytes, prefix: str = "") -> None:
     """Print a stored value and a newline: raw to a file or pipe, escaped on a terminal."""
     if sys.stdout.isatty():
-        say(before + value.decode("utf-8", "backslashreplace"))
+        say(prefix + value.decode("utf-8", "backslashreplace"))
     else:
         sys.stdout.flush()
-        sys.stdout.buffer.write(before.encode() + value + b"\n")
+        sys.stdout.buffer.write(prefix.encode() + value + b"\n")
         sys.stdout.buffer.flush()
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-_ONE = "a cluster has no namespaces or partitions; run a separate cluster for each"
+_NO_TENANCY = "a cluster has no namespaces or partitions; run a separate cluster for each"
 _KUBERNETES = "use -type jwt, with the Kubernetes cluster's public keys as JWTValidationPubKeys in -config"
 _NO_PEERS = (
     "cluster peering is not supported. Register remote services as external services: docs/reference/http-api.md"
@@ -17,12 +17,12 @@ COMMANDS = {
     "exec": "agents do not run remote commands. Use ssh, or run on each host: lictor watch -type event PROGRAM",
     "keyring": "there is no gossip. To control which hosts may join, change `encrypt` in the agent configuration",
     "license": "Lictor needs no license",
-    "namespace": _ONE,
-    "operator area": _ONE,
+    "namespace": _NO_TENANCY,
+    "operator area": _NO_TENANCY,
     "operator audit": "there is no audit log. The agent logs requests at -log-level debug",
     "operator license": "Lictor needs no license",
     "operator utilization": "there is no such report. See lictor operator usage",
-    "partition": _ONE,
+    "partition": _NO_TENANCY,
     "peering": _NO_PEERS,
     "resource": "use configuration entries instead: lictor config",
     "services export": _NO_PEERS,
@@ -86,7 +86,7 @@ def flag_reason(command: str, flag: str) -> str | None:
     return FLAGS.get(f"{command.partition(' ')[0]} {flag}") or FLAGS.get(flag)
 
 
-def reason_of(argv: Sequence[str]) -> tuple[str, str] | None:
+def command_reason(argv: Sequence[str]) -> tuple[str, str] | None:
     """Return the unsupported command that the arguments begin with and the reason, or None."""
     for count in (3, 2, 1):
         name = " ".join(argv[:count])

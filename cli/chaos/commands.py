@@ -72,13 +72,13 @@ def run(args: Args) -> int:
 
 def _options(args: Args) -> Options:
     from cli.chaos.runner import FAULT_KINDS, Options
-    from cli.chaos.system_faults import skewed
+    from cli.chaos.system_faults import clock_skew_prefix
 
     kinds = tuple(args.text("faults", DEFAULT_FAULTS).split(","))
     if unknown := [kind for kind in kinds if kind not in FAULT_KINDS]:
         raise UsageError(f"-faults: {unknown[0]!r} is not one of {', '.join(FAULT_KINDS)}")
     if "skew" in kinds:
-        skewed(1.0)  # raises now if libfaketime is missing
+        clock_skew_prefix(1.0)  # raises now if libfaketime is missing
     return Options(
         seed=args.number("seed", 1),
         duration_s=60 * float(args.text("minutes", "1")),
@@ -101,7 +101,7 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
     supervisor = Supervisor(layout)
     disks, mesh = SmallDisks(supervisor), Mesh(supervisor, lambda text: say(f"  {text}"))
     if "disk-full" in options.faults:
-        disks.make(supervisor.servers)
+        disks.mount(supervisor.servers)
     say(f"Starting {', '.join(supervisor.names)} …")
     code = 1
     try:
@@ -114,7 +114,7 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
         mesh.stop(layout.workloads)
         supervisor.stop(supervisor.names)
         if code and not args.on("discard"):
-            _keep(directory, out / "cluster")
+            _save_artifacts(directory, out / "cluster")
         disks.unmount()
         remove(layout)
     return code
@@ -148,11 +148,11 @@ def _adopt_file(layout: Layout, file: Path, options: Options) -> None:
     adopt(layout, file)
 
 
-def _keep(directory: Path, kept: Path) -> None:
+def _save_artifacts(directory: Path, destination: Path) -> None:
     """Copy logs and data, without keys, for the analysis of a failure."""
-    shutil.rmtree(kept, ignore_errors=True)
-    shutil.copytree(directory, kept, ignore=shutil.ignore_patterns("tls", "leaves", "*.sock", "cluster.json"))
-    say(f"The nodes' logs and data are in {kept}.")
+    shutil.rmtree(destination, ignore_errors=True)
+    shutil.copytree(directory, destination, ignore=shutil.ignore_patterns("tls", "leaves", "*.sock", "cluster.json"))
+    say(f"The nodes' logs and data are in {destination}.")
 
 
 def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
@@ -174,8 +174,8 @@ def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
     (out / "history.json").write_bytes(msgspec.json.format(msgspec.json.encode(report.history)))
     say("\n".join(lines))
     say(f"Timeline: {out / 'timeline.svg'}   history: {out / 'history.json'}")
-    answered = sum(1 for op in report.history.operations if op.kind != READ and op.known)
-    if not answered:
+    acknowledged = sum(1 for op in report.history.operations if op.kind != READ and op.completed)
+    if not acknowledged:
         say("FAILED: no write was acknowledged, so the run proves nothing.")
         return 1
     return 0 if report.passed and not failing else 1

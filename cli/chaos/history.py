@@ -37,7 +37,7 @@ class Operation(msgspec.Struct, frozen=True):
     """Read only: the response's X-Consul-Index."""
 
     @property
-    def known(self) -> bool:
+    def completed(self) -> bool:
         """Whether the caller got a response."""
         return self.returned_s != FOREVER
 
@@ -68,4 +68,5 @@ class History(msgspec.Struct):
     faults: list[Fault]
     leaders: list[LeaderSpan]
     tried_s: float = 0.0
-    """When the last client stopped. ``operations`` omits reads that got no response."""
+    """When the last client stopped, in seconds since the run began. ``operations`` omits reads that got no response.
+    """

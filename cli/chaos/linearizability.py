@@ -40,28 +40,28 @@ def _step(op: Operation, value: str | None) -> tuple[bool, str | None]:
     if op.kind == WRITE:
         return True, op.value
     matches = op.expected == value
-    if op.known and op.succeeded != matches:
+    if op.completed and op.succeeded != matches:
         return False, value
     return True, op.value if matches else value
 
 
 def _candidates(ops: Sequence[Operation], done: int) -> list[int]:
     """Return the operations that may come next. ``ops`` is sorted by invocation; ``done`` is a bitmask over it."""
-    found, first_return_s = [], FOREVER
-    first_left = (~done & (done + 1)).bit_length() - 1
-    for number in range(first_left, len(ops)):
+    candidates, first_return_s = [], FOREVER
+    first_pending = (~done & (done + 1)).bit_length() - 1
+    for number in range(first_pending, len(ops)):
         op = ops[number]
         if op.invoked_s > first_return_s:
             break
         if not done >> number & 1:
-            found.append(number)
+            candidates.append(number)
             first_return_s = min(first_return_s, op.returned_s)
-    return found
+    return candidates
 
 
 def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
     """Decide whether the operations on one key, which is initially absent, are linearizable."""
-    ops = sorted((op for op in operations if op.kind != READ or op.known), key=lambda op: op.invoked_s)
+    ops = sorted((op for op in operations if op.kind != READ or op.completed), key=lambda op: op.invoked_s)
     stack: list[tuple[int, str | None]] = [(0, None)]
     visited = set(stack)
     max_depth = -1
@@ -71,7 +71,7 @@ def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
             return Verdict(key, False, len(ops), stuck=stuck)
         done, value = stack.pop()
         candidates = _candidates(ops, done)
-        if not any(ops[number].known for number in candidates):
+        if not any(ops[number].completed for number in candidates):
             return Verdict(key, True, len(ops))
         if done.bit_count() > max_depth:
             max_depth, stuck = done.bit_count(), tuple(ops[number] for number in candidates)
@@ -104,14 +104,14 @@ def session_violations(operations: Iterable[Operation]) -> list[str]:
     for op in ops:
         if op.kind in (WRITE, CAS):
             written[op.key][op.value] = op.invoked_s
-    found = []
+    violations = []
     newest: dict[tuple[str, str, str], tuple[float, int]] = {}
-    for op in sorted((op for op in ops if op.kind == READ and op.known), key=lambda op: op.returned_s):
+    for op in sorted((op for op in ops if op.kind == READ and op.completed), key=lambda op: op.returned_s):
         if op.value is not None and written[op.key].get(op.value, FOREVER) > op.returned_s:
-            found.append(f"{op.client} read {op.value!r} from {op.key}, which no client had written")
+            violations.append(f"{op.client} read {op.value!r} from {op.key}, which no client had written")
         reader = (op.client, op.node, op.key)
         _, index = newest.get(reader, (0.0, 0))
         if op.index < index:
-            found.append(f"{op.client} at {op.node} saw index {index} of {op.key}, then {op.index}")
+            violations.append(f"{op.client} at {op.node} saw index {index} of {op.key}, then {op.index}")
         newest[reader] = (op.returned_s, max(index, op.index))
-    return found
+    return violations

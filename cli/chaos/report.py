@@ -41,14 +41,14 @@ def write_gaps(history: History) -> list[WriteGap]:
     """Return the gaps between acknowledged writes, longest first. The first starts with the run, and the last ends
     when the clients stopped, since their last attempts may have had no response.
     """
-    moments = sorted(op.returned_s for op in history.operations if op.kind != READ and op.known)
-    tried_s = history.tried_s or max((op.invoked_s for op in history.operations), default=history.duration_s)
-    pairs = itertools.pairwise([0.0, *moments, max([tried_s, *moments])])
-    gaps = [WriteGap(begin_s, end_s, _during(history.faults, begin_s, end_s)) for begin_s, end_s in pairs]
+    ack_times = sorted(op.returned_s for op in history.operations if op.kind != READ and op.completed)
+    stopped_s = history.tried_s or max((op.invoked_s for op in history.operations), default=history.duration_s)
+    pairs = itertools.pairwise([0.0, *ack_times, max([stopped_s, *ack_times])])
+    gaps = [WriteGap(begin_s, end_s, _overlapping(history.faults, begin_s, end_s)) for begin_s, end_s in pairs]
     return sorted(gaps, key=lambda gap: -gap.length_s)
 
 
-def _during(faults: list[Fault], begin_s: float, end_s: float) -> tuple[Fault, ...]:
+def _overlapping(faults: list[Fault], begin_s: float, end_s: float) -> tuple[Fault, ...]:
     return tuple(fault for fault in faults if fault.begin_s < end_s and fault.end_s > begin_s)
 
 
@@ -63,8 +63,8 @@ def describe(gap: WriteGap) -> str:
     )
 
 
-GAPS_SHOWN = 5
-GAP_SHOWN_S = 1.0
+REPORTED_GAPS_MAX = 5
+REPORTED_GAP_MIN_S = 1.0
 """Shorter gaps are normal: an election causes them."""
 
 
@@ -74,7 +74,7 @@ def lines(report: Report) -> list[str]:
     kinds = Counter(fault.kind for fault in history.faults)
     reads = Counter(op.mode for op in history.operations if op.kind == READ)
     writes = [op for op in history.operations if op.kind != READ]
-    unknown = sum(1 for op in writes if not op.known)
+    unknown = sum(1 for op in writes if not op.completed)
     gaps = write_gaps(history)
     terms = {span.term for span in history.leaders if span.leader}
     out = [
@@ -86,7 +86,7 @@ def lines(report: Report) -> list[str]:
         f"  writes     {len(writes) - unknown} acknowledged, {unknown} of unknown outcome, longest gap "
         f"{gaps[0].length_s:.2f} s",
     ]
-    out += [f"  gap        {describe(gap)}" for gap in gaps[:GAPS_SHOWN] if gap.length_s >= GAP_SHOWN_S]
+    out += [f"  gap        {describe(gap)}" for gap in gaps[:REPORTED_GAPS_MAX] if gap.length_s >= REPORTED_GAP_MIN_S]
     out += [f"  error      {count}x {text}" for text, count in sorted(report.errors.items())]
     for verdict in report.verdicts:
         if verdict.undecided:

@@ -11,14 +11,14 @@ import msgspec
 
 from cli.chaos.history import Fault, History, LeaderSpan
 from cli.chaos.linearizability import Verdict, check, session_violations
-from cli.chaos.system_faults import SmallDisks, skewed
-from cli.chaos.workload import Client, Recorder, missing
+from cli.chaos.system_faults import SmallDisks, clock_skew_prefix
+from cli.chaos.workload import Client, Recorder, lost_registrations
 from cli.cluster.supervisor import Supervisor
 
 LEADER_POLL_S = 0.1
-OnNode = Callable[[str], object]
+NodeAction = Callable[[str], object]
 FAULT_KINDS = ("kill", "pause", "partition", "one-way", "kill-all", "disk-full", "skew")
-CALM_S, HOLD_S = (0.8, 2.5), (0.5, 3.5)
+FAULT_INTERVAL_S, FAULT_DURATION_S = (0.8, 2.5), (0.5, 3.5)
 """Bounds of the pause between faults, and of a fault's length."""
 SKEWS_S = (-120.0, -5.0, 5.0, 120.0)
 """Node certificates tolerate five minutes."""
@@ -53,31 +53,31 @@ class Report(msgspec.Struct, frozen=True):
 class Faults:
     """The sequence of faults. The seed decides kinds and times; which node leads is looked up when a fault begins."""
 
-    def __init__(self, cluster: Supervisor, options: Options, recorder: Recorder, say: Callable[[str], None]) -> None:
+    def __init__(self, cluster: Supervisor, options: Options, recorder: Recorder, log: Callable[[str], None]) -> None:
         self.cluster, self.disks = cluster, SmallDisks(cluster)
         self.options = options
         self.recorder = recorder
-        self.say = say
+        self.log = log
         self.rng = random.Random(f"{options.seed}/faults")
-        self.done: list[Fault] = []
+        self.injected: list[Fault] = []
 
     async def run(self, until_s: float) -> None:
         """Inject faults until ``until_s``; each is undone before this returns, also when cancelled."""
         while True:
-            await asyncio.sleep(self.rng.uniform(*CALM_S))
+            await asyncio.sleep(self.rng.uniform(*FAULT_INTERVAL_S))
             kind = self.rng.choice(self.options.faults)
-            hold_s = self.rng.uniform(*HOLD_S)
-            if self.recorder.now_s() + hold_s > until_s:
+            duration_s = self.rng.uniform(*FAULT_DURATION_S)
+            if self.recorder.now_s() + duration_s > until_s:
                 return
             nodes = await self._targets(kind)
             begin_s = self.recorder.now_s()
-            self.say(f"{begin_s:6.1f} s  {kind} {', '.join(nodes)} for {hold_s:.1f} s")
+            self.log(f"{begin_s:6.1f} s  {kind} {', '.join(nodes)} for {duration_s:.1f} s")
             try:
                 await self._inject(kind, nodes)
-                await asyncio.sleep(hold_s)
+                await asyncio.sleep(duration_s)
             finally:
                 await self._undo(kind, nodes)
-                self.done.append(Fault(kind, tuple(nodes), begin_s, self.recorder.now_s()))
+                self.injected.append(Fault(kind, tuple(nodes), begin_s, self.recorder.now_s()))
 
     async def _targets(self, kind: str) -> list[str]:
         servers = self.cluster.servers
@@ -96,29 +96,29 @@ class Faults:
             await asyncio.to_thread(self.cluster.partition, nodes, one_way=kind == "one-way")
             return
         skew_s = self.rng.choice(SKEWS_S) if kind == "skew" else 0.0
-        begin: dict[str, OnNode] = {
+        actions: dict[str, NodeAction] = {
             "pause": self.cluster.pause,
             "disk-full": self.disks.fill,
             "skew": lambda node: self._restart(node, skew_s),
         }
-        await _on_each(nodes, begin.get(kind, self.cluster.kill))
+        await _on_each(nodes, actions.get(kind, self.cluster.kill))
 
     async def _undo(self, kind: str, nodes: list[str]) -> None:
         if kind in ("partition", "one-way"):
             await asyncio.to_thread(self.cluster.heal)
             return
-        end: dict[str, OnNode] = {
+        actions: dict[str, NodeAction] = {
             "pause": self.cluster.resume,
             "disk-full": self._free_disk,
             "skew": self._restart,
         }
         # Do not wait for the node to be ready: making the clients wait is part of the test.
-        await _on_each(nodes, end.get(kind, lambda node: self.cluster.start([node])))
+        await _on_each(nodes, actions.get(kind, lambda node: self.cluster.start([node])))
 
     def _restart(self, node: str, skew_s: float = 0.0) -> None:
         """Restart a node, with a wall clock that is ``skew_s`` seconds ahead of this machine's."""
         self.cluster.kill(node)
-        self.cluster.start([node], skewed(skew_s) if skew_s else ())
+        self.cluster.start([node], clock_skew_prefix(skew_s) if skew_s else ())
 
     def _free_disk(self, node: str) -> None:
         """Free the disk and restart the node, which has stopped if it tried to write meanwhile."""
@@ -127,13 +127,13 @@ class Faults:
         self.cluster.start([node])
 
 
-async def _on_each(nodes: list[str], do: OnNode) -> None:
+async def _on_each(nodes: list[str], action: NodeAction) -> None:
     """Run a blocking function for all nodes concurrently."""
-    await asyncio.gather(*(asyncio.to_thread(do, node) for node in nodes))
+    await asyncio.gather(*(asyncio.to_thread(action, node) for node in nodes))
 
 
 def _leader(cluster: Supervisor) -> tuple[str, int]:
-    """Return (node, term) of the leader by what the reachable nodes report, or ``("", 0)``."""
+    """Return (node, term) of the leader according to the reachable nodes, or ``("", 0)``."""
     leading = [(item.term, item.name) for item in cluster.status() if item.raft == "leader"]
     term, name = max(leading, default=(0, ""))
     return name, term
@@ -147,11 +147,11 @@ async def _watch_leader(cluster: Supervisor, recorder: Recorder, spans: list[Lea
         await asyncio.sleep(LEADER_POLL_S)
 
 
-async def run(cluster: Supervisor, options: Options, say: Callable[[str], None]) -> Report:
+async def run(cluster: Supervisor, options: Options, log: Callable[[str], None]) -> Report:
     """Run clients and faults for the given time, undo the faults, then check what was recorded."""
     recorder = Recorder(time.monotonic())
     spans: list[LeaderSpan] = []
-    faults = Faults(cluster, options, recorder, say)
+    faults = Faults(cluster, options, recorder, log)
     addresses = {name: cluster.http_addr(name) for name in cluster.names}
     clients = [Client(f"c{n}", addresses, recorder, seed=options.seed) for n in range(options.clients)]
     watcher = asyncio.ensure_future(_watch_leader(cluster, recorder, spans))
@@ -161,15 +161,15 @@ async def run(cluster: Supervisor, options: Options, say: Callable[[str], None])
             for client in clients:
                 group.create_task(client.run(options.duration_s))
     finally:
-        tried_s = recorder.now_s()
+        stopped_s = recorder.now_s()
         watcher.cancel()
         await asyncio.gather(watcher, return_exceptions=True)
     lost: list[str] = []
     for node in cluster.servers:
-        found = await missing(addresses[node], recorder, timeout_s=20)
+        found = await lost_registrations(addresses[node], recorder, timeout_s=20)
         lost += [f"{item}, queried at {node}" for item in found]
-    history = History(options.seed, recorder.now_s(), recorder.operations, faults.done, spans, tried_s)
-    say(f"checking {len(history.operations)} operations")
+    history = History(options.seed, recorder.now_s(), recorder.operations, faults.injected, spans, stopped_s)
+    log(f"checking {len(history.operations)} operations")
     return Report(
         history=history,
         verdicts=check(history.operations),

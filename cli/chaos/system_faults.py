@@ -18,13 +18,13 @@ from cli.cluster.supervisor import Supervisor
 from cli.errors import CliError
 
 DISK_BYTES = 256 << 20
-_FILL = "fills-the-disk"
-_LOG_ROOM_BYTES = 64 << 10
+_FILLER_FILE = "fills-the-disk"
+_LOG_HEADROOM_BYTES = 64 << 10
 """How much a limited process may still log, to report why it stops."""
 _LIBRARIES = "/usr/lib/*/faketime/libfaketime.so.1"
 
 
-def skewed(skew_s: float) -> tuple[str, ...]:
+def clock_skew_prefix(skew_s: float) -> tuple[str, ...]:
     """Return the command prefix that skews a process's wall clock by ``skew_s`` seconds.
 
     Its monotonic clock stays correct, as on a real machine. Raises :class:`CliError` without libfaketime.
@@ -49,7 +49,7 @@ class SmallDisks:
     def _directory(self, node: str) -> Path:
         return self._supervisor.config.nodes[node].data_dir
 
-    def make(self, nodes: Iterable[str]) -> None:
+    def mount(self, nodes: Iterable[str]) -> None:
         """Mount a disk for each node, where that is permitted. Call it before their first start."""
         for node in nodes:
             directory = self._directory(node)
@@ -67,7 +67,7 @@ class SmallDisks:
                 return  # fill() then uses RLIMIT_FSIZE
 
     def unmount(self) -> None:
-        """Unmount what :meth:`make` mounted; the nodes must have exited."""
+        """Unmount what :meth:`mount` mounted; the nodes must have exited."""
         for node in self._supervisor.names:
             if self._directory(node).is_mount():
                 subprocess.run(["umount", str(self._directory(node))], check=True, capture_output=True)
@@ -76,18 +76,18 @@ class SmallDisks:
         """Fill a node's disk."""
         directory = self._directory(node)
         if directory.is_mount():
-            _write_until_full(directory / _FILL)
+            _write_until_full(directory / _FILLER_FILE)
             return
         process = self._supervisor.process(node)
         if process is None or process.state() == DEAD:
             raise CliError(f"{node} is not running, so its file size cannot be limited")
         log = self._supervisor.layout.log(node)
         _, hard = resource.prlimit(process.pid, resource.RLIMIT_FSIZE)
-        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (log.stat().st_size + _LOG_ROOM_BYTES, hard))
+        resource.prlimit(process.pid, resource.RLIMIT_FSIZE, (log.stat().st_size + _LOG_HEADROOM_BYTES, hard))
 
     def free(self, node: str) -> None:
         """Remove what :meth:`fill` wrote, and the limit it set."""
-        (self._directory(node) / _FILL).unlink(missing_ok=True)
+        (self._directory(node) / _FILLER_FILE).unlink(missing_ok=True)
         process = self._supervisor.process(node)
         if process is not None and process.state() != DEAD:
             _, hard = resource.prlimit(process.pid, resource.RLIMIT_FSIZE)

@@ -110,21 +110,21 @@ def _draw_legend(canvas: _Canvas, history: History) -> None:
 def _draw_operations(canvas: _Canvas, history: History, top: float) -> float:
     """Draw completed and unknown operations per interval, then the slowest responses; return the lowest y used."""
     bucket_s = max(BUCKET_S_MIN, history.duration_s / 200)
-    answered: Counter[int] = Counter()
+    completed: Counter[int] = Counter()
     unknown: Counter[int] = Counter()
     slowest: dict[int, float] = {}
     for op in history.operations:
-        if op.known:
+        if op.completed:
             bucket = int(op.returned_s / bucket_s)
-            answered[bucket] += 1
+            completed[bucket] += 1
             slowest[bucket] = max(slowest.get(bucket, 0.0), op.returned_s - op.invoked_s)
         else:
             unknown[int(op.invoked_s / bucket_s)] += 1
-    limit = max([*answered.values(), *unknown.values(), 1])
+    limit = max([*completed.values(), *unknown.values(), 1])
     base = top + CHART_H
     canvas.text(LEFT - 8, top + 12, f"{limit / bucket_s:.0f}/s", anchor="end", size=11)
     canvas.text(LEFT - 8, base, "operations", anchor="end", size=11)
-    for counts, colour, what in ((answered, "#5d9c59", "answered"), (unknown, "#c0392b", "outcome unknown")):
+    for counts, colour, what in ((completed, "#5d9c59", "completed"), (unknown, "#c0392b", "outcome unknown")):
         for bucket, count in sorted(counts.items()):
             height = count / limit * CHART_H
             begin = bucket * bucket_s

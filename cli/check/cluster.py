@@ -6,20 +6,20 @@ import datetime
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
-from cli.check.finding import FAILED, OK, WARNING, Finding, counted
-from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version, displayed, mixed_versions
-from cli.output import named
+from cli.check.finding import FAILED, OK, WARNING, Finding, pluralize
+from cli.member_versions import EARLY_RELEASES, UNKNOWN, by_version, display_version, mixed_versions
+from cli.output import name_list
 from raftstate.model.catalog import NODE_WARNING
 
 Rows = Sequence[Mapping[str, Any]]
 ALIVE = 1
-ROOT_SOON = datetime.timedelta(days=60)
+ROOT_EXPIRY_WARNING = datetime.timedelta(days=60)
 
 
-def agent(own: Mapping[str, Any], installed: str) -> Finding:
+def agent(agent_self: Mapping[str, Any], installed: str) -> Finding:
     """Evaluate ``/v1/agent/self``. ``installed``: the version of this command."""
-    config = own["DebugConfig"]
-    text = f"the agent of {config['NodeName']} responds and runs version {displayed(config['LictorVersion'])}"
+    config = agent_self["DebugConfig"]
+    text = f"the agent of {config['NodeName']} responds and runs version {display_version(config['LictorVersion'])}"
     if config["LictorVersion"] != installed:
         return Finding(
             "agent", WARNING, f"{text}, but this command is version {installed}", "restart the agent after an upgrade"
@@ -29,17 +29,17 @@ def agent(own: Mapping[str, Any], installed: str) -> Finding:
 
 def members(rows: Rows) -> Iterator[Finding]:
     """Evaluate ``/v1/agent/members``: the agents and their versions."""
-    gone = [row["Name"] for row in rows if row["Status"] != ALIVE]
-    if gone:
+    missing = [row["Name"] for row in rows if row["Status"] != ALIVE]
+    if missing:
         yield Finding(
             "agents",
             FAILED,
-            f"{len(gone)} of {len(rows)} agents are missing: {named(gone)}",
+            f"{len(missing)} of {len(rows)} agents are missing: {name_list(missing)}",
             "start them, or check their logs and their access to port 8300 on the servers; to remove one "
             "permanently: lictor force-leave NODE",
         )
     else:
-        yield Finding("agents", OK, f"{counted(len(rows), 'agent')}, all alive")
+        yield Finding("agents", OK, f"{pluralize(len(rows), 'agent')}, all alive")
     yield _versions(rows)
 
 
@@ -55,13 +55,13 @@ def _versions(rows: Rows) -> Finding:
 
 def warnings(checks: Rows) -> Iterator[Finding]:
     """Evaluate ``/v1/health/state/warning``: the nodes' own warnings."""
-    warned = [row for row in checks if row["CheckID"].startswith(NODE_WARNING)]
-    for row in warned:
+    node_warnings = [row for row in checks if row["CheckID"].startswith(NODE_WARNING)]
+    for row in node_warnings:
         # Clock skew already breaks calls; the other problems will only break them later.
         status = FAILED if row["CheckID"] == f"{NODE_WARNING}clock" else WARNING
         hint = _HINTS.get(row["CheckID"].removeprefix(NODE_WARNING), f"see the log of {row['Node']}")
         yield Finding("nodes", status, f"{row['Node']}: {row['Output']}", hint)
-    if not warned:
+    if not node_warnings:
         yield Finding("nodes", OK, "clocks, certificates and disks of all agents are healthy")
 
 
@@ -91,7 +91,7 @@ def raft(health: Mapping[str, Any]) -> Iterator[Finding]:
         )
         return
     tolerance = health["FailureTolerance"]
-    text = f"{leader} leads {counted(len(servers), 'server')}; failure tolerance {tolerance}"
+    text = f"{leader} leads {pluralize(len(servers), 'server')}; failure tolerance {tolerance}"
     if tolerance:
         yield Finding("raft", OK, text)
     else:
@@ -105,10 +105,10 @@ def roots(response: Mapping[str, Any], now: datetime.datetime) -> Finding:
         return Finding(
             "authority", FAILED, "there is no active root: no service can get a certificate", "lictor ca rotate"
         )
-    ends = datetime.datetime.fromisoformat(active["NotAfter"])
-    text = f"the mesh CA's root certificate is valid until {ends:%Y-%m-%d}"
-    if ends - now < ROOT_SOON:
-        return Finding("authority", FAILED if ends < now else WARNING, text, "lictor ca rotate")
+    not_after = datetime.datetime.fromisoformat(active["NotAfter"])
+    text = f"the mesh CA's root certificate is valid until {not_after:%Y-%m-%d}"
+    if not_after - now < ROOT_EXPIRY_WARNING:
+        return Finding("authority", FAILED if not_after < now else WARNING, text, "lictor ca rotate")
     return Finding("authority", OK, text)
 
 
@@ -133,7 +133,7 @@ def sidecars(traffic: Mapping[str, Any], now: datetime.datetime) -> Iterator[Fin
             healthy += 1
     if healthy == len(rows):
         yield Finding(
-            "sidecars", OK, f"{counted(healthy, 'sidecar')}, all ready" if rows else "there are no sidecars yet"
+            "sidecars", OK, f"{pluralize(healthy, 'sidecar')}, all ready" if rows else "there are no sidecars yet"
         )
 
 
@@ -147,7 +147,9 @@ def incoming(rows: Rows) -> Iterator[Finding]:
         hint = (
             f"open TCP port {address.rpartition(':')[2]} on this host to the other hosts; sidecars use 20000 and up"
         )
-        yield Finding("sidecar ports", FAILED, f"{named(sorted(set(nodes)))} cannot reach {address}: {text}", hint)
+        yield Finding(
+            "sidecar ports", FAILED, f"{name_list(sorted(set(nodes)))} cannot reach {address}: {text}", hint
+        )
     if rows and not closed:
         nodes = sorted({row["From"] for row in rows})
-        yield Finding("sidecar ports", OK, f"{named(nodes)} can reach the sidecars of this host")
+        yield Finding("sidecar ports", OK, f"{name_list(nodes)} can reach the sidecars of this host")

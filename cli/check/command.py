@@ -43,23 +43,23 @@ def check(args: Args) -> int:
     file. With an agent, it also checks the whole cluster. Exit codes: 0 if nothing failed; 1 if something failed;
     3 if nothing failed but no agent is reachable.
     """
-    config, node = _configured(args)
+    config, node = _load_config(args)
     api = Api.of(args)
     if node is not None and not setting(args, "http-addr") and node.http_port:
         api = replace(api, address=node.http_endpoint)
-    found, responses = [], True
-    say_now = (lambda _: None) if args.on("json") else _show
-    for finding in _examine(api, config, node):
-        found.append(finding)
-        say_now(finding)
-        responses = responses and finding.name != NO_AGENT
-    failures = sum(item.status == FAILED for item in found)
-    code = EXIT_FAILED if failures else 0 if responses else EXIT_NO_AGENT
+    findings, agent_reachable = [], True
+    report = (lambda _: None) if args.on("json") else _print_finding
+    for finding in _run_checks(api, config, node):
+        findings.append(finding)
+        report(finding)
+        agent_reachable = agent_reachable and finding.name != NO_AGENT
+    failures = sum(item.status == FAILED for item in findings)
+    code = EXIT_FAILED if failures else 0 if agent_reachable else EXIT_NO_AGENT
     if args.on("json"):
-        rows = [{"Name": item.name, "Status": item.status, "Text": item.text, "Hint": item.hint} for item in found]
+        rows = [{"Name": item.name, "Status": item.status, "Text": item.text, "Hint": item.hint} for item in findings]
         print_json({"Status": code, "Findings": rows})
         return code
-    counts = [f"{sum(item.status == status for item in found)} {status}" for status in (OK, WARNING, FAILED)]
+    counts = [f"{sum(item.status == status for item in findings)} {status}" for status in (OK, WARNING, FAILED)]
     say(Styled(", ".join(counts), "bold"))
     return code
 
@@ -67,7 +67,7 @@ def check(args: Args) -> int:
 NO_AGENT = "no agent"
 
 
-def _configured(args: Args) -> tuple[ClusterConfig | None, NodeConfig | None]:
+def _load_config(args: Args) -> tuple[ClusterConfig | None, NodeConfig | None]:
     """Return the configuration and this host's node in it, as far as they are given."""
     if not args.given("config"):
         if args.given("node"):
@@ -80,35 +80,35 @@ def _configured(args: Args) -> tuple[ClusterConfig | None, NodeConfig | None]:
     return config, config.node(name)
 
 
-def _show(finding: Finding) -> None:
+def _print_finding(finding: Finding) -> None:
     style = _STYLES[finding.status]
     say(Styled(finding.status.ljust(8), style), finding.name.ljust(13), one_line(finding.text))
     if finding.hint:
         say(" " * 22, one_line(finding.hint))
 
 
-def _examine(api: Api, config: ClusterConfig | None, node: NodeConfig | None) -> Iterator[Finding]:
+def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None) -> Iterator[Finding]:
     if config is not None:
         yield from host.cluster_file(config)
     try:
-        own = api.get("/v1/agent/self").json()
+        agent_self = api.get("/v1/agent/self").json()
     except NoAgent as error:
-        own = None
+        agent_self = None
         yield Finding(NO_AGENT, SKIPPED, f"{error}", "this is expected before installation")
     except CliError as error:
-        own = None
+        agent_self = None
         yield Finding("agent", FAILED, str(error), "pass a token with agent:read: -token-file FILE")
-    here = own is None or _is_local(api)
-    if here:
-        yield host.open_files(own["DebugConfig"].get("OpenFilesMax") if own is not None else None)
+    is_local = agent_self is None or _is_local(api)
+    if is_local:
+        yield host.open_files(agent_self["DebugConfig"].get("OpenFilesMax") if agent_self is not None else None)
         yield host.clock()
-        yield from _node(config, node, own)
-    if own is not None:
-        yield cluster.agent(own, LICTOR_VERSION)
-        yield from _cluster(api, own, here=here)
-        if here and (port := own["DebugConfig"]["DNSPort"]):
+        yield from _check_node(config, node, agent_self)
+    if agent_self is not None:
+        yield cluster.agent(agent_self, LICTOR_VERSION)
+        yield from _check_cluster(api, agent_self, is_local=is_local)
+        if is_local and (port := agent_self["DebugConfig"]["DNSPort"]):
             address = node.dns_address if node is not None else LOOPBACK
-            yield names(port, ANY_ADDRESS.get(address, address))
+            yield check_dns(port, ANY_ADDRESS.get(address, address))
 
 
 def _is_local(api: Api) -> bool:
@@ -116,10 +116,12 @@ def _is_local(api: Api) -> bool:
     return endpoint.scheme == "unix" or endpoint.host in ("localhost", "::1") or endpoint.host.startswith("127.")
 
 
-def _node(config: ClusterConfig | None, node: NodeConfig | None, own: dict[str, Any] | None) -> Iterator[Finding]:
+def _check_node(
+    config: ClusterConfig | None, node: NodeConfig | None, agent_self: dict[str, Any] | None
+) -> Iterator[Finding]:
     """Check this host's node."""
-    if own is not None:
-        debug = own["DebugConfig"]
+    if agent_self is not None:
+        debug = agent_self["DebugConfig"]
         if debug.get("DataDir"):  # agents of older releases do not report it
             yield host.disk(Path(debug["DataDir"]), is_server=bool(debug["ServerMode"]))
     elif node is not None:
@@ -129,7 +131,7 @@ def _node(config: ClusterConfig | None, node: NodeConfig | None, own: dict[str, 
     yield host.certificates(config, node, utc_now())
     if node.https_port:
         yield host.https_certificate(node, utc_now())
-    if own is None:
+    if agent_self is None:
         yield from host.ports(node)
         others = [
             (server.name, server.advertise_address, server.rpc_port)
@@ -139,7 +141,7 @@ def _node(config: ClusterConfig | None, node: NodeConfig | None, own: dict[str, 
         yield from host.servers(others, may_be_down=True)
 
 
-def _cluster(api: Api, own: dict[str, Any], *, here: bool) -> Iterator[Finding]:
+def _check_cluster(api: Api, agent_self: dict[str, Any], *, is_local: bool) -> Iterator[Finding]:
     now = utc_now()
     members: list[dict[str, Any]] = []
 
@@ -152,9 +154,9 @@ def _cluster(api: Api, own: dict[str, Any], *, here: bool) -> Iterator[Finding]:
     yield from _query(api, "raft", "/v1/operator/autopilot/health", cluster.raft, accepted=(429,))
     yield from _query(api, "authority", "/v1/connect/ca/roots", lambda response: [cluster.roots(response, now)])
     yield from _query(api, "sidecars", "/v1/mesh/traffic", partial(cluster.sidecars, now=now))
-    if not here:
+    if not is_local:
         return
-    name = own["DebugConfig"]["NodeName"]
+    name = agent_self["DebugConfig"]["NodeName"]
     servers = [
         (member["Name"], member["Addr"], member["Port"])
         for member in members
@@ -186,7 +188,7 @@ def _query(
         yield Finding(name, FAILED, str(error))
 
 
-def names(port: int, address: str) -> Finding:
+def check_dns(port: int, address: str) -> Finding:
     """Check that the agent's DNS resolves the servers."""
     from dnslib import DNSRecord
 

@@ -23,6 +23,6 @@ class Finding:
     """How to fix the problem."""
 
 
-def counted(number: int, one: str, many: str = "") -> str:
+def pluralize(number: int, singular: str, plural: str = "") -> str:
     """Return ``1 node`` or ``2 nodes``."""
-    return f"{number} {one if number == 1 else many or one + 's'}"
+    return f"{number} {singular if number == 1 else plural or singular + 's'}"

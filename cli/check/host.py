@@ -17,7 +17,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, counted
+from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
 from cli.cluster.ports import node_ports, owner_of
 from node.config import ClusterConfig, NodeConfig
 from node.host.free_ports import bind_error, kinds_of
@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 
 OPEN_FILES_MIN = 65_536
 """The limit that the package's systemd units set."""
-FREE_BYTES_LEAST, FREE_BYTES_GOOD = 500 << 20, 5 << 30
-SYNCS = 9
-SYNC_MS_GOOD = 30.0
+FREE_BYTES_MIN, FREE_BYTES_RECOMMENDED = 500 << 20, 5 << 30
+FSYNC_SAMPLES = 9
+FSYNC_WARNING_MS = 30.0
 """Each Raft write waits for one sync on a majority of the servers."""
 CONNECT_TIMEOUT_S = 3.0
-EXPIRES_SOON = datetime.timedelta(days=30)
+EXPIRY_WARNING = datetime.timedelta(days=30)
 """The same threshold as for the nodes' own warnings."""
 _TIMEX_BYTES = 256
 """Larger than ``struct timex`` on any system. Its first field, ``modes``, is 0, so adjtimex(2) changes nothing."""
@@ -81,40 +81,40 @@ def disk(directory: Path, *, is_server: bool) -> Finding:
     """Check a node's data disk: free space and, on a server, fsync latency."""
     existing = next(item for item in (directory, *directory.absolute().parents) if item.exists())
     free = shutil.disk_usage(existing).free
-    if free < FREE_BYTES_GOOD:
-        status = FAILED if free < FREE_BYTES_LEAST else WARNING
+    if free < FREE_BYTES_RECOMMENDED:
+        status = FAILED if free < FREE_BYTES_MIN else WARNING
         text = f"{free >> 20} MiB are free for {directory}; a server stops when its disk is full"
         return Finding("disk", status, text, "free up disk space, or set another data_dir")
-    room = f"{free >> 30} GiB are free for {directory}"
+    summary = f"{free >> 30} GiB are free for {directory}"
     if not is_server:
-        return Finding("disk", OK, room)
+        return Finding("disk", OK, summary)
     try:
-        took_ms = _sync_ms(existing)
+        latency_ms = _sync_ms(existing)
     except OSError as error:
-        return Finding("disk", OK, f"{room}; this user cannot write to it: {error.strerror}")
-    if took_ms > SYNC_MS_GOOD:
-        text = f"an fsync in {existing} takes {took_ms:.0f} ms, and every Raft write waits for one"
+        return Finding("disk", OK, f"{summary}; this user cannot write to it: {error.strerror}")
+    if latency_ms > FSYNC_WARNING_MS:
+        text = f"an fsync in {existing} takes {latency_ms:.0f} ms, and every Raft write waits for one"
         return Finding("disk", WARNING, text, "put data_dir on a local SSD")
-    return Finding("disk", OK, f"{room}, and an fsync takes {took_ms:.1f} ms")
+    return Finding("disk", OK, f"{summary}, and an fsync takes {latency_ms:.1f} ms")
 
 
 def _sync_ms(directory: Path) -> float:
     """Return the median time of a small write plus fsync, like those of the journal. Raises OSError."""
-    took = []
+    latencies = []
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
-        for _ in range(SYNCS):
-            began = time.perf_counter()
+        for _ in range(FSYNC_SAMPLES):
+            started = time.perf_counter()
             file.write(bytes(4096))
             os.fdatasync(file.fileno())
-            took.append((time.perf_counter() - began) * 1000)
-    return statistics.median(took)
+            latencies.append((time.perf_counter() - started) * 1000)
+    return statistics.median(latencies)
 
 
 def ports(node: NodeConfig) -> Iterator[Finding]:
     """Check that the ports of a stopped node are free."""
-    wanted = list(node_ports(node))
+    required = list(node_ports(node))
     problems = 0
-    for address, port, udp in wanted:
+    for address, port, udp in required:
         for kind in kinds_of(udp=udp):
             if (code := bind_error(address, port, kind)) == 0:
                 continue
@@ -123,7 +123,7 @@ def ports(node: NodeConfig) -> Iterator[Finding]:
             yield _ports_in_use(where, port, node.name, code)
     if not problems:
         yield Finding(
-            "ports", OK, f"the ports of {node.name} are free: {', '.join(str(port) for _, port, _ in wanted)}"
+            "ports", OK, f"the ports of {node.name} are free: {', '.join(str(port) for _, port, _ in required)}"
         )
 
 
@@ -186,7 +186,7 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
     from node.tls.contexts import TlsFiles, require_private_file
 
     files = TlsFiles(config.tls_dir)
-    make = f"lictor tls cert create -node {node.name} -role {node.role}"
+    create_command = f"lictor tls cert create -node {node.name} -role {node.role}"
     try:
         certificate = x509.load_pem_x509_certificate(files.cert(node.name).read_bytes())
         ca = x509.load_pem_x509_certificate(files.ca.read_bytes())
@@ -195,7 +195,10 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
     except FileNotFoundError as error:
         text = f"{node.name} has no certificate yet: {error.filename} is missing"
         return Finding(
-            "certificate", WARNING, text, f"join with a token, or run this on the host that has ca-key.pem: {make}"
+            "certificate",
+            WARNING,
+            text,
+            f"join with a token, or run this on the host that has ca-key.pem: {create_command}",
         )
     except OSError as error:
         return Finding(
@@ -205,8 +208,8 @@ def certificates(config: ClusterConfig, node: NodeConfig, now: datetime.datetime
         return Finding("certificate", FAILED, str(error))
     except (ValueError, TypeError, InvalidSignature, UnsupportedAlgorithm) as error:
         text = f"{files.cert(node.name)} cannot be verified with {files.ca}: {error or type(error).__name__}"
-        return Finding("certificate", FAILED, text, make)
-    return _validity(certificate, "certificate", f"the certificate of {node.name}", make, now)
+        return Finding("certificate", FAILED, text, create_command)
+    return _validity(certificate, "certificate", f"the certificate of {node.name}", create_command, now)
 
 
 def https_certificate(node: NodeConfig, now: datetime.datetime) -> Finding:
@@ -227,21 +230,20 @@ def https_certificate(node: NodeConfig, now: datetime.datetime) -> Finding:
 
 
 def _validity(certificate: Certificate, name: str, what: str, renew: str, now: datetime.datetime) -> Finding:
-    left = certificate.not_valid_after_utc - now
+    remaining = certificate.not_valid_after_utc - now
     if certificate.not_valid_before_utc > now:
         return Finding(name, FAILED, f"{what} is not valid yet", "set this host's clock")
-    if left < datetime.timedelta(0):
+    if remaining < datetime.timedelta(0):
         return Finding(name, FAILED, f"{what} has expired", renew)
-    text, soon = f"{what} is valid until {certificate.not_valid_after_utc:%Y-%m-%d}", left < EXPIRES_SOON
+    text, soon = f"{what} is valid until {certificate.not_valid_after_utc:%Y-%m-%d}", remaining < EXPIRY_WARNING
     return Finding(name, WARNING if soon else OK, text, renew if soon else "")
 
 
 def cluster_file(config: ClusterConfig) -> Iterable[Finding]:
     """Check a valid ``cluster.toml`` as a whole."""
     count = len(config.servers())
-    text = (
-        f"{config.path.name} is valid: {counted(count, 'server')}, {counted(len(config.nodes) - count, 'other node')}"
-    )
+    others = len(config.nodes) - count
+    text = f"{config.path.name} is valid: {pluralize(count, 'server')}, {pluralize(others, 'other node')}"
     if count in (1, 2):
         yield Finding(
             "configuration", WARNING, f"{text}; the cluster cannot tolerate a server failure", "run three servers"

@@ -13,10 +13,10 @@ from cli.cluster.mesh import Mesh, WorkloadStatus
 from cli.cluster.ports import PortsInUse, free_offset, port_offset, require_free_ports
 from cli.cluster.processes import DEAD, PAUSED, forget_children, stop_all
 from cli.cluster.supervisor import STOP_TIMEOUT_S, Supervisor, remove
-from cli.connection import CONNECTION_FLAGS, setting, token_of
+from cli.connection import CONNECTION_FLAGS, resolve_token, setting
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import has_colours, note, print_json, print_table, say, several_lines
+from cli.output import escape_controls, has_colours, note, print_json, print_table, say
 
 DEFAULT_SERVERS, DEFAULT_CLIENTS = 3, 2
 _FOLLOW_POLL_S = 0.2
@@ -32,7 +32,7 @@ def _layout(args: Args) -> Layout:
 
 
 def _supervisor(args: Args) -> Supervisor:
-    return Supervisor(_layout(args), token=token_of(args))
+    return Supervisor(_layout(args), token=resolve_token(args))
 
 
 def _where(layout: Layout) -> str:
@@ -330,7 +330,7 @@ def logs(args: Args) -> None:
                 file.seek(position)
                 added = file.read()
             position += len(added)
-            say(several_lines(added.decode("utf-8", "replace")), end="")
+            say(escape_controls(added.decode("utf-8", "replace")), end="")
         time.sleep(_FOLLOW_POLL_S)
 
 

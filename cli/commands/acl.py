@@ -8,7 +8,7 @@ from typing import Any
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands import acl_families, acl_tokens
 from cli.commands.acl_rows import WRITE_FLAGS, print_row, print_rows, variables
-from cli.commands.files import text_of
+from cli.commands.files import resolve_text_argument
 from cli.commands.rows import Columns
 from cli.commands.template_file import templated_policies
 from cli.errors import CliError, UsageError
@@ -29,7 +29,7 @@ def bootstrap(args: Args) -> None:
 
     This works only once, and only on an agent's host. Save the SecretID: you need it to create other tokens.
     """
-    body = {"BootstrapSecret": text_of(args.words[0]).strip()} if args.words else {}
+    body = {"BootstrapSecret": resolve_text_argument(args.words[0]).strip()} if args.words else {}
     print_row(Api.of(args).put("/v1/acl/bootstrap", body).json(), args)
 
 
@@ -96,13 +96,13 @@ def preview(args: Args) -> None:
     """Show the rules that a policy template generates."""
     if args.given("name") == args.given("file"):
         raise UsageError("give either -name or -file")
-    name, provided = args.text("name"), variables(args)
+    name, template_vars = args.text("name"), variables(args)
     if args.given("file"):
         rows = templated_policies(args.text("file"))
-        if len(rows) > 1 or provided:
+        if len(rows) > 1 or template_vars:
             raise UsageError(
                 "-file must contain exactly one template with its variables, and cannot be combined with -var"
             )
-        name, provided = rows[0]["TemplateName"], rows[0].get("TemplateVariables", {})
+        name, template_vars = rows[0]["TemplateName"], rows[0].get("TemplateVariables", {})
     path = f"/v1/acl/templated-policy/preview/{quote(name).replace('%2F', '/')}"
-    print_row(Api.of(args).write("POST", path, provided).json(), args)
+    print_row(Api.of(args).write("POST", path, template_vars).json(), args)

@@ -51,49 +51,52 @@ _RULE = _Format(
 def _format_of(row: dict[str, Any]) -> _Format | None:
     if "TemplateName" in row or "Template" in row:
         return None
-    for mark, form in (("AccessorID", _TOKEN), ("BindType", _RULE), ("Type", _METHOD)):
-        if mark in row:
-            return form
+    for marker_field, layout in (("AccessorID", _TOKEN), ("BindType", _RULE), ("Type", _METHOD)):
+        if marker_field in row:
+            return layout
     return _POLICY if "Rules" in row or "Datacenters" in row else _ROLE
 
 
-def text_of_row(row: dict[str, Any]) -> str | None:
+def format_object(row: dict[str, Any]) -> str | None:
     """Format one object; None if the Consul CLI has no specific format for it."""
-    form = _format_of(row)
-    if form is None:
+    layout = _format_of(row)
+    if layout is None:
         return None
-    lines = [*_fields(row, form, form.width), *_links(row)]
-    if form is _POLICY:
+    lines = [*_fields(row, layout, layout.width), *_links(row)]
+    if layout is _POLICY:
         lines += ["Rules:", row.get("Rules", "")]
-    elif form is _METHOD:
+    elif layout is _METHOD:
         lines += ["Config:", json.dumps(row.get("Config"), indent=2, ensure_ascii=False)]
     else:
         lines.append("")
     return "\n".join(lines)
 
 
-def text_of_rows(rows: list[dict[str, Any]], *, policies: bool) -> str | None:
+def format_objects(rows: list[dict[str, Any]], *, policies: bool) -> str | None:
     """Format a list. Listed policies have no rules, so ``policies`` distinguishes them from roles."""
     lines: list[str] = []
     for row in rows:
-        form = _POLICY if policies else _format_of(row)
-        if form is None:
+        layout = _POLICY if policies else _format_of(row)
+        if layout is None:
             return None
-        if form is _TOKEN:
-            lines += [*_fields(row, form, form.width), "Legacy:           false", *_links(row), ""]
+        if layout is _TOKEN:
+            lines += [*_fields(row, layout, layout.width), "Legacy:           false", *_links(row), ""]
         else:
-            below = [*_fields(row, form, 14, without=(form.heading, "MaxTokenTTL", "TokenLocality")), *_links(row)]
-            lines += [f"{one_line(row[form.heading])}:", *(f"   {line}" for line in below)]
+            details = [
+                *_fields(row, layout, 14, exclude=(layout.heading, "MaxTokenTTL", "TokenLocality")),
+                *_links(row),
+            ]
+            lines += [f"{one_line(row[layout.heading])}:", *(f"   {line}" for line in details)]
     return "\n".join(lines)
 
 
-def _fields(row: dict[str, Any], form: _Format, width: int, without: tuple[str, ...] = ()) -> list[str]:
-    found = []
-    for label, name in form.fields.items():
+def _fields(row: dict[str, Any], layout: _Format, width: int, exclude: tuple[str, ...] = ()) -> list[str]:
+    lines = []
+    for label, name in layout.fields.items():
         value = row.get(name)
-        if label not in without and (value or label not in form.optional):
-            found.append(f"{label + ':':<{width}}{_format_value(name, value)}")
-    return found
+        if label not in exclude and (value or label not in layout.optional):
+            lines.append(f"{label + ':':<{width}}{_format_value(name, value)}")
+    return lines
 
 
 def _format_value(name: str, value: Any) -> str:

@@ -16,13 +16,13 @@ from cli.commands.acl_rows import (
     changed_links,
     identities,
     names,
-    only_match,
     print_deleted,
     print_row,
     print_rows,
+    resolve_id_prefix,
 )
 from cli.commands.acl_tokens import ID_CHARS
-from cli.commands.files import JSON, parsed, text_of
+from cli.commands.files import JSON, parse_text, resolve_text_argument
 from cli.commands.rows import Columns
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Command, Flag
@@ -33,7 +33,7 @@ _ID = Flag("id", "id, or a unique prefix of it", "ID", required=True)
 _OVERWRITE = Flag("no-merge", "replace the whole object: omitted fields are reset to their defaults", switch=True)
 
 
-Form = tuple[tuple[Flag, ...], str]
+CommandSpec = tuple[tuple[Flag, ...], str]
 """The flags that define an object, and example arguments."""
 
 
@@ -41,54 +41,54 @@ Form = tuple[tuple[Flag, ...], str]
 class Family:
     """One kind of ACL object and its commands."""
 
-    what: str
+    noun: str
     """The object's name in messages, such as ``binding rule``."""
     plural: str
     columns: Columns
     body: Callable[[Args, dict[str, Any]], dict[str, Any]]
     """Builds the request body from the flags and the existing object, which is empty on creation."""
-    which: tuple[Flag, ...]
+    selector_flags: tuple[Flag, ...]
     """The flags that select one object."""
     example: str
     """Example arguments that select one object."""
-    lost: str = ""
+    dependents: str = ""
     """What is deleted together with the object."""
     purpose: str = ""
     """Appended to the summary of the create command."""
 
     @property
-    def word(self) -> str:
+    def command_name(self) -> str:
         """The family's word in commands and paths."""
-        return self.what.replace(" ", "-")
+        return self.noun.replace(" ", "-")
 
-    def _found(self, api: Api, args: Args) -> dict[str, Any]:
+    def _lookup(self, api: Api, args: Args) -> dict[str, Any]:
         """Return the object that ``-id``, or else ``-name``, selects."""
         name = "" if args.given("id") else args.text("name")
-        path, id = f"/v1/acl/{self.word}", args.text("id")
+        path, id = f"/v1/acl/{self.command_name}", args.text("id")
         if name:
-            path += f"/name/{quote(name)}" if self.which == _ID_OR_NAME else f"/{quote(name)}"
+            path += f"/name/{quote(name)}" if self.selector_flags == _ID_OR_NAME else f"/{quote(name)}"
         else:
             if len(id) != ID_CHARS:
                 rows = api.get(f"/v1/acl/{self.plural.replace(' ', '-')}").json()
-                id = only_match([row["ID"] for row in rows], self.word, id)
+                id = resolve_id_prefix([row["ID"] for row in rows], self.command_name, id)
             path += f"/{quote(id)}"
         response = api.get(path, allow_404=True)
         if response.status == 404:
-            raise CliError(f"no {self.what} {name or args.text('id')!r}; see: lictor acl {self.word} list")
+            raise CliError(f"no {self.noun} {name or args.text('id')!r}; see: lictor acl {self.command_name} list")
         row: dict[str, Any] = response.json()
         return row
 
-    def _named(self, api: Api, args: Args) -> dict[str, Any]:
+    def _lookup_by_id_or_name(self, api: Api, args: Args) -> dict[str, Any]:
         if args.given("id") == args.given("name"):
             raise UsageError("give either -id or -name")
-        return self._found(api, args)
+        return self._lookup(api, args)
 
     def _path(self, row: dict[str, Any]) -> str:
-        return f"/v1/acl/{self.word}/{quote(row.get('ID') or row['Name'])}"
+        return f"/v1/acl/{self.command_name}/{quote(row.get('ID') or row['Name'])}"
 
     def create_row(self, args: Args) -> None:
         """Create an object."""
-        print_row(Api.of(args).put(f"/v1/acl/{self.word}", self.body(args, {})).json(), args)
+        print_row(Api.of(args).put(f"/v1/acl/{self.command_name}", self.body(args, {})).json(), args)
 
     def list_rows(self, args: Args) -> None:
         """List the objects; binding rules can be filtered by auth method."""
@@ -98,52 +98,55 @@ class Family:
 
     def read_row(self, args: Args) -> None:
         """Show one object."""
-        print_row(self._named(Api.of(args), args), args)
+        print_row(self._lookup_by_id_or_name(Api.of(args), args), args)
 
     def update_row(self, args: Args) -> None:
         """Update an object, keeping omitted fields. With ``-id``, ``-name`` is the new name."""
         if not args.given("id") and not args.given("name"):
             raise UsageError("give -id or -name")
         api = Api.of(args)
-        old = self._found(api, args)
+        old = self._lookup(api, args)
         print_row(api.put(self._path(old), self.body(args, old)).json(), args)
 
     def delete_row(self, args: Args) -> None:
         """Delete an object."""
         api = Api.of(args)
-        row = self._named(api, args)
+        row = self._lookup_by_id_or_name(api, args)
         api.write("DELETE", self._path(row))
         id, name = row.get("ID"), row.get("Name")
         rendered = f"{name} ({id})" if id and name else id or name
-        with_it = f", with its {self.lost}" if self.lost else ""
+        suffix = f", with its {self.dependents}" if self.dependents else ""
         print_deleted(
-            self.what.capitalize(), str(id or name), f"{self.what.capitalize()} deleted{with_it}: {rendered}"
+            self.noun.capitalize(), str(id or name), f"{self.noun.capitalize()} deleted{suffix}: {rendered}"
         )
 
-    def commands(self, create: Form, update: Form, *narrowing: Flag) -> dict[str, Command]:
-        """Return the commands by name. ``narrowing`` holds the filter flags of the list command."""
-        a_row, shows = f"{'an' if self.what[0] in 'aeiou' else 'a'} {self.what}", (*self.which, *READ_FLAGS)
-        found = {
+    def commands(self, create: CommandSpec, update: CommandSpec, *filter_flags: Flag) -> dict[str, Command]:
+        """Return the commands by name. ``filter_flags`` holds the filter flags of the list command."""
+        with_article, read_flags = (
+            f"{'an' if self.noun[0] in 'aeiou' else 'a'} {self.noun}",
+            (*self.selector_flags, *READ_FLAGS),
+        )
+        by_verb = {
             "create": Command(
-                f"Create {a_row}{self.purpose}", self.create_row, (*create[0], *WRITE_FLAGS), example=create[1]
+                f"Create {with_article}{self.purpose}", self.create_row, (*create[0], *WRITE_FLAGS), example=create[1]
             ),
-            "list": Command(f"List the {self.plural}", self.list_rows, (*narrowing, *READ_FLAGS), example="-json"),
-            "read": Command(f"Show one {self.what}", self.read_row, shows, example=self.example),
+            "list": Command(f"List the {self.plural}", self.list_rows, (*filter_flags, *READ_FLAGS), example="-json"),
+            "read": Command(f"Show one {self.noun}", self.read_row, read_flags, example=self.example),
             "update": Command(
-                f"Update {a_row}; omitted fields keep their values",
+                f"Update {with_article}; omitted fields keep their values",
                 self.update_row,
-                (*self.which, *update[0], *WRITE_FLAGS),
-                details="With -id, -name is the new name." if self.which == _ID_OR_NAME else "",
+                (*self.selector_flags, *update[0], *WRITE_FLAGS),
+                details="With -id, -name is the new name." if self.selector_flags == _ID_OR_NAME else "",
                 example=update[1],
             ),
             "delete": Command(
-                f"Delete {a_row}" + (f" with its {self.lost}" if self.lost else ""),
+                f"Delete {with_article}" + (f" with its {self.dependents}" if self.dependents else ""),
                 self.delete_row,
-                (*self.which, *API_FLAGS),
+                (*self.selector_flags, *API_FLAGS),
                 example=self.example,
             ),
         }
-        return {f"acl {self.word} {verb}": command for verb, command in found.items()}
+        return {f"acl {self.command_name} {verb}": command for verb, command in by_verb.items()}
 
 
 def _policy(args: Args, old: dict[str, Any]) -> dict[str, Any]:
@@ -151,7 +154,9 @@ def _policy(args: Args, old: dict[str, Any]) -> dict[str, Any]:
     return {
         "Name": args.text("name", old.get("Name", "")),
         "Description": args.text("description", old.get("Description", "")),
-        "Rules": text_of(args.text("rules"), if_empty=if_empty) if args.given("rules") else old.get("Rules", ""),
+        "Rules": resolve_text_argument(args.text("rules"), if_empty=if_empty)
+        if args.given("rules")
+        else old.get("Rules", ""),
         "Datacenters": args.many("valid-datacenter") or old.get("Datacenters", []),
     }
 
@@ -180,7 +185,7 @@ def _method(args: Args, old: dict[str, Any]) -> dict[str, Any]:
     }
     body = {"Type": old["Type"]} if args.on("no-merge") else dict(old)
     if args.given("config"):
-        body["Config"] = parsed(text_of(args.text("config")), JSON, "-config")
+        body["Config"] = parse_text(resolve_text_argument(args.text("config")), JSON, "-config")
     return body | _fields_from_flags(args, fields)
 
 
@@ -223,7 +228,7 @@ METHODS = Family(
     _method,
     (_NAME,),
     "-name ci",
-    lost="binding rules and tokens",
+    dependents="binding rules and tokens",
     purpose=", which lets clients log in with a JWT or OIDC",
 )
 RULES = Family(
@@ -267,7 +272,7 @@ COMMANDS = {
     **ROLES.commands(
         ((_NAME, DESCRIPTION, *LINKS), "-name ops -policy-name web"),
         (
-            (DESCRIPTION, *LINKS, *(one for one in (*APPEND, *MERGE) if "role" not in one.name)),
+            (DESCRIPTION, *LINKS, *(flag for flag in (*APPEND, *MERGE) if "role" not in flag.name)),
             "-name ops -append-policy-name db",
         ),
     ),

@@ -8,7 +8,7 @@ from typing import Any
 
 from cli.client import API_FLAGS
 from cli.commands import rows
-from cli.commands.acl_consul import text_of_row, text_of_rows
+from cli.commands.acl_consul import format_object, format_objects
 from cli.commands.template_file import templated_policies
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Flag
@@ -20,7 +20,7 @@ def print_row(row: dict[str, Any], args: Args) -> None:
     """Print one object, one field per line, with the rules last."""
     if rows.print_if_json(args, row):
         return
-    if called_as_consul() and (text := text_of_row(row)) is not None:
+    if called_as_consul() and (text := format_object(row)) is not None:
         say(text)
         return
     for name, value in row.items():
@@ -34,18 +34,18 @@ def print_row(row: dict[str, Any], args: Args) -> None:
         say("\n".join(f"  {line}" for line in row["Rules"].splitlines()))
 
 
-def print_rows(args: Args, found: list[dict[str, Any]], columns: rows.Columns, *, policies: bool = False) -> None:
+def print_rows(args: Args, objects: list[dict[str, Any]], columns: rows.Columns, *, policies: bool = False) -> None:
     """Print a table, or JSON. Set ``policies`` if the rows are policies, whose rules the list API omits."""
-    text = text_of_rows(found, policies=policies) if called_as_consul() and not args.on("json") else None
+    text = format_objects(objects, policies=policies) if called_as_consul() and not args.on("json") else None
     if text is None:
-        rows.print_rows(args, found, columns)
+        rows.print_rows(args, objects, columns)
     else:
         say(text, end="\n" if text else "")
 
 
-def print_deleted(what: str, id: str, own_words: str) -> None:
+def print_deleted(what: str, id: str, default_message: str) -> None:
     """Report a deletion. When run as ``consul``, use Consul's wording, which scripts match."""
-    say(f'{what} "{id}" deleted successfully' if called_as_consul() else own_words)
+    say(f'{what} "{id}" deleted successfully' if called_as_consul() else default_message)
 
 
 def link_text(link: Any) -> str:
@@ -61,9 +61,9 @@ def link_text(link: Any) -> str:
     return f"{link['Name']} ({link['ID']})"
 
 
-def names(of: str) -> Callable[[dict[str, Any]], str]:
+def names(field: str) -> Callable[[dict[str, Any]], str]:
     """Return the column that shows the names of linked policies or roles."""
-    return lambda row: ", ".join(link["Name"] for link in row.get(of, [])) or "-"
+    return lambda row: ", ".join(link["Name"] for link in row.get(field, [])) or "-"
 
 
 def identities(row: dict[str, Any]) -> str:
@@ -72,32 +72,32 @@ def identities(row: dict[str, Any]) -> str:
     return ", ".join(link_text(item) for kind in kinds for item in row.get(kind, [])) or "-"
 
 
-def only_match(ids: list[str], what: str, beginning: str) -> str:
+def resolve_id_prefix(ids: list[str], what: str, prefix: str) -> str:
     """Return the only id with this prefix. Raises :class:`CliError` for none or several.
 
     ``what`` is ``token``, ``policy`` or ``role``.
     """
-    found = [id for id in ids if id.startswith(beginning)]
+    found = [id for id in ids if id.startswith(prefix)]
     if not found:
-        raise CliError(f"no {what} has an id that begins with {beginning!r}; see: lictor acl {what} list")
+        raise CliError(f"no {what} has an id that begins with {prefix!r}; see: lictor acl {what} list")
     if len(found) > 1:
-        raise CliError(f"{len(found)} ids begin with {beginning!r}: use a longer prefix; see: lictor acl {what} list")
+        raise CliError(f"{len(found)} ids begin with {prefix!r}: use a longer prefix; see: lictor acl {what} list")
     return found[0]
 
 
-def links(args: Args, before: str = "") -> dict[str, list[Any]]:
-    """Return the links that a token's or role's flags describe; ``before`` is a prefix of the flag names."""
+def links(args: Args, prefix: str = "") -> dict[str, list[Any]]:
+    """Return the links that a token's or role's flags describe; ``prefix`` is a prefix of the flag names."""
 
     def named(what: str) -> list[Any]:
-        by_name, by_id = args.many(f"{before}{what}-name"), args.many(f"{before}{what}-id")
+        by_name, by_id = args.many(f"{prefix}{what}-name"), args.many(f"{prefix}{what}-id")
         return [{"Name": name} for name in by_name] + [{"ID": id} for id in by_id]
 
     return {
         "Policies": named("policy"),
         "Roles": named("role"),
-        "ServiceIdentities": [_service_identity(text) for text in args.many(f"{before}service-identity")],
-        "NodeIdentities": [_node_identity(text) for text in args.many(f"{before}node-identity")],
-        "TemplatedPolicies": _templated_policies(args, before),
+        "ServiceIdentities": [_service_identity(text) for text in args.many(f"{prefix}service-identity")],
+        "NodeIdentities": [_node_identity(text) for text in args.many(f"{prefix}node-identity")],
+        "TemplatedPolicies": _templated_policies(args, prefix),
     }
 
 
@@ -110,10 +110,10 @@ def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
     for name, flag in MERGES.items():
         if args.on(flag):
             added[name], provided[name] = provided[name] + added[name], []
-    return {name: _joined(provided[name] or old.get(name, []), added[name]) for name in provided}
+    return {name: _append_missing(provided[name] or old.get(name, []), added[name]) for name in provided}
 
 
-def _joined(present: list[Any], added: list[Any]) -> list[Any]:
+def _append_missing(present: list[Any], added: list[Any]) -> list[Any]:
     """Append the added links that are not already present."""
     return present + [link for link in added if not any(link.items() <= item.items() for item in present)]
 
@@ -123,23 +123,23 @@ def _service_identity(text: str) -> dict[str, Any]:
     return {"ServiceName": name} | ({"Datacenters": datacenters.split(",")} if datacenters else {})
 
 
-def _templated_policies(args: Args, before: str) -> list[dict[str, Any]]:
-    typed, file = args.many(f"{before}templated-policy"), f"{before}templated-policy-file"
-    if args.given(file) and typed:
-        raise UsageError(f"give either -{before}templated-policy or -{file}")
+def _templated_policies(args: Args, prefix: str) -> list[dict[str, Any]]:
+    specs, file = args.many(f"{prefix}templated-policy"), f"{prefix}templated-policy-file"
+    if args.given(file) and specs:
+        raise UsageError(f"give either -{prefix}templated-policy or -{file}")
     if args.given(file):
         return templated_policies(args.text(file))
     if args.many("var") and not any(args.many(f"{item}templated-policy") for item in ("", "append-")):
         raise UsageError("-var requires -templated-policy")
-    return [_templated_policy(text, variables(args)) for text in typed]
+    return [_templated_policy(text, variables(args)) for text in specs]
 
 
 def variables(args: Args) -> dict[str, str]:
     """Return the variables set with ``-var``, as NAME:VALUE or NAME=VALUE. Raises :class:`UsageError`."""
     found: dict[str, str] = {}
     for text in args.many("var"):
-        name, mark, value = re.split("([:=])", text, maxsplit=1) if re.search("[:=]", text) else (text, "", "")
-        if not name or not mark:
+        name, separator, value = re.split("([:=])", text, maxsplit=1) if re.search("[:=]", text) else (text, "", "")
+        if not name or not separator:
             raise UsageError(f"-var must be NAME:VALUE, not {text!r}")
         if found.get(name, value) != value:
             warn(f"flag -var sets {name!r} more than once; the last value is used")
@@ -149,8 +149,8 @@ def variables(args: Args) -> dict[str, str]:
 
 def _templated_policy(text: str, provided: dict[str, str]) -> dict[str, Any]:
     template, _, name = text.partition(":")
-    filled = {"name": name} if name else provided
-    return {"TemplateName": template} | ({"TemplateVariables": filled} if filled else {})
+    template_vars = {"name": name} if name else provided
+    return {"TemplateName": template} | ({"TemplateVariables": template_vars} if template_vars else {})
 
 
 def _node_identity(text: str) -> dict[str, Any]:

@@ -16,10 +16,10 @@ from cli.commands.acl_rows import (
     identities,
     links,
     names,
-    only_match,
     print_deleted,
     print_row,
     print_rows,
+    resolve_id_prefix,
 )
 from cli.commands.rows import Columns
 from cli.errors import UsageError
@@ -49,7 +49,7 @@ def _accessor(args: Args, api: Api) -> str:
         return ANONYMOUS_ID
     if len(provided) == ID_CHARS:
         return provided
-    return only_match([row["AccessorID"] for row in api.get("/v1/acl/tokens").json()], "token", provided)
+    return resolve_id_prefix([row["AccessorID"] for row in api.get("/v1/acl/tokens").json()], "token", provided)
 
 
 @commands.add(

@@ -45,7 +45,7 @@ def run(args: Args) -> int:
     agent: each key is applied, logged with the reason why it is not needed, or rejected.
     """
     cluster_files = [] if args.given("config-format") else [item for item in args.many("config") if _is_cluster(item)]
-    if not cluster_files and not _joins_by_token(args):
+    if not cluster_files and not _joins_with_token(args):
         return run_consul(args)
     from node.main import run_agent
     from node.state_ownership import load_config_of
@@ -61,14 +61,14 @@ def run(args: Args) -> int:
         _require_only(args, ("join", "token-file", "node", "data-dir", *_PORTS), reason)
     node = args.text("node") or socket.gethostname().partition(".")[0]
     config = load_config_of(cluster_files[0] if cluster_files else _join(args, node), node)
-    own = config.node(node)
+    node_config = config.node(node)
     if cluster_files and config.is_local and not config.tls_dir.exists():
         from node.tls.certificates import create_first_pki  # cryptography is slow to import
 
         create_first_pki(config)
     if config.workloads:
         note(f"Agents do not start the services and gateways of a file: lictor cluster up -config {config.path} does")
-    return run_agent(config, own)
+    return run_agent(config, node_config)
 
 
 def _is_cluster(path: str) -> bool:
@@ -87,7 +87,7 @@ def _is_cluster(path: str) -> bool:
     )  # a pipe can be read only once
 
 
-def _joins_by_token(args: Args) -> bool:
+def _joins_with_token(args: Args) -> bool:
     """Whether this host joins with a join token, or did so at an earlier start."""
     from node.consul_config.agent import HEADER
 
@@ -97,9 +97,9 @@ def _joins_by_token(args: Args) -> bool:
     return args.given("join") and file.is_file() and not file.read_text().startswith(HEADER)
 
 
-def _require_only(args: Args, names: tuple[str, ...], why: str) -> None:
+def _require_only(args: Args, names: tuple[str, ...], reason: str) -> None:
     if given_flags := [flag.name for flag in FLAGS if args.given(flag.name) and flag.name not in names]:
-        raise UsageError(f"lictor agent: -{given_flags[0]} cannot be used here: {why}")
+        raise UsageError(f"lictor agent: -{given_flags[0]} cannot be used here: {reason}")
 
 
 def _join(args: Args, node: str) -> Path:

@@ -11,11 +11,11 @@ from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from cli.commands.agent_flags import lists_of, values_of
-from cli.commands.agent_reload import reloading
-from cli.commands.agent_watches import Watchers, address_of, watches_of
+from cli.commands.agent_flags import list_settings, override_settings
+from cli.commands.agent_reload import auto_reload
+from cli.commands.agent_watches import Watchers, local_api_address, parse_watches
 from cli.commands.files import files_in, read_object, skipped_files
-from cli.commands.hcl_entry import entry_of
+from cli.commands.hcl_entry import hcl_to_dict
 from cli.commands.this_host import this_host
 from cli.errors import CliError, UsageError
 from cli.flags import Args
@@ -33,12 +33,12 @@ READY = "Consul agent running!"
 
 def config_files(args: Args) -> Iterator[Path]:
     """Yield the configuration files that the flags name; a directory may be empty."""
-    endings = () if args.given("config-format") else SUFFIXES
+    suffixes = () if args.given("config-format") else SUFFIXES
     for path in map(Path, args.many("config")):
-        yield from files_in(path, endings) if os.path.isdir(path) else (path,)
+        yield from files_in(path, suffixes) if os.path.isdir(path) else (path,)
 
 
-def unread_files(args: Args) -> list[Path]:
+def ignored_files(args: Args) -> list[Path]:
     """Return the files in configuration directories that are skipped because of their extension."""
     if args.given("config-format"):
         return []
@@ -58,11 +58,11 @@ def configuration(args: Args) -> dict[str, Any]:
 
     if args.text("config-format", "hcl") not in ("hcl", "json"):
         raise UsageError("lictor agent: -config-format must be hcl or json")
-    parts: list[Mapping[str, Any]] = [DEV if args.on("dev") else {}, lists_of(args)]
+    parts: list[Mapping[str, Any]] = [DEV if args.on("dev") else {}, list_settings(args)]
     parts += [read_object(str(file), "a configuration", may_be_empty=True) for file in config_files(args)]
-    parts.append(values_of(args))
+    parts.append(override_settings(args))
     try:
-        parts += [entry_of(text) for text in args.many("hcl")]
+        parts += [hcl_to_dict(text) for text in args.many("hcl")]
     except BadSyntax as error:
         raise UsageError(f"flag -hcl is not valid HCL: {error}") from None
     return merge(parts)
@@ -82,18 +82,18 @@ def run_consul(args: Args) -> int:
         return replace(agent, warnings=tuple(dict.fromkeys((*agent.warnings, *warnings))))
 
     agent = read()
-    if unread := unread_files(args):
-        note(f"Skipped files that do not end in .json or .hcl: {', '.join(map(str, unread))}")
+    if ignored := ignored_files(args):
+        note(f"Skipped files that do not end in .json or .hcl: {', '.join(map(str, ignored))}")
     with (
         _output(),
         _directory(agent) as directory,
         _pid_file(agent.pid_file),
-        reloading(lambda: config_files(args), wanted=agent.auto_reload),
+        auto_reload(lambda: config_files(args), enabled=agent.auto_reload),
     ):
         return _run(agent, directory, read)
 
 
-def remarks(notes: Mapping[str, Sequence[str]], warnings: Sequence[str] = ()) -> Iterator[str]:
+def config_messages(notes: Mapping[str, Sequence[str]], warnings: Sequence[str] = ()) -> Iterator[str]:
     """Yield the configuration's unneeded keys, grouped by reason, and then its warnings."""
     for reason, keys in notes.items():
         yield f"Not needed here: {', '.join(keys)}: {reason}"
@@ -101,7 +101,7 @@ def remarks(notes: Mapping[str, Sequence[str]], warnings: Sequence[str] = ()) ->
         yield f"Warning: {warning}"
 
 
-def checked(parts: Iterable[Mapping[str, Any]]) -> ConsulAgent:
+def validate_config(parts: Iterable[Mapping[str, Any]]) -> ConsulAgent:
     """Translate and validate configuration the way `run_consul` does. Raises NodeError."""
     from node.consul_config.merge import merge
     from node.consul_config.translate import translate
@@ -111,7 +111,7 @@ def checked(parts: Iterable[Mapping[str, Any]]) -> ConsulAgent:
     agent = translate(merge(parts), this_host(), complete=False)  # flags may supply the rest
     with tempfile.TemporaryDirectory(prefix="lictor-validate-") as directory:
         check_https_files(ConsulStart(agent, Path(directory)).write(agent))
-    watches_of(agent)
+    parse_watches(agent)
     return agent
 
 
@@ -120,22 +120,22 @@ def _run(agent: ConsulAgent, directory: Path, read: Any) -> int:
     from node.errors import NodeError
     from node.main import ConsulFiles, run_agent
 
-    for remark in remarks(agent.notes, agent.warnings):
-        note(remark)
-    start, watches = ConsulStart(agent, directory), watches_of(agent)
+    for message in config_messages(agent.notes, agent.warnings):
+        note(message)
+    start, watches = ConsulStart(agent, directory), parse_watches(agent)
 
     def reread() -> ConsulAgent:
         try:
-            again: ConsulAgent = read()
-            wanted = watches_of(again)
+            reloaded: ConsulAgent = read()
+            new_watches = parse_watches(reloaded)
         except CliError as error:
             raise NodeError(str(error)) from None
-        start.write(again)
-        watchers.replace(wanted)
-        return again
+        start.write(reloaded)
+        watchers.replace(new_watches)
+        return reloaded
 
     config = start.prepare()
-    watchers = Watchers(address_of(config.node(agent.node)))
+    watchers = Watchers(local_api_address(config.node(agent.node)))
     watchers.replace(watches)
     files = ConsulFiles(agent, reread, READY if called_as_consul() else "", start.join_port)
     return run_agent(config, config.node(agent.node), files)

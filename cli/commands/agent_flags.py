@@ -7,34 +7,34 @@ from __future__ import annotations
 
 from typing import Any
 
-from cli.flags import Args, Flag, pairs_of
+from cli.flags import Args, Flag, split_pairs
 
 _KEYS = """
-    advertise=advertise_addr:text:IP advertise-wan=advertise_addr_wan:text:IP bind=bind_addr:text:IP
-    bootstrap=bootstrap:truth bootstrap-expect=bootstrap_expect:whole:N client=client_addr:text:IP
-    check_output_max_size=check_output_max_size:whole:BYTES datacenter=datacenter:text:DC
-    default-query-time=default_query_time:text:TIME max-query-time=max_query_time:text:TIME
-    disable-host-node-id=disable_host_node_id:truth disable-keyring-file=disable_keyring_file:truth
-    dns-port=ports.dns:whole:PORT http-port=ports.http:whole:PORT https-port=ports.https:whole:PORT
-    grpc-port=ports.grpc:whole:PORT grpc-tls-port=ports.grpc_tls:whole:PORT server-port=ports.server:whole:PORT
-    serf-lan-port=ports.serf_lan:whole:PORT serf-wan-port=ports.serf_wan:whole:PORT
-    domain=domain:text:DOMAIN alt-domain=alt_domain:text:DOMAIN recursor=recursors:texts:ADDRESS
-    enable-script-checks=enable_script_checks:truth enable-local-script-checks=enable_local_script_checks:truth
-    allow-write-http-from=http_config.allow_write_http_from:texts:CIDR encrypt=encrypt:text:KEY
-    join=retry_join:texts:ADDRESS retry-join=retry_join:texts:ADDRESS retry-interval=retry_interval:text:TIME
-    retry-max=retry_max:whole:N join-wan=retry_join_wan:texts:ADDRESS retry-join-wan=retry_join_wan:texts:ADDRESS
-    retry-interval-wan=retry_interval_wan:text:TIME retry-max-wan=retry_max_wan:whole:N
-    primary-gateway=primary_gateways:texts:ADDRESS rejoin=rejoin_after_leave:truth
-    log-level=log_level:text:LEVEL log-json=log_json:truth log-file=log_file:text:FILE
-    log-rotate-bytes=log_rotate_bytes:whole:BYTES log-rotate-duration=log_rotate_duration:text:TIME
-    log-rotate-max-files=log_rotate_max_files:whole:N syslog=enable_syslog:truth pid-file=pid_file:text:FILE
-    node=node_name:text:NODE node-id=node_id:text:UUID node-meta=node_meta:map:KEY:VALUE
-    non-voting-server=read_replica:truth read-replica=read_replica:truth segment=segment:text:NAME
-    protocol=protocol:whole:N raft-protocol=raft_protocol:whole:N auto-reload-config=auto_reload_config:truth
-    serf-lan-allowed-cidrs=serf_lan_allowed_cidrs:texts:CIDR serf-lan-bind=serf_lan:text:IP
-    serf-wan-allowed-cidrs=serf_wan_allowed_cidrs:texts:CIDR serf-wan-bind=serf_wan:text:IP
-    server=server:truth ui=ui_config.enabled:truth ui-content-path=ui_config.content_path:text:PATH
-    ui-dir=ui_config.dir:text:DIR data-dir=data_dir:text:DIR
+    advertise=advertise_addr:str:IP advertise-wan=advertise_addr_wan:str:IP bind=bind_addr:str:IP
+    bootstrap=bootstrap:bool bootstrap-expect=bootstrap_expect:int:N client=client_addr:str:IP
+    check_output_max_size=check_output_max_size:int:BYTES datacenter=datacenter:str:DC
+    default-query-time=default_query_time:str:TIME max-query-time=max_query_time:str:TIME
+    disable-host-node-id=disable_host_node_id:bool disable-keyring-file=disable_keyring_file:bool
+    dns-port=ports.dns:int:PORT http-port=ports.http:int:PORT https-port=ports.https:int:PORT
+    grpc-port=ports.grpc:int:PORT grpc-tls-port=ports.grpc_tls:int:PORT server-port=ports.server:int:PORT
+    serf-lan-port=ports.serf_lan:int:PORT serf-wan-port=ports.serf_wan:int:PORT
+    domain=domain:str:DOMAIN alt-domain=alt_domain:str:DOMAIN recursor=recursors:list:ADDRESS
+    enable-script-checks=enable_script_checks:bool enable-local-script-checks=enable_local_script_checks:bool
+    allow-write-http-from=http_config.allow_write_http_from:list:CIDR encrypt=encrypt:str:KEY
+    join=retry_join:list:ADDRESS retry-join=retry_join:list:ADDRESS retry-interval=retry_interval:str:TIME
+    retry-max=retry_max:int:N join-wan=retry_join_wan:list:ADDRESS retry-join-wan=retry_join_wan:list:ADDRESS
+    retry-interval-wan=retry_interval_wan:str:TIME retry-max-wan=retry_max_wan:int:N
+    primary-gateway=primary_gateways:list:ADDRESS rejoin=rejoin_after_leave:bool
+    log-level=log_level:str:LEVEL log-json=log_json:bool log-file=log_file:str:FILE
+    log-rotate-bytes=log_rotate_bytes:int:BYTES log-rotate-duration=log_rotate_duration:str:TIME
+    log-rotate-max-files=log_rotate_max_files:int:N syslog=enable_syslog:bool pid-file=pid_file:str:FILE
+    node=node_name:str:NODE node-id=node_id:str:UUID node-meta=node_meta:map:KEY:VALUE
+    non-voting-server=read_replica:bool read-replica=read_replica:bool segment=segment:str:NAME
+    protocol=protocol:int:N raft-protocol=raft_protocol:int:N auto-reload-config=auto_reload_config:bool
+    serf-lan-allowed-cidrs=serf_lan_allowed_cidrs:list:CIDR serf-lan-bind=serf_lan:str:IP
+    serf-wan-allowed-cidrs=serf_wan_allowed_cidrs:list:CIDR serf-wan-bind=serf_wan:str:IP
+    server=server:bool ui=ui_config.enabled:bool ui-content-path=ui_config.content_path:str:PATH
+    ui-dir=ui_config.dir:str:DIR data-dir=data_dir:str:DIR
 """
 """FLAG=KEY:KIND:VALUE, where VALUE is the placeholder in the help."""
 
@@ -64,8 +64,8 @@ def _flag(spec: str) -> tuple[str, str, str, Flag]:
     name, _, rest = spec.partition("=")
     key, kind, *value = rest.split(":", 2)
     help = _HELP_TEXTS.get(name, f"sets the Consul configuration key {key}")
-    flag = Flag(name, help, value[0] if value else "VALUE", parse=_number if kind == "whole" else str,
-                switch=kind == "truth", many=kind in ("texts", "map"))  # fmt: skip
+    flag = Flag(name, help, value[0] if value else "VALUE", parse=_number if kind == "int" else str,
+                switch=kind == "bool", many=kind in ("list", "map"))  # fmt: skip
     return name, key, kind, flag
 
 
@@ -80,30 +80,30 @@ _ALL = tuple(map(_flag, _KEYS.split()))
 CONSUL_FLAGS = tuple(flag for _, _, _, flag in _ALL)
 
 
-def lists_of(args: Args) -> dict[str, Any]:
+def list_settings(args: Args) -> dict[str, Any]:
     """Return the list values from flags, which precede the list items from files."""
-    found: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
     for name, key, kind, _ in _ALL:
-        if kind == "texts" and args.given(name):
-            _put(found, key, [*found.get(key, []), *args.many(name)])
-    return found
+        if kind == "list" and args.given(name):
+            _put(settings, key, [*settings.get(key, []), *args.many(name)])
+    return settings
 
 
-def values_of(args: Args) -> dict[str, Any]:
+def override_settings(args: Args) -> dict[str, Any]:
     """Return the other values from flags, which override files. Raises :class:`UsageError`."""
-    found: dict[str, Any] = {}
+    settings: dict[str, Any] = {}
     for name, key, kind, _ in _ALL:
-        if kind == "texts" or not args.given(name):
+        if kind == "list" or not args.given(name):
             continue
         if kind == "map":
-            _put(found, key, pairs_of(name, args.many(name), ":"))
+            _put(settings, key, split_pairs(name, args.many(name), ":"))
         else:
-            _put(found, key, args.value(name))
-    return found
+            _put(settings, key, args.value(name))
+    return settings
 
 
-def _put(found: dict[str, Any], key: str, value: Any) -> None:
+def _put(settings: dict[str, Any], key: str, value: Any) -> None:
     *tables, name = key.split(".")
     for table in tables:
-        found = found.setdefault(table, {})
-    found[name] = value
+        settings = settings.setdefault(table, {})
+    settings[name] = value

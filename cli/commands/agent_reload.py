@@ -11,11 +11,11 @@ from pathlib import Path
 
 from cli.errors import UsageError
 
-PERIOD_S = 1.0
-State = frozenset[tuple[str, int, int, int]]
+POLL_INTERVAL_S = 1.0
+Fingerprint = frozenset[tuple[str, int, int, int]]
 
 
-def state_of(files: Iterable[Path]) -> State:
+def fingerprint(files: Iterable[Path]) -> Fingerprint:
     """Return a fingerprint of the files; empty if one is missing."""
     try:
         stats = [(str(file), file.stat()) for file in files]
@@ -32,32 +32,32 @@ def signal_reload() -> bool:
     return True
 
 
-class Changes:
+class ChangeDetector:
     """Decides when to reload: once per change, when the files have been stable for one period."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: Fingerprint) -> None:
         self._reloaded = self._last = state
 
-    def due(self, state: State) -> bool:
+    def due(self, state: Fingerprint) -> bool:
         """Whether the files should be reloaded; call `done` after reloading."""
-        settled, self._last = state == self._last, state
-        return settled and state != self._reloaded
+        stable, self._last = state == self._last, state
+        return stable and state != self._reloaded
 
     def done(self) -> None:
         self._reloaded = self._last
 
 
 @contextmanager
-def reloading(files: Callable[[], Iterable[Path]], *, wanted: bool) -> Iterator[None]:
-    """Reload on changes while the agent runs, if ``wanted``."""
-    if not wanted:
+def auto_reload(files: Callable[[], Iterable[Path]], *, enabled: bool) -> Iterator[None]:
+    """Reload on changes while the agent runs, if ``enabled``."""
+    if not enabled:
         yield
         return
-    over, changes = threading.Event(), Changes(state_of(files()))
+    stopped, changes = threading.Event(), ChangeDetector(fingerprint(files()))
 
     def watch() -> None:
-        while not over.wait(PERIOD_S):
-            if changes.due(state_of(files())) and signal_reload():
+        while not stopped.wait(POLL_INTERVAL_S):
+            if changes.due(fingerprint(files())) and signal_reload():
                 changes.done()
 
     thread = threading.Thread(target=watch, name="auto_reload_config", daemon=True)
@@ -65,5 +65,5 @@ def reloading(files: Callable[[], Iterable[Path]], *, wanted: bool) -> Iterator[
     try:
         yield
     finally:
-        over.set()
+        stopped.set()
         thread.join()

@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from cli.client import Api
-from cli.commands.watch import Query, changes, query_of, run_handler
-from cli.commands.watch_http import HttpHandler, handler_of
+from cli.commands.watch import Query, build_query, run_handler, watch_changes
+from cli.commands.watch_http import HttpHandler, parse_http_handler
 from cli.errors import AgentDown, CliError, UsageError
 from cli.flags import Args
 
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 log = logging.getLogger("lictor.watches")
 
 RETRY_S = 2.0
-_WHAT = ("type", "key", "prefix", "service", "service_id", "tag", "passingonly", "state", "name")
+_QUERY_FIELDS = ("type", "key", "prefix", "service", "service_id", "tag", "passingonly", "state", "name")
 """Fields that select what to watch; they match the flags of ``lictor watch``."""
-_HOW = ("args", "handler", "handler_type", "http_handler_config", "token", "datacenter", "stale")
+_OPTION_FIELDS = ("args", "handler", "handler_type", "http_handler_config", "token", "datacenter", "stale")
 
 
 @dataclass(frozen=True)
@@ -31,7 +31,7 @@ class Watch:
     """One watch. ``command`` gets the state as JSON on its stdin, ``http`` as a request's body."""
 
     query: Query
-    one: bool
+    single: bool
     command: tuple[str, ...]
     token: str = ""
     datacenter: str = ""
@@ -39,43 +39,43 @@ class Watch:
     http: HttpHandler | None = None
 
 
-def watches_of(agent: ConsulAgent) -> list[Watch]:
+def parse_watches(agent: ConsulAgent) -> list[Watch]:
     """Return the watches of a configuration. Raises ConfigErrors."""
     from node.errors import ConfigErrors
 
-    found, problems = [], []
+    watches, problems = [], []
     for position, row in enumerate(agent.watches):
         try:
-            found.append(_watch(row, agent.tokens.get("default", "")))
+            watches.append(_parse_watch(row, agent.tokens.get("default", "")))
         except UsageError as error:
             text = str(error).removeprefix("lictor watch: ").removeprefix("-").replace(" -", " ")  # keys, not flags
             problems.append(f"watches[{position}]: {text}")
-    if found and not agent.tables["node"].get("http_port") and not agent.tables["node"].get("http_socket"):
+    if watches and not agent.tables["node"].get("http_port") and not agent.tables["node"].get("http_socket"):
         problems.append("watches: the HTTP API is required: set ports.http")
     if problems:
         raise ConfigErrors("the configuration", problems)
-    return found
+    return watches
 
 
-def _watch(row: Any, token: str) -> Watch:
+def _parse_watch(row: Any, token: str) -> Watch:
     if not isinstance(row, Mapping):
         raise UsageError("must be a table")
     fields = {key.lower(): value for key, value in row.items()}
-    if unknown := [key for key in fields if key not in (*_WHAT, *_HOW)]:
+    if unknown := [key for key in fields if key not in (*_QUERY_FIELDS, *_OPTION_FIELDS)]:
         raise UsageError(f"unknown key {unknown[0]}")
     if (kind := fields.get("handler_type", "script")) not in ("script", "http"):
         raise UsageError(f"handler_type must be script or http, not {kind!r}")
-    http = handler_of(fields.get("http_handler_config")) if kind == "http" else None
+    http = parse_http_handler(fields.get("http_handler_config")) if kind == "http" else None
     if http is None and "http_handler_config" in fields:
         raise UsageError("http_handler_config requires handler_type http")
     if http is not None and ("args" in fields or "handler" in fields):
         raise UsageError("args and handler cannot be used with handler_type http")
-    what = {key.replace("_", "-"): value for key, value in fields.items() if key in _WHAT}
-    if "tag" in what and not isinstance(what["tag"], list):
-        what["tag"] = [what["tag"]]
+    query_flags = {key.replace("_", "-"): value for key, value in fields.items() if key in _QUERY_FIELDS}
+    if "tag" in query_flags and not isinstance(query_flags["tag"], list):
+        query_flags["tag"] = [query_flags["tag"]]
     return Watch(
-        query_of(Args(what, [], [])),
-        what["type"] == "key",
+        build_query(Args(query_flags, [], [])),
+        query_flags["type"] == "key",
         () if http else _command(fields),
         str(fields.get("token") or token),
         str(fields.get("datacenter") or ""),
@@ -93,7 +93,7 @@ def _command(fields: Mapping[str, Any]) -> tuple[str, ...]:
     raise UsageError("needs either args (a list of strings) or handler (a shell command)")
 
 
-def address_of(node: NodeConfig) -> str:
+def local_api_address(node: NodeConfig) -> str:
     """Return the address of the node's HTTP API for local clients."""
     if not node.http_port and node.http_socket:
         return f"unix://{node.http_socket}"
@@ -104,33 +104,33 @@ class Watchers:
     """The threads that run an agent's watches against its own API."""
 
     def __init__(self, address: str) -> None:
-        self._address, self._over = address, threading.Event()
+        self._address, self._stopped = address, threading.Event()
         self._running: list[Watch] = []
 
     def replace(self, watches: Sequence[Watch]) -> None:
         """Replace the running watches with these."""
         if list(watches) == self._running:
             return
-        self._over.set()
-        self._over, self._running = threading.Event(), list(watches)
+        self._stopped.set()
+        self._stopped, self._running = threading.Event(), list(watches)
         for watch in watches:
-            threading.Thread(target=self._follow, args=(watch, self._over), name="watch", daemon=True).start()
+            threading.Thread(target=self._watch_loop, args=(watch, self._stopped), name="watch", daemon=True).start()
 
-    def _follow(self, watch: Watch, over: threading.Event) -> None:
+    def _watch_loop(self, watch: Watch, stopped: threading.Event) -> None:
         query = {"stale": ""} if watch.stale else {}
         api = Api(self._address, token=watch.token, query=query, datacenter=watch.datacenter)
         last_error = ""
-        while not over.is_set():
+        while not stopped.is_set():
             try:
-                for index, state in changes(api, watch.query, one=watch.one, is_over=over.is_set):
-                    if over.is_set():
+                for index, state in watch_changes(api, watch.query, single=watch.single, is_stopped=stopped.is_set):
+                    if stopped.is_set():
                         return
                     _run(watch, index, state)
             except CliError as error:  # at startup the agent is not listening yet
                 if str(error) != last_error and not isinstance(error, AgentDown):
                     log.warning("watch of %s: %s", watch.query[0], error)
                 last_error = str(error)
-                over.wait(RETRY_S)
+                stopped.wait(RETRY_S)
 
 
 def _run(watch: Watch, index: int, state: Any) -> None:

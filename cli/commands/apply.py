@@ -9,12 +9,12 @@ from typing import Any
 from cli.client import API_FLAGS, QUERY_FLAGS, Api
 from cli.commands.apply_entry_jwt import plan_with_entry_jwts
 from cli.commands.apply_formats import SUFFIXES, EmptyFile, read_documents, write_document
-from cli.commands.apply_plan import Change, body, joined, lines_of, parts_of, summary
-from cli.commands.apply_rows import KEY, POLICY, ROLE, DesiredState, IsStored, Row, document_of, rows_of
+from cli.commands.apply_plan import Change, batch_body, diff_lines, merge_states, split_batches, summary
+from cli.commands.apply_rows import KEY, POLICY, ROLE, DesiredState, IsStored, Row, parse_rows, to_document
 from cli.commands.apply_secrets import changed_secrets
 from cli.commands.apply_state import EXPORTED, StoredRows, current_rows, export_rows
 from cli.commands.entry_warnings import print_warnings
-from cli.commands.files import HCL, files_of, named
+from cli.commands.files import HCL, expand_paths, source_name
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, note, output_name, print_json, say
@@ -44,14 +44,14 @@ def apply(args: Args) -> int:
     if args.on("detailed-exitcode") and not args.on("dry-run"):
         raise UsageError("lictor apply: -detailed-exitcode requires -dry-run")
     api = Api.of(args)
-    wanted = read_desired_state(sources, api, prune=args.on("prune"))
-    existing = current_rows(api, wanted, prune=args.on("prune"))
-    wanted.changed_secrets = changed_secrets(api, wanted, existing)
-    changes = plan_with_entry_jwts(api, wanted, existing, prune=args.on("prune"))
+    desired = read_desired_state(sources, api, prune=args.on("prune"))
+    existing = current_rows(api, desired, prune=args.on("prune"))
+    desired.changed_secrets = changed_secrets(api, desired, existing)
+    changes = plan_with_entry_jwts(api, desired, existing, prune=args.on("prune"))
     _reject_conflicts(changes, existing)
     if not args.on("json"):
-        show(changes)
-    _warn(api, wanted, changes)
+        print_changes(changes)
+    _warn(api, desired, changes)
     if changes and args.on("dry-run"):
         _check(api, changes)
     elif changes:
@@ -65,13 +65,13 @@ def apply(args: Args) -> int:
 
 def read_desired_state(paths: Iterable[str], api: Api, *, prune: bool) -> DesiredState:
     """Return the rows of files and directories, and print warnings about them. Raises :class:`UsageError`."""
-    files = list(files_of(paths, SUFFIXES))
-    wanted = joined(_read_files(files, StoredRows(api).has))
-    for file in wanted.empty_files:
-        note(f"Warning: {named(file)} is empty and is skipped")
-    if prune and wanted.empty_files:
+    files = list(expand_paths(paths, SUFFIXES))
+    desired = merge_states(_read_files(files, StoredRows(api).has))
+    for file in desired.empty_files:
+        note(f"Warning: {source_name(file)} is empty and is skipped")
+    if prune and desired.empty_files:
         note("Warning: -prune deletes nothing while a file is empty. Delete the file, or put a comment in it")
-    return wanted
+    return desired
 
 
 def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, DesiredState]]:
@@ -79,7 +79,7 @@ def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, De
     empty = 0
     for file in files:
         try:
-            yield from ((file, rows_of(document, file, is_stored)) for document in read_documents(file))
+            yield from ((file, parse_rows(document, file, is_stored)) for document in read_documents(file))
         except EmptyFile:
             empty += 1
             if empty == len(files):
@@ -89,56 +89,56 @@ def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, De
 
 def write(api: Api, changes: list[Change]) -> None:
     """Write the changes atomically, or in several atomic batches if they do not fit into one write."""
-    parts = parts_of(changes)
-    if len(parts) > 1:
-        note(f"Writing {len(changes)} changes in {len(parts)} parts, each atomically. If this is interrupted, run")
+    batches = split_batches(changes)
+    if len(batches) > 1:
+        note(f"Writing {len(changes)} changes in {len(batches)} parts, each atomically. If this is interrupted, run")
         note("the command again to resume.")
     written = 0
-    for number, part in enumerate(parts, 1):
+    for number, batch in enumerate(batches, 1):
         try:
-            api.put("/v1/batch", body(part))
+            api.put("/v1/batch", batch_body(batch))
         except CliError as error:
             if written:
                 note(f"{written} of {len(changes)} changes were written.")
             raise _with_hint(error) if isinstance(error, Rejected) else error from None
-        written += len(part)
-        if len(parts) > 1:
-            note(f"Part {number} of {len(parts)}: {written} of {len(changes)} changes")
+        written += len(batch)
+        if len(batches) > 1:
+            note(f"Part {number} of {len(batches)}: {written} of {len(changes)} changes")
 
 
 def _check(api: Api, changes: list[Change]) -> None:
     """Have the agent validate the changes. Raises the error that a write would; warns if it cannot validate."""
     try:
-        api.put("/v1/batch/check", body(changes))
+        api.put("/v1/batch/check", batch_body(changes))
     except Rejected as error:
         if error.status == 403:  # a read-only token is enough to detect drift
             reason = "the token may not write them"
         elif error.status in (404, 405):
             reason = "it runs an older release"
-        elif error.status == 413 and len(parts_of(changes)) > 1:
+        elif error.status == 413 and len(split_batches(changes)) > 1:
             reason = "they are too large for one request"
         else:
             raise _with_hint(error) from None
         note(f"Warning: the agent did not validate the changes, because {reason}. Applying them may still fail")
 
 
-def _warn(api: Api, wanted: DesiredState, changes: list[Change]) -> None:
+def _warn(api: Api, desired: DesiredState, changes: list[Change]) -> None:
     """Print the warnings about the files. If the agent cannot check all of their rows, it checks the changed ones."""
     changed = {(change.row.kind, change.row.name) for change in changes}
-    unchanged = [Change(row, row) for row in wanted.rows if (row.kind, row.name) not in changed]
+    unchanged = [Change(row, row) for row in desired.rows if (row.kind, row.name) not in changed]
     for candidates in ([*changes, *unchanged], changes if unchanged else []):
         checked = [change for change in candidates if change.row.kind not in (KEY, POLICY, ROLE)]
-        if not checked or print_warnings(api, body(checked)):
+        if not checked or print_warnings(api, batch_body(checked)):
             return
 
 
-def show(changes: list[Change]) -> None:
+def print_changes(changes: list[Change]) -> None:
     """Print each change with its diff."""
     if not changes:
         say("Nothing to do: the cluster matches the files.")
         return
     for change in changes:
-        first, *others = lines_of(change)
+        first, *others = diff_lines(change)
         say(Styled(first, _COLOURS[change.sign]))
         for line in others:
             say(line)
@@ -147,7 +147,7 @@ def show(changes: list[Change]) -> None:
 
 def _json(change: Change) -> dict[str, Any]:
     def fields(row: Row | None) -> dict[str, Any] | None:
-        return None if row is None else row.shown()
+        return None if row is None else row.public_fields()
 
     action = {"+": "add", "~": "change", "-": "delete"}[change.sign]
     row = change.row
@@ -157,7 +157,7 @@ def _json(change: Change) -> dict[str, Any]:
     }  # fmt: skip
 
 
-def _reject_conflicts(changes: list[Change], held: list[Row]) -> None:
+def _reject_conflicts(changes: list[Change], existing: list[Row]) -> None:
     """Reject conflicting entries. This runs on the client, so that it covers dry runs with read-only tokens."""
     from raftstate.chain import problem_together, stored_kinds
     from raftstate.chain.plan_limits import size_problem
@@ -168,7 +168,7 @@ def _reject_conflicts(changes: list[Change], held: list[Row]) -> None:
         if change.row.kind in stored_kinds()
     }
     if after:
-        before = {(row.kind, row.name): row.fields for row in held if row.kind in stored_kinds()}
+        before = {(row.kind, row.name): row.fields for row in existing if row.kind in stored_kinds()}
         if problem := size_problem(after, before, "dc1") or problem_together(after, before, "dc1"):
             raise CliError(problem)
 
@@ -202,7 +202,7 @@ def export(args: Args) -> None:
     if kind not in SUFFIXES.values():
         raise UsageError(f"lictor export: -format must be hcl, yaml or json, not {kind!r}")
     rows = export_rows(Api.of(args), args.words)
-    text = write_document(document_of(rows), kind)
+    text = write_document(to_document(rows), kind)
     if target == "-":
         say(text, end="")
         return

@@ -25,7 +25,7 @@ def with_units(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     return converted
 
 
-def warn_of_missing_units(kind: str, entry: Mapping[str, Any]) -> None:
+def warn_missing_units(kind: str, entry: Mapping[str, Any]) -> None:
     """Warn of stored durations so short that seconds or milliseconds were probably meant."""
 
     def check(number: float) -> None:
@@ -42,19 +42,19 @@ def _with_unit(nanoseconds: float) -> str:
     return format_duration(parse_duration_s(nanoseconds))
 
 
-def _replace_numbers(value: Any, form: shape.Type, replace: Callable[[float], Any]) -> Any:
+def _replace_numbers(value: Any, type_info: shape.Type, replace: Callable[[float], Any]) -> Any:
     """Return a copy of a value in which ``replace`` is applied to each duration that is a number."""
-    if form == shape_of(Duration):
+    if type_info == shape_of(Duration):
         return replace(value) if type(value) in (int, float) else value
-    match form, value:
+    match type_info, value:
         case shape.UnionType(), _:
-            for member in form.types:
+            for member in type_info.types:
                 value = _replace_numbers(value, member, replace)
         case shape.StructType(), Mapping():
-            fields = {field.encode_name: field.type for field in form.fields}
+            fields = {field.encode_name: field.type for field in type_info.fields}
             return {key: _replace_numbers(value[key], fields.get(key, shape.AnyType()), replace) for key in value}
         case shape.DictType(), Mapping():
-            return {key: _replace_numbers(item, form.value_type, replace) for key, item in value.items()}
+            return {key: _replace_numbers(item, type_info.value_type, replace) for key, item in value.items()}
         case shape.VarTupleType(), list():
-            return [_replace_numbers(item, form.item_type, replace) for item in value]
+            return [_replace_numbers(item, type_info.item_type, replace) for item in value]
     return value

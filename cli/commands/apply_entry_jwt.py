@@ -12,7 +12,7 @@ from typing import Any
 
 from cli.client import Api
 from cli.commands.apply_plan import Change, plan
-from cli.commands.apply_rows import INTENTION, DesiredState, Row, body_of, entry_jwt_of
+from cli.commands.apply_rows import INTENTION, DesiredState, Row, batch_operation, entry_jwt_row
 from cli.errors import Rejected
 from raftstate.chain import INTENTIONS
 from raftstate.model.intention import DENY
@@ -23,68 +23,72 @@ Jwts = Mapping[str, Any]
 
 def entry_jwts(api: Api) -> Iterator[Row]:
     """Yield a row for each entry of the cluster that has a top-level JWT."""
-    return (entry_jwt_of(row["Name"], row["JWT"]) for row in api.rows(f"/v1/config/{INTENTIONS}") if row.get("JWT"))
+    return (entry_jwt_row(row["Name"], row["JWT"]) for row in api.rows(f"/v1/config/{INTENTIONS}") if row.get("JWT"))
 
 
-def plan_with_entry_jwts(api: Api, wanted: DesiredState, stored: list[Row], *, prune: bool) -> list[Change]:
-    """As `plan`, including the changes of top-level JWTs."""
-    before = {row.name: row.fields["JWT"] for row in entry_jwts(api)} if INTENTION in wanted.kinds else {}
-    services = sorted({*before, *(name for name, jwt in wanted.entry_jwts.items() if jwt)})
+def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, prune: bool) -> list[Change]:
+    """Like `plan`, but including the changes of top-level JWTs."""
+    before = {row.name: row.fields["JWT"] for row in entry_jwts(api)} if INTENTION in desired.kinds else {}
+    services = sorted({*before, *(name for name, jwt in desired.entry_jwts.items() if jwt)})
     if not services or not _can_store(api, services[0]):
-        return plan(_inheriting(wanted, [], {}, wanted.entry_jwts), stored, prune=prune)
-    after = _final(wanted, before, prune=prune and not wanted.empty_files)
-    changes = plan(_inheriting(wanted, [] if prune else stored, before, after), stored, prune=prune)
+        return plan(_with_inherited_jwts(desired, [], {}, desired.entry_jwts), stored, prune=prune)
+    after = _resulting_jwts(desired, before, prune=prune and not desired.empty_files)
+    changes = plan(_with_inherited_jwts(desired, [] if prune else stored, before, after), stored, prune=prune)
     deleted = {change.row.name for change in changes if change.after is None and change.row.kind == INTENTION}
-    remaining = _sources(row for row in (*stored, *wanted.rows) if row.name not in deleted)
-    own = [
-        Change(entry_jwt_of(name, before[name]) if name in before else None, entry_jwt_of(name, after[name]))
+    remaining = _by_destination(row for row in (*stored, *desired.rows) if row.name not in deleted)
+    jwt_changes = [
+        Change(entry_jwt_row(name, before[name]) if name in before else None, entry_jwt_row(name, after[name]))
         for name in services
         if name in remaining and before.get(name) != after[name]
     ]
     # Remove an entry's JWT first, or new intentions would inherit it. Set one last, because it needs its sources.
-    return [*(item for item in own if not item.row.fields), *changes, *(item for item in own if item.row.fields)]
+    return [
+        *(item for item in jwt_changes if not item.row.fields),
+        *changes,
+        *(item for item in jwt_changes if item.row.fields),
+    ]
 
 
 def shared_jwt_changes(api: Api, changes: Iterable[Change]) -> list[Change]:
-    """If all imported sources of a service share a JWT, return the change that makes it the entry's own."""
-    written = _sources(change.after for change in changes if change.after is not None)
+    """If all imported sources of a service share a JWT, return the change that sets it on the entry."""
+    written = _by_destination(change.after for change in changes if change.after is not None)
     shared = {name: jwt for name, rows in written.items() if ":" not in name and (jwt := _shared_jwt(rows))}
     if not shared or not _can_store(api, min(shared)):
         return []
-    return [Change(None, entry_jwt_of(name, jwt)) for name, jwt in shared.items()]
+    return [Change(None, entry_jwt_row(name, jwt)) for name, jwt in shared.items()]
 
 
 def _can_store(api: Api, service: str) -> bool:
-    """Whether the agent and all servers are new enough to store a top-level JWT apart from the sources."""
+    """Whether the agent and all servers are new enough to store a top-level JWT separately from the sources."""
     try:
-        api.put("/v1/batch/check", [body_of(entry_jwt_of(service, None))])
+        api.put("/v1/batch/check", [batch_operation(entry_jwt_row(service, None))])
     except Rejected as error:
         return error.status not in (400, 409)  # a token that may only read gets 403, also in a dry run
     return True
 
 
-def _final(wanted: DesiredState, before: Jwts, *, prune: bool) -> Jwts:
+def _resulting_jwts(desired: DesiredState, before: Jwts, *, prune: bool) -> Jwts:
     """Return the resulting top-level JWTs. Pruning keeps a JWT that every source in the files requires."""
-    sources = _sources(wanted.rows)
-    kept = {
+    sources = _by_destination(desired.rows)
+    retained = {
         name: jwt if not prune or _shared_jwt(sources.get(name, ())) == jwt else None for name, jwt in before.items()
     }
-    return kept | wanted.entry_jwts
+    return retained | desired.entry_jwts
 
 
-def _inheriting(wanted: DesiredState, stored: list[Row], before: Jwts, after: Jwts) -> DesiredState:
+def _with_inherited_jwts(desired: DesiredState, stored: list[Row], before: Jwts, after: Jwts) -> DesiredState:
     """Return the files' rows with the entry's JWT on each source that has none. If the entry's JWT changes,
     stored sources that inherit it are included too."""
-    named = {row.name for row in wanted.rows if row.kind == INTENTION}
+    listed = {row.name for row in desired.rows if row.kind == INTENTION}
     rows = [
         _with_jwt(row, after.get(_destination(row))) if _allows(row) and "JWT" not in row.fields else row
-        for row in wanted.rows
+        for row in desired.rows
     ]
-    for name, sources in _sources(stored).items():
-        if name in after and name not in wanted.fully_listed and before.get(name) != after[name]:
-            unnamed = (row for row in sources if row.name not in named and _allows(row))
-            rows += (_with_jwt(row, after[name]) for row in unnamed if row.fields.get("JWT") == before.get(name))
-    return dataclasses.replace(wanted, rows=rows)
+    for name, sources in _by_destination(stored).items():
+        if name in after and name not in desired.fully_listed and before.get(name) != after[name]:
+            unlisted = (row for row in sources if row.name not in listed and _allows(row))
+            rows += (_with_jwt(row, after[name]) for row in unlisted if row.fields.get("JWT") == before.get(name))
+    return dataclasses.replace(desired, rows=rows)
 
 
 def _with_jwt(row: Row, jwt: Any) -> Row:
@@ -97,7 +101,7 @@ def _shared_jwt(sources: Iterable[Row]) -> Any:
     return jwts[0] if jwts and all(jwt == jwts[0] for jwt in jwts) else None
 
 
-def _sources(rows: Iterable[Row]) -> dict[str, list[Row]]:
+def _by_destination(rows: Iterable[Row]) -> dict[str, list[Row]]:
     """Return the intentions among the rows by destination."""
     found: dict[str, list[Row]] = {}
     for row in rows:

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from cli.commands.apply_rows import SECTIONS
-from cli.commands.files import HCL, JSON, YAML, first_line, named, parsed, read_text
+from cli.commands.files import HCL, JSON, YAML, first_line, parse_text, read_text, source_name
 from cli.errors import UsageError
 from cli.output import unicode_escaped
 
@@ -25,32 +25,32 @@ _PLAIN_NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_-]*")
 
 def read_documents(path: str) -> list[dict[str, Any]]:
     """Return the documents of a file, or of stdin for ``-``; YAML may have several. Raises :class:`UsageError`."""
-    return documents_in(read_text(path, FILE_BYTES_MAX), path)
+    return parse_documents(read_text(path, FILE_BYTES_MAX), path)
 
 
 class EmptyFile(UsageError):
     """A file has no content, not even a comment: a template or an export may have failed."""
 
 
-def documents_in(text: str, path: str) -> list[dict[str, Any]]:
+def parse_documents(text: str, path: str) -> list[dict[str, Any]]:
     """Return the documents in the text of a file; see `read_documents`."""
-    name, detected = named(path), _detect_format(text)
+    name, detected = source_name(path), _detect_format(text)
     if not text.replace("---", "").strip():
         raise EmptyFile(f"{name} is empty: it must contain {', '.join(SECTIONS)}")
     kind = SUFFIXES.get(Path(path).suffix) or detected
-    found: list[Any] = []
+    documents: list[Any] = []
     if detected != kind:
         with contextlib.suppress(UsageError):  # the content may not match the file extension
-            found = _parsed(text, detected, name)
-    if not found or not all(isinstance(document, dict) for document in found):
-        found = _parsed(text, kind, name)
-    if not all(isinstance(document, dict) for document in found):
+            documents = _parse(text, detected, name)
+    if not documents or not all(isinstance(document, dict) for document in documents):
+        documents = _parse(text, kind, name)
+    if not all(isinstance(document, dict) for document in documents):
         raise UsageError(f"{name} must contain an object: {', '.join(SECTIONS)}")
-    return found
+    return documents
 
 
-def _parsed(text: str, kind: str, name: str) -> list[Any]:
-    return _yaml_documents(text, name) if kind == YAML else [parsed(text, kind, name)]
+def _parse(text: str, kind: str, name: str) -> list[Any]:
+    return _yaml_documents(text, name) if kind == YAML else [parse_text(text, kind, name)]
 
 
 def _detect_format(text: str) -> str:
@@ -100,15 +100,15 @@ def _loader() -> Any:
 
 def write_document(document: Mapping[str, Any], kind: str) -> str:
     """Return a document's text. Its control characters are escaped, so it can be printed as it is."""
-    return unicode_escaped(_serialized(document, kind))
+    return unicode_escaped(_serialize(document, kind))
 
 
-def _has_controls(text: str) -> bool:
+def _has_control_chars(text: str) -> bool:
     """Whether a string has to be in double quotes, the only form that has escapes."""
     return unicode_escaped(text) != text
 
 
-def _serialized(document: Mapping[str, Any], kind: str) -> str:
+def _serialize(document: Mapping[str, Any], kind: str) -> str:
     if kind == JSON:
         return json.dumps(document, indent=2, ensure_ascii=False) + "\n"
     if kind == HCL:
@@ -123,7 +123,7 @@ def _serialized(document: Mapping[str, Any], kind: str) -> str:
             super().increase_indent(flow, False)
 
     def text(dumper: Any, value: str) -> Any:
-        style = '"' if _has_controls(value) else "|" if "\n" in value else None
+        style = '"' if _has_control_chars(value) else "|" if "\n" in value else None
         return dumper.represent_scalar("tag:yaml.org,2002:str", value, style=style)
 
     def number(dumper: Any, value: float) -> Any:
@@ -163,7 +163,9 @@ def _hcl(value: Any, indent: str) -> str:
         return "[\n" + "".join(f"{inner}{item},\n" for item in items) + f"{indent}]"
     if isinstance(value, float):
         return _decimal(value)
-    if isinstance(value, str) and value.endswith("\n") and not _has_controls(value):
-        mark = next(mark for mark in ("EOT", *(f"EOT{n}" for n in range(len(value)))) if mark not in value)
-        return f"<<{mark}\n{value}{mark}"
+    if isinstance(value, str) and value.endswith("\n") and not _has_control_chars(value):
+        delimiter = next(
+            delimiter for delimiter in ("EOT", *(f"EOT{n}" for n in range(len(value)))) if delimiter not in value
+        )
+        return f"<<{delimiter}\n{value}{delimiter}"
     return json.dumps(value, ensure_ascii=False)

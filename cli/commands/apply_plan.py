@@ -10,12 +10,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, DesiredState, Row, body_of
+from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, DesiredState, Row, batch_operation
 from cli.errors import UsageError
 from raftstate.chain import INTENTIONS
 
 ADD, CHANGE, DELETE = "+", "~", "-"
-PART_BYTES, PART_ROWS = 256 * 1024, 1000
+BATCH_BYTES_MAX, BATCH_ROWS_MAX = 256 * 1024, 1000
 """The size limits of one write, below the server's ``limits.command_bytes_max``."""
 DIFF_CHARS_MAX = 160
 """The maximum length of a value in a diff."""
@@ -43,42 +43,42 @@ class Change:
         return ADD if self.before is None else DELETE if self.after is None else CHANGE
 
 
-def joined(parts: Iterable[tuple[str, DesiredState]]) -> DesiredState:
+def merge_states(parts: Iterable[tuple[str, DesiredState]]) -> DesiredState:
     """Merge the contents of several files. Raises :class:`UsageError` for a duplicate row."""
-    whole = DesiredState()
+    merged = DesiredState()
     source_of: dict[tuple[str, str], str] = {}
-    for source, wanted in parts:
-        for row in wanted.rows:
+    for source, desired in parts:
+        for row in desired.rows:
             if (earlier := source_of.get((row.kind, row.name))) is not None:
                 raise UsageError(f"{row.kind} {row.name} is given twice: in {earlier} and in {source}")
             source_of[row.kind, row.name] = source
-        whole.rows += wanted.rows
-        whole.kinds |= wanted.kinds
-        whole.fully_listed |= wanted.fully_listed
-        whole.entry_jwts |= {name: jwt or whole.entry_jwts.get(name) for name, jwt in wanted.entry_jwts.items()}
-        whole.empty_files += wanted.empty_files
-    return whole
+        merged.rows += desired.rows
+        merged.kinds |= desired.kinds
+        merged.fully_listed |= desired.fully_listed
+        merged.entry_jwts |= {name: jwt or merged.entry_jwts.get(name) for name, jwt in desired.entry_jwts.items()}
+        merged.empty_files += desired.empty_files
+    return merged
 
 
-def plan(wanted: DesiredState, stored: Iterable[Row], *, prune: bool = False) -> list[Change]:
+def plan(desired: DesiredState, stored: Iterable[Row], *, prune: bool = False) -> list[Change]:
     """Return the changes that make the cluster match the files, in dependency order."""
-    prune = prune and not wanted.empty_files
+    prune = prune and not desired.empty_files
     existing = {(row.kind, row.name): row for row in stored}
-    named = {(row.kind, row.name) for row in wanted.rows}
-    folders = {folder_of(row.name) for row in wanted.rows if row.kind == KEY}
+    listed = {(row.kind, row.name) for row in desired.rows}
+    folders = {folder_of(row.name) for row in desired.rows if row.kind == KEY}
     changes = [
-        Change(before, row, wanted.changed_secrets.get((row.kind, row.name), ()))
-        for row in wanted.rows
+        Change(before, row, desired.changed_secrets.get((row.kind, row.name), ()))
+        for row in desired.rows
         if (before := existing.get((row.kind, row.name))) is None
-        or before.shown() != row.shown()
-        or (row.kind, row.name) in wanted.changed_secrets
+        or before.public_fields() != row.public_fields()
+        or (row.kind, row.name) in desired.changed_secrets
     ]
     for key, row in existing.items():
-        if key in named:
+        if key in listed:
             continue
-        whole = row.kind == INTENTION and row.name.partition(" => ")[2] in wanted.fully_listed
-        pruned = prune and row.kind in wanted.kinds and (row.kind != KEY or folder_of(row.name) in folders)
-        if whole or pruned:
+        fully_listed = row.kind == INTENTION and row.name.partition(" => ")[2] in desired.fully_listed
+        pruned = prune and row.kind in desired.kinds and (row.kind != KEY or folder_of(row.name) in folders)
+        if fully_listed or pruned:
             changes.append(Change(row, None))
     return sorted(changes, key=_order)
 
@@ -94,30 +94,30 @@ def _order(change: Change) -> tuple[bool, int, str, str]:
     return change.after is None, rank, kind, change.row.name
 
 
-def parts_of(changes: Sequence[Change]) -> list[list[Change]]:
+def split_batches(changes: Sequence[Change]) -> list[list[Change]]:
     """Split changes into atomic batches; a single batch if they fit into one write.
 
     Stopping after any batch never allows a call that both the old state and the files deny: deny rules are written
     before allow rules and deleted after them. Configuration entries refer to each other, so they stay together.
     """
-    if len(changes) <= PART_ROWS and sum(map(_size, changes)) <= PART_BYTES:
+    if len(changes) <= BATCH_ROWS_MAX and sum(map(_size, changes)) <= BATCH_BYTES_MAX:
         return [list(changes)] if changes else []
-    parts: list[list[Change]] = []
+    batches: list[list[Change]] = []
     for _, group in itertools.groupby(sorted(changes, key=_safe_order), key=lambda change: _safe_order(change)[0]):
-        room = 0
+        free_bytes = 0
         for change in group:
-            together = change.row.kind not in (INTENTION, KEY, POLICY, ROLE) and room != 0
+            keep_together = change.row.kind not in (INTENTION, KEY, POLICY, ROLE) and free_bytes != 0
             size = _size(change)
-            if not together and (size > room or len(parts[-1]) >= PART_ROWS):
-                parts.append([])
-                room = PART_BYTES
-            parts[-1].append(change)
-            room = max(room - size, 1)
-    return parts
+            if not keep_together and (size > free_bytes or len(batches[-1]) >= BATCH_ROWS_MAX):
+                batches.append([])
+                free_bytes = BATCH_BYTES_MAX
+            batches[-1].append(change)
+            free_bytes = max(free_bytes - size, 1)
+    return batches
 
 
 def _size(change: Change) -> int:
-    return len(json.dumps(_body(change)))
+    return len(json.dumps(_operation(change)))
 
 
 def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
@@ -134,27 +134,27 @@ def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
     return rank, _order(change)
 
 
-def body(changes: Iterable[Change]) -> list[dict[str, Any]]:
+def batch_body(changes: Iterable[Change]) -> list[dict[str, Any]]:
     """Return the body for ``/v1/batch``. If any row has changed since it was read, the whole batch fails."""
-    return [_body(change) for change in changes]
+    return [_operation(change) for change in changes]
 
 
-def _body(change: Change) -> dict[str, Any]:
+def _operation(change: Change) -> dict[str, Any]:
     before, after = change.before, change.after
     index = before.index if before is not None else 0
     if after is None:
-        return {"Verb": "delete", "Index": index, **body_of(change.row, deleted=True)}
+        return {"Verb": "delete", "Index": index, **batch_operation(change.row, deleted=True)}
     row = after if before is None else dataclasses.replace(after, id=before.id)
-    return {"Verb": "set", "Index": index, **body_of(row)}
+    return {"Verb": "set", "Index": index, **batch_operation(row)}
 
 
-def lines_of(change: Change) -> Iterator[str]:
+def diff_lines(change: Change) -> Iterator[str]:
     """Yield the lines of a change: the row, then its diff."""
     yield f"{change.sign} {change.row.kind} {change.row.name}"
     if change.after is None:
         return
-    before = _flat(change.before.shown()) if change.before is not None else {}
-    after = _flat(change.after.shown())
+    before = _flatten(change.before.public_fields()) if change.before is not None else {}
+    after = _flatten(change.after.public_fields())
     for path in dict.fromkeys((*before, *after)):
         old, new = before.get(path), after.get(path)
         if old == new:
@@ -177,14 +177,14 @@ def summary(changes: Iterable[Change]) -> str:
     return f"{signs.count(ADD)} to add, {signs.count(CHANGE)} to change, {signs.count(DELETE)} to delete"
 
 
-def _flat(value: Any, at: str = "") -> dict[str, Any]:
+def _flatten(value: Any, prefix: str = "") -> dict[str, Any]:
     """Return the leaves of a value by their paths."""
     if isinstance(value, Mapping) and value:
-        parts = [_flat(item, f"{at}.{key}" if at else str(key)) for key, item in value.items()]
+        parts = [_flatten(item, f"{prefix}.{key}" if prefix else str(key)) for key, item in value.items()]
     elif isinstance(value, list) and value:
-        parts = [_flat(item, f"{at}[{number}]") for number, item in enumerate(value)]
+        parts = [_flatten(item, f"{prefix}[{number}]") for number, item in enumerate(value)]
     else:
-        return {at: value} if at else {}
+        return {prefix: value} if prefix else {}
     return {path: item for part in parts for path, item in part.items()}
 
 

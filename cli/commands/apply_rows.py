@@ -48,7 +48,7 @@ class Row:
     id: str = field(default="", compare=False)
     index: int = field(default=0, compare=False)
 
-    def shown(self) -> dict[str, Any]:
+    def public_fields(self) -> dict[str, Any]:
         """Return the fields without certificate or ACME account keys, which the API never returns."""
         return without_secrets(self.kind, self.fields)
 
@@ -119,7 +119,7 @@ class _Document(Wire, frozen=True):
     kv: dict[str, Any] | None = msgspec.field(default=None, name="KV")
 
 
-def rows_of(document: Mapping[str, Any], source: str, is_stored: IsStored = never_stored) -> DesiredState:
+def parse_rows(document: Mapping[str, Any], source: str, is_stored: IsStored = never_stored) -> DesiredState:
     """Return the rows of a document: its sections, or one configuration entry. Raises :class:`UsageError`.
 
     A row that is stored exactly as written is neither validated nor normalized: the release that stored it may have
@@ -128,7 +128,7 @@ def rows_of(document: Mapping[str, Any], source: str, is_stored: IsStored = neve
     try:
         if any(str(key).lower() == "kind" for key in document):
             return _entries([document], is_stored)
-        return _sections(_typed(document, _Document, source), document, is_stored)
+        return _sections(_convert(document, _Document, source), document, is_stored)
     except ValueError as error:
         raise UsageError(f"{source}: {str(error).removeprefix(f'{source} {source!r}: ')}") from None
 
@@ -137,13 +137,13 @@ class _InvalidRow(ValueError):
     """A row is invalid; the message identifies it."""
 
 
-def _typed(value: Mapping[str, Any], kind: type[Any], name: str) -> Any:
+def _convert(value: Mapping[str, Any], kind: type[Any], name: str) -> Any:
     """Convert a mapping with case-insensitive keys to a struct. Raises BadEntry, which names the field."""
     return converted(normalized_entry(value, shape_of(kind), name, name), kind, name, name)
 
 
 def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStored) -> DesiredState:
-    wanted = _entries(document.config_entries, is_stored) if document.config_entries is not None else DesiredState()
+    desired = _entries(document.config_entries, is_stored) if document.config_entries is not None else DesiredState()
     sections: tuple[tuple[str, Any, Any, Callable[[Any], Row], Callable[[Any], Row]], ...] = (
         (INTENTION, document.intentions, written.get("Intentions"), _intention, _unchecked_intention),
         (POLICY, document.policies, written.get("Policies"), _policy, _policy),
@@ -151,17 +151,17 @@ def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStor
     )
     for kind, parts, items, checked, unchecked in sections:
         if parts is not None:
-            wanted.kinds.add(kind)
+            desired.kinds.add(kind)
         for number, part in enumerate(parts or ()):
             try:
                 literal = unchecked(msgspec.convert(items[number] if isinstance(items, list) else items, type(part)))
             except ValueError:
                 literal = None  # not written the way an export is
-            wanted.rows.append(_checked_unless_stored(partial(checked, part), literal, is_stored))
+            desired.rows.append(_checked_unless_stored(partial(checked, part), literal, is_stored))
     if document.kv is not None:
-        wanted.kinds.add(KEY)
-        wanted.rows += [_key(name, value) for name, value in document.kv.items()]
-    return wanted
+        desired.kinds.add(KEY)
+        desired.rows += [_key(name, value) for name, value in document.kv.items()]
+    return desired
 
 
 def _checked_unless_stored(checked: Callable[[], Row], literal: Row | None, is_stored: IsStored) -> Row:
@@ -176,45 +176,47 @@ def _checked_unless_stored(checked: Callable[[], Row], literal: Row | None, is_s
     return literal if literal is not None and literal != row and is_stored(literal) else row
 
 
-def _entries(provided: Any, is_stored: IsStored) -> DesiredState:
-    entries = [provided] if isinstance(provided, Mapping) else provided
+def _entries(raw_entries: Any, is_stored: IsStored) -> DesiredState:
+    entries = [raw_entries] if isinstance(raw_entries, Mapping) else raw_entries
     if not isinstance(entries, list) or not all(isinstance(item, Mapping) for item in entries):
         raise _InvalidRow("ConfigEntries must be objects with Kind and Name")
-    wanted = DesiredState(kinds=set() if entries else set(stored_kinds()))
+    desired = DesiredState(kinds=set() if entries else set(stored_kinds()))
     for entry in entries:
-        named = {str(key).lower(): value for key, value in entry.items()}
-        if "apiversion" in named:
+        lowercased = {str(key).lower(): value for key, value in entry.items()}
+        if "apiversion" in lowercased:
             raise _InvalidRow(
                 "apiVersion: this is a Kubernetes resource; move the fields of its spec next to Kind and Name"
             )
-        if not named.get("kind") or not named.get("name"):
-            item = named.get("kind") or named.get("name") or ""
+        if not lowercased.get("kind") or not lowercased.get("name"):
+            item = lowercased.get("kind") or lowercased.get("name") or ""
             raise _InvalidRow(f"the configuration entry {item!r} needs a Kind and a Name")
-        if str(named["kind"]).strip() != INTENTIONS:
+        if str(lowercased["kind"]).strip() != INTENTIONS:
             row = _checked_unless_stored(partial(_entry, entry), _literal_entry(entry), is_stored)
-            wanted.kinds.add(row.kind)
-            wanted.rows.append(row)
-        elif named.get("jwt") and "sources" not in named:  # the sources are given elsewhere, as in an export
+            desired.kinds.add(row.kind)
+            desired.rows.append(row)
+        elif (
+            lowercased.get("jwt") and "sources" not in lowercased
+        ):  # the sources are given elsewhere, as in an export
             row = _checked_unless_stored(partial(_entry_jwt, entry), _literal_entry_jwt(entry), is_stored)
-            wanted.kinds.add(INTENTION)
-            wanted.entry_jwts[row.name] = row.fields.get("JWT")
+            desired.kinds.add(INTENTION)
+            desired.entry_jwts[row.name] = row.fields.get("JWT")
         else:
-            _add_intentions(wanted, entry)
-    return wanted
+            _add_intentions(desired, entry)
+    return desired
 
 
-def _add_intentions(wanted: DesiredState, entry: Mapping[str, Any]) -> None:
+def _add_intentions(desired: DesiredState, entry: Mapping[str, Any]) -> None:
     """Add a ``service-intentions`` entry with its sources."""
     _, name, fields = stored_entry(entry)
-    wanted.kinds.add(INTENTION)
-    wanted.entry_jwts[name] = entry_jwt_of(name, fields.get("JWT")).fields.get("JWT")
-    wanted.fully_listed.add(name)
-    wanted.rows += _intentions_of_entry(name, fields)
+    desired.kinds.add(INTENTION)
+    desired.entry_jwts[name] = entry_jwt_row(name, fields.get("JWT")).fields.get("JWT")
+    desired.fully_listed.add(name)
+    desired.rows += _intentions_of_entry(name, fields)
 
 
 def _entry_jwt(entry: Mapping[str, Any]) -> Row:
     _, name, fields = stored_entry({**entry, "Sources": [{"Name": "*", "Action": "allow"}]})
-    return entry_jwt_of(name, fields.get("JWT"))
+    return entry_jwt_row(name, fields.get("JWT"))
 
 
 def _literal_entry_jwt(entry: Mapping[str, Any]) -> Row | None:
@@ -222,9 +224,9 @@ def _literal_entry_jwt(entry: Mapping[str, Any]) -> Row | None:
     return Row(INTENTIONS, entry["Name"], {"JWT": entry["JWT"]}) if is_as_exported else None
 
 
-def entry_jwt_of(service: str, jwt: Mapping[str, Any] | None) -> Row:
+def entry_jwt_row(service: str, jwt: Mapping[str, Any] | None) -> Row:
     """Return the top-level JWT of a service's ``service-intentions`` entry as a row."""
-    return Row(INTENTIONS, service, {"JWT": _set_fields(msgspec.convert(jwt, JwtRequirement))} if jwt else {})
+    return Row(INTENTIONS, service, {"JWT": _non_default_fields(msgspec.convert(jwt, JwtRequirement))} if jwt else {})
 
 
 def _entry(entry: Mapping[str, Any]) -> Row:
@@ -239,7 +241,7 @@ def _literal_entry(entry: Mapping[str, Any]) -> Row | None:
     if entry.get("Kind") not in stored_kinds() or not isinstance(entry.get("Name"), str):
         return None
     try:
-        return entry_of({**entry, "ModifyIndex": 0})
+        return entry_from_api({**entry, "ModifyIndex": 0})
     except (ValueError, OverflowError):
         return None
 
@@ -272,8 +274,8 @@ def _intention(part: _Intention) -> Row:
         raise _InvalidRow(f"intention {name} needs either an Action or Permissions")
     if part.action not in ("", "allow", "deny"):
         raise _InvalidRow(f"intention {name}: Action must be allow or deny, not {part.action!r}")
-    for at, text in input_problems_of(part.jwt, "JWT"):
-        raise _InvalidRow(f"intention {name}: {at}: {text}")
+    for path, text in input_problems_of(part.jwt, "JWT"):
+        raise _InvalidRow(f"intention {name}: {path}: {text}")
     for number, permission in enumerate(part.permissions):
         from proxy.authz import check_permission  # imports a regex library that few intentions need
 
@@ -283,29 +285,31 @@ def _intention(part: _Intention) -> Row:
 
 
 def _unchecked_intention(part: _Intention) -> Row:
-    return Row(INTENTION, f"{part.source} => {part.destination}", _set_fields(part, "Source", "Destination"))
+    return Row(INTENTION, f"{part.source} => {part.destination}", _non_default_fields(part, "Source", "Destination"))
 
 
 def _policy(part: _Policy) -> Row:
     if not part.name:
         raise _InvalidRow("a policy needs a Name")
-    return Row(POLICY, part.name, _set_fields(part, "Name"))
+    return Row(POLICY, part.name, _non_default_fields(part, "Name"))
 
 
 def _role(part: _Role) -> Row:
     if not part.name:
         raise _InvalidRow("a role needs a Name")
     return Row(
-        ROLE, part.name, _set_fields(msgspec.structs.replace(part, policies=tuple(sorted(part.policies))), "Name")
+        ROLE,
+        part.name,
+        _non_default_fields(msgspec.structs.replace(part, policies=tuple(sorted(part.policies))), "Name"),
     )
 
 
 def _key(name: str, value: Any) -> Row:
     if isinstance(value, str):
-        return Row(KEY, name, _set_fields(_Key(value)))
+        return Row(KEY, name, _non_default_fields(_Key(value)))
     if not isinstance(value, Mapping):
         raise _InvalidRow(f"KV {name!r} must be a quoted string, or an object with Value or Base64, and Flags")
-    part = _typed(value, _Key, f"KV {name}")
+    part = _convert(value, _Key, f"KV {name}")
     try:
         data = base64.b64decode(part.base64, validate=True) if part.base64 else part.value.encode()
     except ValueError:
@@ -318,41 +322,41 @@ def _stored_key(name: str, data: bytes, flags: int, index: int = 0) -> Row:
         part = _Key(data.decode(), "", flags)
     except UnicodeDecodeError:
         part = _Key("", base64.b64encode(data).decode(), flags)
-    return Row(KEY, name, _set_fields(part), index=index)
+    return Row(KEY, name, _non_default_fields(part), index=index)
 
 
-def _set_fields(part: msgspec.Struct, *omitted: str) -> dict[str, Any]:
+def _non_default_fields(part: msgspec.Struct, *omitted: str) -> dict[str, Any]:
     """Return a struct's fields without those that have their defaults."""
-    values = ((known.encode_name, getattr(part, known.name)) for known in msgspec.structs.fields(part))
-    return {name: _plain(value) for name, value in values if value and name not in omitted}
+    values = ((info.encode_name, getattr(part, info.name)) for info in msgspec.structs.fields(part))
+    return {name: _to_builtins(value) for name, value in values if value and name not in omitted}
 
 
-def _plain(value: Any) -> Any:
+def _to_builtins(value: Any) -> Any:
     if isinstance(value, tuple):
-        return [_plain(item) for item in value]
-    return _set_fields(value) if isinstance(value, msgspec.Struct) else value
+        return [_to_builtins(item) for item in value]
+    return _non_default_fields(value) if isinstance(value, msgspec.Struct) else value
 
 
 # Rows from API responses
 
 
-def intention_of(row: Mapping[str, Any]) -> Row:
+def intention_from_api(row: Mapping[str, Any]) -> Row:
     """Convert an intention from the API to a row."""
-    return _stored(_unchecked_intention(_intention_part(row)), row)
+    return _with_id_and_index(_unchecked_intention(_intention_part(row)), row)
 
 
 def imported_intention(row: Mapping[str, Any]) -> Row:
     """Convert an intention from another cluster's API. Raises ValueError if it is not valid here."""
-    return _stored(_intention(_intention_part(row)), row)
+    return _with_id_and_index(_intention(_intention_part(row)), row)
 
 
 def _intention_part(row: Mapping[str, Any]) -> Any:
     sides = {side: _reference(row, side) for side in ("Source", "Destination")}
     jwt = None if row.get("Action") == DENY else row.get("JWT")  # the entry's, which has no effect on a denial
-    return _part({**row, **sides, "JWT": jwt}, _Intention)
+    return _to_struct({**row, **sides, "JWT": jwt}, _Intention)
 
 
-def _part(row: Mapping[str, Any], kind: type[Any]) -> Any:
+def _to_struct(row: Mapping[str, Any], kind: type[Any]) -> Any:
     """Convert a row to a struct, treating null as absent."""
     return msgspec.convert({name: value for name, value in row.items() if value is not None}, kind)
 
@@ -362,30 +366,30 @@ def _reference(row: Mapping[str, Any], side: str) -> str:
     return f"{service}:{name}" if service else name
 
 
-def entry_of(row: Mapping[str, Any]) -> Row:
+def entry_from_api(row: Mapping[str, Any]) -> Row:
     """Convert a configuration entry from the API to a row."""
     kind = row["Kind"]
     return Row(kind, row["Name"], _entry_fields(kind, with_units(kind, row)), index=row["ModifyIndex"])
 
 
-def policy_of(row: Mapping[str, Any]) -> Row:
+def policy_from_api(row: Mapping[str, Any]) -> Row:
     """Convert a policy from the API to a row."""
-    return _stored(_policy(_part(row, _Policy)), row)
+    return _with_id_and_index(_policy(_to_struct(row, _Policy)), row)
 
 
-def role_of(row: Mapping[str, Any]) -> Row:
+def role_from_api(row: Mapping[str, Any]) -> Row:
     """Convert a role from the API to a row."""
     policies = [link["Name"] for link in row.get("Policies") or ()]
-    return _stored(_role(_part({**row, "Policies": policies}, _Role)), row)
+    return _with_id_and_index(_role(_to_struct({**row, "Policies": policies}, _Role)), row)
 
 
-def key_of(row: Mapping[str, Any]) -> Row:
+def key_from_api(row: Mapping[str, Any]) -> Row:
     """Convert a key from the API to a row."""
     return _stored_key(row["Key"], base64.b64decode(row["Value"] or ""), row["Flags"], row["ModifyIndex"])
 
 
-def _stored(built: Row, row: Mapping[str, Any]) -> Row:
-    return Row(built.kind, built.name, built.fields, row["ID"], row["ModifyIndex"])
+def _with_id_and_index(parsed: Row, row: Mapping[str, Any]) -> Row:
+    return Row(parsed.kind, parsed.name, parsed.fields, row["ID"], row["ModifyIndex"])
 
 
 def is_builtin(policy: Mapping[str, Any]) -> bool:
@@ -396,35 +400,35 @@ def is_builtin(policy: Mapping[str, Any]) -> bool:
 # Rows to documents and API writes
 
 
-def document_of(rows: Iterable[Row]) -> dict[str, Any]:
+def to_document(rows: Iterable[Row]) -> dict[str, Any]:
     """Return the document that has these rows, its sections in order and without empty ones."""
-    found: dict[str, Any] = {section: {} if section == "KV" else [] for section in SECTIONS}
+    document: dict[str, Any] = {section: {} if section == "KV" else [] for section in SECTIONS}
     for row in rows:
         if row.kind == INTENTION:
             source, _, destination = row.name.partition(" => ")
-            found["Intentions"].append({"Source": source, "Destination": destination, **row.fields})
+            document["Intentions"].append({"Source": source, "Destination": destination, **row.fields})
         elif row.kind == KEY:
             plain = row.fields.keys() <= {"Value"}
-            found["KV"][row.name] = row.fields.get("Value", "") if plain else row.fields
+            document["KV"][row.name] = row.fields.get("Value", "") if plain else row.fields
         elif row.kind in (POLICY, ROLE):
-            found["Policies" if row.kind == POLICY else "Roles"].append({"Name": row.name, **row.fields})
+            document["Policies" if row.kind == POLICY else "Roles"].append({"Name": row.name, **row.fields})
         else:
-            found["ConfigEntries"].append({"Kind": row.kind, "Name": row.name, **row.fields})
-    return {section: content for section, content in found.items() if content}
+            document["ConfigEntries"].append({"Kind": row.kind, "Name": row.name, **row.fields})
+    return {section: content for section, content in document.items() if content}
 
 
-def body_of(row: Row, *, deleted: bool = False) -> dict[str, Any]:
+def batch_operation(row: Row, *, deleted: bool = False) -> dict[str, Any]:
     """Return a row as a ``/v1/batch`` operation: the whole row, or only its identity for a deletion."""
     if row.kind == INTENTIONS:
         return {"EntryJWT": {"Name": row.name, **row.fields}}
     change = {INTENTION: "Intention", POLICY: "Policy", ROLE: "Role", KEY: "KV"}.get(row.kind, "ConfigEntry")
     if change == "KV":
-        named = {"Key": row.name}
+        identity = {"Key": row.name}
     elif change == "ConfigEntry":
-        named = {"Kind": row.kind, "Name": row.name}
+        identity = {"Kind": row.kind, "Name": row.name}
     else:
-        named = {"ID": row.id} if row.id else {}
-    return {change: named if deleted else {**named, **_content(row)}}
+        identity = {"ID": row.id} if row.id else {}
+    return {change: identity if deleted else {**identity, **_content(row)}}
 
 
 def _content(row: Row) -> dict[str, Any]:

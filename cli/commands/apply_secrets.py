@@ -5,24 +5,26 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from cli.client import Api
-from cli.commands.apply_rows import DesiredState, Row, body_of
+from cli.commands.apply_rows import DesiredState, Row, batch_operation
 from cli.errors import Rejected
 from cli.output import note
 from raftstate.chain.key_material import SECRET_FIELDS, field_of
 
 
-def changed_secrets(api: Api, wanted: DesiredState, held: list[Row]) -> Mapping[tuple[str, str], tuple[str, ...]]:
+def changed_secrets(
+    api: Api, desired: DesiredState, existing: list[Row]
+) -> Mapping[tuple[str, str], tuple[str, ...]]:
     """Return the paths of the secrets that differ from the stored ones, by the kind and name of their entry.
 
     Raises Rejected for a key that does not match its certificate.
     """
-    stored = {(row.kind, row.name) for row in held}
+    stored = {(row.kind, row.name) for row in existing}
     changed: dict[tuple[str, str], tuple[str, ...]] = {}
-    for row in wanted.rows:
+    for row in desired.rows:
         if (row.kind, row.name) not in stored or not _has_secret(row):
             continue
         try:  # one entry per request, because all of them together may exceed the size limit of a batch
-            [paths] = api.put("/v1/batch/secrets", [body_of(row)]).json()
+            [paths] = api.put("/v1/batch/secrets", [batch_operation(row)]).json()
         except Rejected as error:
             if error.status not in (403, 404, 405):
                 raise

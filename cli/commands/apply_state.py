@@ -8,7 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import Any
 
 from cli.client import Api, quote
-from cli.commands.apply_durations import warn_of_missing_units
+from cli.commands.apply_durations import warn_missing_units
 from cli.commands.apply_entry_jwt import entry_jwts
 from cli.commands.apply_plan import folder_of
 from cli.commands.apply_rows import (
@@ -18,30 +18,30 @@ from cli.commands.apply_rows import (
     ROLE,
     DesiredState,
     Row,
-    entry_of,
-    intention_of,
+    entry_from_api,
+    intention_from_api,
     is_builtin,
-    key_of,
-    policy_of,
-    role_of,
+    key_from_api,
+    policy_from_api,
+    role_from_api,
 )
 from cli.errors import CliError, Rejected
 from raftstate.chain import INTENTIONS, stored_kinds
 
 
-def current_rows(api: Api, wanted: DesiredState, *, prune: bool) -> list[Row]:
+def current_rows(api: Api, desired: DesiredState, *, prune: bool) -> list[Row]:
     """Return the cluster's rows that the files may change."""
     rows: list[Row] = []
-    if INTENTION in wanted.kinds:
+    if INTENTION in desired.kinds:
         rows += intentions(api)
-    if wanted.kinds & set(stored_kinds()):
+    if desired.kinds & set(stored_kinds()):
         rows += entries(api)
-    if POLICY in wanted.kinds:
-        rows += policies(api, None if prune else {row.name for row in wanted.rows if row.kind == POLICY})
-    if ROLE in wanted.kinds:
+    if POLICY in desired.kinds:
+        rows += policies(api, None if prune else {row.name for row in desired.rows if row.kind == POLICY})
+    if ROLE in desired.kinds:
         rows += roles(api)
-    if KEY in wanted.kinds:
-        names = {row.name for row in wanted.rows if row.kind == KEY}
+    if KEY in desired.kinds:
+        names = {row.name for row in desired.rows if row.kind == KEY}
         if prune:
             for folder in {folder_of(name) for name in names}:
                 names.update(name for name in _names_in(api, folder) if not name.endswith("/"))
@@ -70,7 +70,7 @@ class StoredRows:
 
 def intentions(api: Api) -> Iterator[Row]:
     """Yield the intentions by destination and source."""
-    rows = map(intention_of, api.rows("/v1/connect/intentions"))
+    rows = map(intention_from_api, api.rows("/v1/connect/intentions"))
     yield from sorted(rows, key=lambda row: row.name.split(" => ")[::-1])
 
 
@@ -89,20 +89,20 @@ def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
             return
         raise
     for entry in stored:
-        warn_of_missing_units(kind, entry)
-        yield entry_of(entry)
+        warn_missing_units(kind, entry)
+        yield entry_from_api(entry)
 
 
 def policies(api: Api, names: Collection[str] | None = None) -> Iterator[Row]:
     """Yield the policies that are not built in, optionally only those with the given names."""
     for row in api.rows("/v1/acl/policies"):
         if not is_builtin(row) and (names is None or row["Name"] in names):
-            yield policy_of(api.get(f"/v1/acl/policy/{quote(row['ID'])}").json())
+            yield policy_from_api(api.get(f"/v1/acl/policy/{quote(row['ID'])}").json())
 
 
 def roles(api: Api) -> Iterator[Row]:
     """Yield the roles."""
-    yield from map(role_of, api.rows("/v1/acl/roles"))
+    yield from map(role_from_api, api.rows("/v1/acl/roles"))
 
 
 def keys(api: Api, names: Iterable[str]) -> Iterator[Row]:
@@ -111,7 +111,7 @@ def keys(api: Api, names: Iterable[str]) -> Iterator[Row]:
         prefix = _addressable_prefix(name)
         response = api.get(f"/v1/kv/{quote(prefix)}", {} if prefix == name else {"recurse": ""}, allow_404=True)
         if response.status == 200:
-            yield from (key_of(row) for row in response.json() if row["Key"] == name)
+            yield from (key_from_api(row) for row in response.json() if row["Key"] == name)
 
 
 def _names_in(api: Api, folder: str) -> list[str]:
@@ -129,7 +129,7 @@ def _addressable_prefix(key: str) -> str:
 
 def all_keys(api: Api) -> Iterator[Row]:
     """Yield all keys."""
-    yield from map(key_of, api.rows("/v1/kv/", {"recurse": ""}, allow_404=True))
+    yield from map(key_from_api, api.rows("/v1/kv/", {"recurse": ""}, allow_404=True))
 
 
 def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:
@@ -137,16 +137,16 @@ def export_rows(api: Api, kinds: Collection[str]) -> list[Row]:
 
     With ACLs disabled there are no policies or roles, which is an error only if they were requested explicitly.
     """
-    found: list[Any] = []
+    rows: list[Any] = []
     for name, reader in EXPORTED.items():
         if kinds and name not in kinds:
             continue
         try:
-            found += reader(api)
+            rows += reader(api)
         except Rejected as error:
             if kinds or error.status != 401:
                 raise
-    return found
+    return rows
 
 
 EXPORTED: dict[str, Callable[[Api], Iterator[Row]]] = {

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Any
 
 from cli.client import READ_FLAGS, Api, quote
-from cli.commands.files import text_of
+from cli.commands.files import resolve_text_argument
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.flags import Args, Commands, Flag
 from cli.output import note, say
@@ -18,12 +18,12 @@ _NEAR = Flag("near", "sort by distance from this node; _agent means the local ag
 commands = Commands()
 
 
-def selection(args: Args) -> list[tuple[str, str]]:
+def filter_params(args: Args) -> list[tuple[str, str]]:
     """Return the query parameters that filter and sort a catalog list."""
     params = [("near", args.text("near"))] if args.text("near") else []
     params += [("node-meta", f"{key}:{value}") for key, value in args.pairs("node-meta").items()]
     if args.text("filter"):
-        params.append(("filter", text_of(args.text("filter"), if_empty="nothing is filtered")))
+        params.append(("filter", resolve_text_argument(args.text("filter"), if_empty="nothing is filtered")))
     return params
 
 
@@ -43,7 +43,7 @@ def _pairs(field: str, row: dict[str, Any]) -> str:
 )
 def nodes(args: Args) -> None:
     """List nodes."""
-    api, params = Api.of(args), selection(args)
+    api, params = Api.of(args), filter_params(args)
     if args.text("service"):
         rows = api.rows(f"/v1/catalog/service/{quote(args.text('service'))}", params)
         found = list({row["Node"]: row | {"Meta": row.get("NodeMeta")} for row in rows}.values())
@@ -75,7 +75,7 @@ def nodes(args: Args) -> None:
 )
 def services(args: Args) -> None:
     """List services."""
-    api, params = Api.of(args), selection(args)
+    api, params = Api.of(args), filter_params(args)
     if args.text("node"):
         node = api.get(f"/v1/catalog/node/{quote(args.text('node'))}", params).json() or {"Services": {}}
         found: dict[str, list[str]] = {}
@@ -99,7 +99,7 @@ def not_registered(service: str) -> str:
 @commands.add("catalog instances", _NEAR, _META, _FILTER, *READ_FLAGS, words="SERVICE", example="-near _agent web")
 def instances(args: Args) -> None:
     """List a service's instances."""
-    found = Api.of(args).rows(f"/v1/catalog/service/{quote(args.words[0])}", selection(args))
+    found = Api.of(args).rows(f"/v1/catalog/service/{quote(args.words[0])}", filter_params(args))
     columns: Columns = {
         "ID": "ServiceID",
         "Node": "Node",

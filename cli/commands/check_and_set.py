@@ -13,14 +13,14 @@ def cas_flags(what: str) -> tuple[Flag, Flag]:
             "cas",
             f"check-and-set: only if the {what}'s ModifyIndex is still -modify-index",
             switch=True,
-            goes_with=("modify-index",),
+            required_by=("modify-index",),
         ),
         Flag(
             "modify-index",
             f"for -cas; 0 (default): only if there is no such {what}",
             "INDEX",
             parse=whole_number,
-            goes_with=("cas",),
+            required_by=("cas",),
         ),
     )
 
@@ -34,7 +34,7 @@ def cas_params(args: Args) -> dict[str, str]:
     return {}
 
 
-def require_done(args: Args, done: object, name: str, verb: str) -> None:
+def require_cas_success(args: Args, succeeded: object, name: str, verb: str) -> None:
     """Raise :class:`CliError` when the index did not match. ``verb``: written, deleted."""
-    if not done:
+    if not succeeded:
         raise CliError(f"{name} was not {verb}: its ModifyIndex is not {args.number('modify-index')}")

@@ -6,8 +6,8 @@ import json
 from typing import Any
 
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
-from cli.commands.check_and_set import cas_flags, cas_params, require_done
-from cli.commands.config_chain import lines_of
+from cli.commands.check_and_set import cas_flags, cas_params, require_cas_success
+from cli.commands.config_chain import format_chain
 from cli.commands.entry_warnings import print_warnings
 from cli.commands.files import read_object
 from cli.errors import CliError, UsageError
@@ -46,8 +46,8 @@ def write(args: Args) -> None:
     entry = read_object(args.words[0], "one entry: an object with Kind and Name")
     kind, name = _field(entry, "kind"), _field(entry, "name")
     api = Api.of(args)
-    done = api.put("/v1/config", json.dumps(entry).encode(), cas_params(args)).json()
-    require_done(args, done, f"{kind}/{name}", "written")
+    succeeded = api.put("/v1/config", json.dumps(entry).encode(), cas_params(args)).json()
+    require_cas_success(args, succeeded, f"{kind}/{name}", "written")
     say(f"Config entry written: {kind}/{name}")
     print_warnings(api, [{"ConfigEntry": entry}])
 
@@ -104,8 +104,8 @@ def delete(args: Args) -> None:
         kind, name = _field(entry, "kind"), _field(entry, "name")
     else:
         kind, name = _required(args, "kind"), _required(args, "name")
-    done = Api.of(args).write("DELETE", _path(kind, name), params=cas_params(args)).json()
-    require_done(args, done or not args.on("cas"), f"{kind}/{name}", "deleted")
+    succeeded = Api.of(args).write("DELETE", _path(kind, name), params=cas_params(args)).json()
+    require_cas_success(args, succeeded or not args.on("cas"), f"{kind}/{name}", "deleted")
     say(f"Config entry deleted: {kind}/{name}")
 
 
@@ -116,4 +116,4 @@ def chain(args: Args) -> None:
     if args.on("json"):
         print_json(response)
     else:
-        say("\n".join(lines_of(response["Chain"])))
+        say("\n".join(format_chain(response["Chain"])))

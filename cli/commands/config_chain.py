@@ -17,28 +17,32 @@ from typing import Any
 _WIDTH = 40
 
 
-def lines_of(chain: Mapping[str, Any]) -> list[str]:
+def format_chain(chain: Mapping[str, Any]) -> list[str]:
     """Return the lines for a ``Chain`` of the API's ``/v1/discovery-chain``."""
-    text = _ChainText(chain)
+    formatter = _ChainFormatter(chain)
     lines = [f"{chain['ServiceName']} ({chain['Protocol']})"]
     if chain.get("Error"):
         return [*lines, f"  calls cannot be routed: {chain['Error']}"]
     start = chain["Nodes"][chain["StartNode"]]
-    lines += text.routes(start) if start["Type"] == "router" else [_row("all", text.label(chain["StartNode"]))]
+    lines += (
+        formatter.routes(start) if start["Type"] == "router" else [_row("all", formatter.label(chain["StartNode"]))]
+    )
     for name, node in sorted(chain["Nodes"].items()):
         if node["Type"] == "splitter":
-            lines += [text.label(name), *text.splits(node)]
+            lines += [formatter.label(name), *formatter.splits(node)]
     for name, node in sorted(chain["Nodes"].items()):
         if node["Type"] == "resolver":
-            lines.append(f"{text.label(name):<{_WIDTH}}{'; '.join(text.resolver(node))}".rstrip())
+            lines.append(f"{formatter.label(name):<{_WIDTH}}{'; '.join(formatter.resolver(node))}".rstrip())
     return lines
 
 
-def _row(what: str, where: str) -> str:
-    return f"  {what:<{_WIDTH - 2}}-> {where}" if len(what) < _WIDTH - 2 else f"  {what}\n{'':{_WIDTH}}-> {where}"
+def _row(match: str, target: str) -> str:
+    return (
+        f"  {match:<{_WIDTH - 2}}-> {target}" if len(match) < _WIDTH - 2 else f"  {match}\n{'':{_WIDTH}}-> {target}"
+    )
 
 
-class _ChainText:
+class _ChainFormatter:
     """Describes the nodes of one chain."""
 
     def __init__(self, chain: Mapping[str, Any]) -> None:
@@ -82,18 +86,18 @@ class _ChainText:
             yield f"request timeout {resolver['RequestTimeout']}"
         balancer = node.get("LoadBalancer") or {}
         if balancer.get("Policy"):
-            by = [_hash_key(part) for part in balancer.get("HashPolicies") or ()]
-            yield balancer["Policy"] + (f" by {', '.join(by)}" if by else "")
-        others = [self.target(id) for id in (resolver.get("Failover") or {}).get("Targets") or ()]
-        if others:
-            yield f"failing over to {', then '.join(others)}"
+            hash_keys = [_hash_key(part) for part in balancer.get("HashPolicies") or ()]
+            yield balancer["Policy"] + (f" by {', '.join(hash_keys)}" if hash_keys else "")
+        failover_targets = [self.target(id) for id in (resolver.get("Failover") or {}).get("Targets") or ()]
+        if failover_targets:
+            yield f"failing over to {', then '.join(failover_targets)}"
 
 
 def _matches(http: Mapping[str, Any]) -> Iterator[str]:
-    fold = " (case-insensitive)" if http.get("CaseInsensitive") else ""
-    for field, form in (("PathExact", "path {}"), ("PathPrefix", "path {}…"), ("PathRegex", "path ~ {}")):
+    case_note = " (case-insensitive)" if http.get("CaseInsensitive") else ""
+    for field, template in (("PathExact", "path {}"), ("PathPrefix", "path {}…"), ("PathRegex", "path ~ {}")):
         if http.get(field):
-            yield form.format(http[field]) + fold
+            yield template.format(http[field]) + case_note
     if http.get("Methods"):
         yield f"method {' or '.join(http['Methods'])}"
     for part in http.get("Header") or ():
@@ -103,8 +107,8 @@ def _matches(http: Mapping[str, Any]) -> Iterator[str]:
 
 
 def _condition(part: Mapping[str, Any]) -> str:
-    forms = {"Exact": "= {}", "Prefix": "= {}…", "Suffix": "= …{}", "Contains": "= …{}…", "Regex": "~ {}"}
-    text = next((form.format(part[field]) for field, form in forms.items() if part.get(field)), "present")
+    templates = {"Exact": "= {}", "Prefix": "= {}…", "Suffix": "= …{}", "Contains": "= …{}…", "Regex": "~ {}"}
+    text = next((template.format(part[field]) for field, template in templates.items() if part.get(field)), "present")
     return ("not " if part.get("Invert") else "") + text + (" (case-insensitive)" if part.get("IgnoreCase") else "")
 
 

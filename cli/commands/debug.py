@@ -31,7 +31,7 @@ STATIC = {
 }
 """Endpoints that are captured once, by file name."""
 CAPTURES = (*STATIC, "metrics", "logs")
-HIDDEN = "<hidden>"
+REDACTED = "<hidden>"
 _SECRET_NAME = re.compile(r"token|secret|passw|private_?key|encrypt|credential|authorization|cookie", re.IGNORECASE)
 _SECRET_TEXT = re.compile(
     r"-----BEGIN [A-Z ]*PRIVATE KEY-----.*?(?:-----END [A-Z ]*PRIVATE KEY-----|\Z)"
@@ -48,7 +48,7 @@ def redacted(value: Any, secrets: tuple[str, ...] = ()) -> Any:
     """Redact possible secrets in JSON: fields by their name, and parts of strings by pattern."""
     if isinstance(value, dict):
         return {
-            name: HIDDEN
+            name: REDACTED
             if _SECRET_NAME.search(name) and inner not in ("", None, False, True, 0)
             else redacted(inner, secrets)
             for name, inner in value.items()
@@ -61,8 +61,8 @@ def redacted(value: Any, secrets: tuple[str, ...] = ()) -> Any:
 def redacted_text(text: str, secrets: tuple[str, ...] = ()) -> str:
     """Redact keys, credentials and the given ``secrets`` in a string."""
     for secret in filter(None, secrets):
-        text = text.replace(secret, HIDDEN)
-    return _SECRET_TEXT.sub(HIDDEN, text)
+        text = text.replace(secret, REDACTED)
+    return _SECRET_TEXT.sub(REDACTED, text)
 
 
 class Archive:
@@ -70,7 +70,7 @@ class Archive:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._top = path.name.removesuffix(".tar.gz")
+        self._root_dir = path.name.removesuffix(".tar.gz")
         try:
             self._tar = tarfile.open(path, "x:gz")  # noqa: SIM115 - closed by close()
             path.chmod(0o600)
@@ -82,7 +82,7 @@ class Archive:
     def add(self, name: str, text: str) -> None:
         """Add a file."""
         data = text.encode(errors="backslashreplace")
-        entry = tarfile.TarInfo(f"{self._top}/{name}")
+        entry = tarfile.TarInfo(f"{self._root_dir}/{name}")
         entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
         with self._writing():
             self._tar.addfile(entry, io.BytesIO(data))
@@ -102,7 +102,7 @@ class Archive:
             raise CliError(f"cannot write {self.path}: {error.strerror}") from None
 
 
-class _Log(threading.Thread):
+class _LogReader(threading.Thread):
     """Reads the agent's log until the stream ends."""
 
     def __init__(self, api: Api, level: str) -> None:
@@ -164,7 +164,7 @@ def debug(args: Args) -> int:
     chosen = args.many("capture") or list(CAPTURES)
     if unknown := [name for name in chosen if name not in CAPTURES]:
         raise UsageError(f"lictor debug: -capture must be one of {', '.join(CAPTURES)}, not {unknown[0]!r}")
-    length_s, interval_s = args.seconds("duration", DURATION_S), args.seconds("interval", INTERVAL_S)
+    duration_s, interval_s = args.seconds("duration", DURATION_S), args.seconds("interval", INTERVAL_S)
     if interval_s < 1:
         raise UsageError("lictor debug: -interval must be at least 1s")
     api = Api.of(args)
@@ -172,7 +172,7 @@ def debug(args: Args) -> int:
     stamp = datetime.now(UTC).strftime("%Y-%m-%dT%H-%M-%SZ")
     output = args.text("output") or f"lictor-debug-{stamp}"
     archive = Archive(Path(output if output.endswith(".tar.gz") else f"{output}.tar.gz"))
-    capture, log = _Capture(api, archive), _Log(api, "debug")
+    capture, log = _Capture(api, archive), _LogReader(api, "debug")
     try:
         if "logs" in chosen:
             log.start()
@@ -180,7 +180,7 @@ def debug(args: Args) -> int:
             if name in STATIC:
                 capture.json(name, STATIC[name])
         if {"metrics", "logs"} & set(chosen):
-            _collect(capture, length_s, interval_s, metrics="metrics" in chosen)
+            _collect(capture, duration_s, interval_s, metrics="metrics" in chosen)
         if "logs" in chosen:
             text = "".join(f"{redacted_text(line, capture.secrets)}\n" for line in list(log.lines))
             archive.add("agent.log", text)
@@ -196,18 +196,18 @@ def _json(value: Any, secrets: tuple[str, ...]) -> str:
     return json.dumps(redacted(value, secrets), indent=2) + "\n"
 
 
-def _collect(capture: _Capture, length_s: float, interval_s: float, *, metrics: bool) -> None:
+def _collect(capture: _Capture, duration_s: float, interval_s: float, *, metrics: bool) -> None:
     """Sample the metrics now and after each interval until the time is up. Another thread reads the log."""
-    say(f"Collecting for {length_s:g} s. Ctrl-C stops early and keeps the data collected so far.")
-    began, number = time.monotonic(), 0
+    say(f"Collecting for {duration_s:g} s. Ctrl-C stops early and keeps the data collected so far.")
+    started, number = time.monotonic(), 0
     try:
         while True:
             if metrics:
                 capture.metrics(number)
             number += 1
-            left_s = began + length_s - time.monotonic()
-            if left_s <= 0:
+            remaining_s = started + duration_s - time.monotonic()
+            if remaining_s <= 0:
                 return
-            time.sleep(min(left_s, interval_s))
+            time.sleep(min(remaining_s, interval_s))
     except KeyboardInterrupt:
         note("Stopped early.")

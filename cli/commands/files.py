@@ -15,22 +15,22 @@ from raftstate.model.input_warnings import warn
 BYTES_MAX = 16 << 20
 HCL, YAML, JSON = "hcl", "yaml", "json"
 
-EDITORS_LOCK = ".#"
+EDITOR_LOCK_PREFIX = ".#"
 """The name prefix of the dangling symlinks that Emacs uses as lock files."""
 
 
-def files_in(directory: Path, endings: Collection[str]) -> list[Path]:
+def files_in(directory: Path, suffixes: Collection[str]) -> list[Path]:
     """Return a directory's files with these extensions (all files if none is given), sorted by name.
 
     Dangling and inaccessible symlinks are included, so that reading them reports the problem. Raises
     :class:`UsageError` if the directory cannot be read.
     """
-    return [file for file in _entries(directory) if not endings or file.suffix in endings]
+    return [file for file in _entries(directory) if not suffixes or file.suffix in suffixes]
 
 
-def skipped_files(directory: Path, endings: Collection[str]) -> list[Path]:
+def skipped_files(directory: Path, suffixes: Collection[str]) -> list[Path]:
     """Return the files that `files_in` skips because of their extension."""
-    return [file for file in _entries(directory) if endings and file.suffix not in endings]
+    return [file for file in _entries(directory) if suffixes and file.suffix not in suffixes]
 
 
 def _entries(directory: Path) -> list[Path]:
@@ -41,19 +41,19 @@ def _entries(directory: Path) -> list[Path]:
     return [
         item
         for item in found
-        if not item.name.startswith(EDITORS_LOCK) and (os.path.isfile(item) or not os.path.exists(item))
+        if not item.name.startswith(EDITOR_LOCK_PREFIX) and (os.path.isfile(item) or not os.path.exists(item))
     ]
 
 
-def files_of(paths: Iterable[str], endings: Collection[str]) -> Iterator[str]:
+def expand_paths(paths: Iterable[str], suffixes: Collection[str]) -> Iterator[str]:
     """Yield the paths, expanding each directory to its files. Raises :class:`UsageError` if it has none."""
     for path in paths:
         if path == "-" or not os.path.isdir(path):
             yield path
             continue
-        found = files_in(Path(path), endings)
+        found = files_in(Path(path), suffixes)
         if not found:
-            raise UsageError(f"{path} has no file that ends in {', '.join(endings)}")
+            raise UsageError(f"{path} has no file that ends in {', '.join(suffixes)}")
         yield from map(str, found)
 
 
@@ -68,7 +68,7 @@ def read_bytes(source: str, bytes_max: int = BYTES_MAX) -> bytes:
     except (OSError, ValueError) as error:
         raise UsageError(f"cannot read {source}: {getattr(error, 'strerror', None) or error}") from None
     if len(data) > bytes_max:
-        raise UsageError(f"{named(source)} is longer than {bytes_max >> 20} MiB")
+        raise UsageError(f"{source_name(source)} is longer than {bytes_max >> 20} MiB")
     return data
 
 
@@ -77,22 +77,22 @@ def read_text(source: str, bytes_max: int = BYTES_MAX) -> str:
     try:
         return decode_text(read_bytes(source, bytes_max))
     except NotText as error:
-        raise UsageError(f"{named(source)} cannot be read: {error}") from None
+        raise UsageError(f"{source_name(source)} cannot be read: {error}") from None
 
 
-def text_of(provided: str, *, if_empty: str = "") -> str:
+def resolve_text_argument(argument: str, *, if_empty: str = "") -> str:
     """Return the argument itself, a file's content for ``@FILE``, or stdin for ``-``.
 
     An empty file raises :class:`UsageError`. If ``if_empty`` describes its effect, a warning is printed instead.
     """
-    if provided != "-" and not provided.startswith("@"):
-        return provided
-    source = provided.removeprefix("@")
+    if argument != "-" and not argument.startswith("@"):
+        return argument
+    source = argument.removeprefix("@")
     text = read_text(source)
     if not text.strip():
         if not if_empty:
-            raise UsageError(f"{named(source)} is empty")
-        warn(f"{named(source)} is empty: {if_empty}")
+            raise UsageError(f"{source_name(source)} is empty")
+        warn(f"{source_name(source)} is empty: {if_empty}")
     return text
 
 
@@ -101,12 +101,12 @@ def read_object(source: str, what: str, *, may_be_empty: bool = False) -> dict[s
 
     An empty file, as left by a full disk or a failed export, is an error unless ``may_be_empty`` is set.
     """
-    return object_in(read_text(source), named(source), what, may_be_empty=may_be_empty)
+    return parse_object(read_text(source), source_name(source), what, may_be_empty=may_be_empty)
 
 
-def object_in(text: str, name: str, what: str, *, may_be_empty: bool = False) -> dict[str, Any]:
+def parse_object(text: str, name: str, what: str, *, may_be_empty: bool = False) -> dict[str, Any]:
     """Parse the object in a file's text; see `read_object`."""
-    value = parsed(text, JSON if first_line(text).startswith(("{", "[")) else HCL, name)
+    value = parse_text(text, JSON if first_line(text).startswith(("{", "[")) else HCL, name)
     if not isinstance(value, dict):
         raise UsageError(f"{name} must contain {what}")
     if not value and not may_be_empty:
@@ -120,14 +120,14 @@ def first_line(text: str) -> str:
     return next((line for line in lines if line and not line.startswith(("#", "//"))), "")
 
 
-def parsed(text: str, kind: str, name: str) -> Any:
+def parse_text(text: str, kind: str, name: str) -> Any:
     """Parse ``JSON`` or ``HCL``. Raises :class:`UsageError` with the location of the error."""
-    from cli.commands.hcl_entry import entry_of
+    from cli.commands.hcl_entry import hcl_to_dict
     from node.input.json_text import BadText, parse_json
     from raftstate.acl.hcl import BadSyntax
 
     try:
-        return entry_of(text) if kind == HCL else parse_json(text)
+        return hcl_to_dict(text) if kind == HCL else parse_json(text)
     except BadSyntax as error:
         raise UsageError(f"{name} is not valid HCL: {error}") from None
     except BadText as error:
@@ -144,6 +144,6 @@ def lower_keys(value: dict[str, Any], name: str) -> dict[str, Any]:
     return found
 
 
-def named(source: str) -> str:
+def source_name(source: str) -> str:
     """Return the name of a source for error messages."""
     return "stdin" if source == "-" else source

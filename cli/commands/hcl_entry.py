@@ -10,51 +10,51 @@ from typing import Any
 
 from raftstate.acl.hcl import BadSyntax, parse_hcl
 
-_WORDS = {"true": True, "false": False, "null": None}
+_KEYWORDS = {"true": True, "false": False, "null": None}
 
 
-def entry_of(text: str) -> dict[str, Any]:
+def hcl_to_dict(text: str) -> dict[str, Any]:
     """Parse HCL into an object. Raises :class:`BadSyntax` with the location of the error."""
     return _object(parse_hcl(text), "")
 
 
-def _object(entries: list[Any], at: str) -> dict[str, Any]:
-    found: dict[str, Any] = {}
+def _object(entries: list[Any], parent: str) -> dict[str, Any]:
+    result: dict[str, Any] = {}
     blocks: set[str] = set()
     for name, labels, value in entries:
-        where = ".".join(filter(None, (at, name, *labels)))
+        path = ".".join(filter(None, (parent, name, *labels)))
         if isinstance(value, list) and labels:
-            _put_labelled(found, name, labels, _object(value, where), where)
-        elif name not in found:
-            found[name] = _value(value, where)
+            _put_labelled(result, name, labels, _object(value, path), path)
+        elif name not in result:
+            result[name] = _value(value, path)
             if isinstance(value, list):
                 blocks.add(name)
         elif isinstance(value, list) and name in blocks:
-            earlier = found[name] if isinstance(found[name], list) else [found[name]]
-            found[name] = [*earlier, _object(value, where)]
+            earlier = result[name] if isinstance(result[name], list) else [result[name]]
+            result[name] = [*earlier, _object(value, path)]
         else:
-            raise BadSyntax(f"{where} is given twice")
-    return found
+            raise BadSyntax(f"{path} is given twice")
+    return result
 
 
-def _put_labelled(found: dict[str, Any], name: str, labels: tuple[str, ...], value: Any, where: str) -> None:
-    block: Any = found.setdefault(name, {})
+def _put_labelled(result: dict[str, Any], name: str, labels: tuple[str, ...], value: Any, path: str) -> None:
+    block: Any = result.setdefault(name, {})
     for label in labels[:-1]:
         block = block.setdefault(label, {}) if isinstance(block, dict) else None
     if not isinstance(block, dict) or labels[-1] in block:
-        raise BadSyntax(f"{where} is given twice")
+        raise BadSyntax(f"{path} is given twice")
     block[labels[-1]] = value
 
 
-def _value(value: Any, where: str) -> Any:
+def _value(value: Any, path: str) -> Any:
     if isinstance(value, list):
-        return _object(value, where)
+        return _object(value, path)
     if isinstance(value, float):
         return int(value) if value.is_integer() else value
     if isinstance(value, tuple) and value[0] == "list":
-        return [_value(item, f"{where}[{number}]") for number, item in enumerate(value[1])]
+        return [_value(item, f"{path}[{number}]") for number, item in enumerate(value[1])]
     if isinstance(value, tuple):
-        if value[1] not in _WORDS:
-            raise BadSyntax(f"{where}: {value[1]} must be true, false, null or a quoted string")
-        return _WORDS[value[1]]
+        if value[1] not in _KEYWORDS:
+            raise BadSyntax(f"{path}: {value[1]} must be true, false, null or a quoted string")
+        return _KEYWORDS[value[1]]
     return value

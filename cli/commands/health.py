@@ -41,16 +41,19 @@ def show(args: Args) -> None:
     found = api.rows(f"/v1/health/service/{quote(name)}", {"passing": "1"} if args.on("passing") else {})
     if print_if_json(args, found):
         return
-    instances = rows_of(api, name, found, passing=args.on("passing"))
-    none = f"No instance of {name!r} passes its checks. To list all instances: lictor health {name}"
-    print_table(HEAD, instances, empty=none if args.on("passing") else not_registered(name))
+    instances = instance_rows(api, name, found, passing=args.on("passing"))
+    none_passing = f"No instance of {name!r} passes its checks. To list all instances: lictor health {name}"
+    print_table(INSTANCE_COLUMNS, instances, empty=none_passing if args.on("passing") else not_registered(name))
 
 
-HEAD = ("ID", "Node", "Address", "Status", "Reason")
+INSTANCE_COLUMNS = ("ID", "Node", "Address", "Status", "Reason")
 
 
-def rows_of(api: Api, name: str, found: list[dict[str, Any]], *, passing: bool = False) -> list[tuple[object, ...]]:
-    """Return a table row (see :data:`HEAD`) for each instance. An instance's health includes its sidecar's.
+def instance_rows(
+    api: Api, name: str, found: list[dict[str, Any]], *, passing: bool = False
+) -> list[tuple[object, ...]]:
+    """Return a table row (see :data:`INSTANCE_COLUMNS`) for each instance. An instance's health includes its
+    sidecar's.
 
     With ``passing``, only instances whose checks all pass are included.
     """
@@ -72,9 +75,9 @@ def rows_of(api: Api, name: str, found: list[dict[str, Any]], *, passing: bool =
 def _reason(checks: list[dict[str, Any]]) -> str:
     """Return the output of the worst check, which may belong to the instance's sidecar."""
     status = _worst(checks)
-    bad = [check for check in checks if check["Status"] == status != "passing"]
-    own = [check for check in bad if "Connect Sidecar Aliasing" not in check["Name"]] or bad
-    return f"{own[0]['Name']}: {_first_line(own[0]['Output'])}".rstrip(": ") if own else ""
+    failing = [check for check in checks if check["Status"] == status != "passing"]
+    direct = [check for check in failing if "Connect Sidecar Aliasing" not in check["Name"]] or failing
+    return f"{direct[0]['Name']}: {_first_line(direct[0]['Output'])}".rstrip(": ") if direct else ""
 
 
 def _worst(checks: list[dict[str, Any]]) -> str:

@@ -19,12 +19,12 @@ from cli.output import Styled, called_as_consul, note, print_table, say
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 EXACT = "/v1/connect/intentions/exact"
 
-_SIDES = (
+_SOURCE_DESTINATION_FLAGS = (
     Flag("from", "source: a service, an instance's id, service:instance or *", "SOURCE", aliases=("source",)),
     Flag("to", "destination, in the same forms as the source", "DESTINATION", aliases=("destination",)),
 )
 _DEFINITION_FLAGS = (
-    *_SIDES,
+    *_SOURCE_DESTINATION_FLAGS,
     Flag("verb", "allow only HTTP: http for any method, or a list such as GET,POST", "VERBS"),
     Flag("allow", "allow (the default)", switch=True),
     Flag("deny", "deny", switch=True),
@@ -37,15 +37,15 @@ _PAIR = "[SOURCE DESTINATION]"
 commands = Commands()
 
 
-def _sides(args: Args, command: str) -> tuple[str, str]:
+def _source_and_destination(args: Args, command: str) -> tuple[str, str]:
     """Return (source, destination) from ``-from``/``-to`` or from two words."""
-    flagged = args.text("from").strip(), args.text("to").strip()
-    if args.words and any(flagged):
+    from_flags = args.text("from").strip(), args.text("to").strip()
+    if args.words and any(from_flags):
         raise UsageError(f"lictor intentions {command}: give either -from and -to, or SOURCE DESTINATION, not both")
-    if any(flagged):
-        if not all(flagged):
-            raise UsageError(f"lictor intentions {command}: missing {'-to' if flagged[0] else '-from'}")
-        return flagged
+    if any(from_flags):
+        if not all(from_flags):
+            raise UsageError(f"lictor intentions {command}: missing {'-to' if from_flags[0] else '-from'}")
+        return from_flags
     if len(args.words) != 2:
         raise UsageError(f"lictor intentions {command}: expects -from SOURCE -to DESTINATION, or SOURCE DESTINATION")
     return args.words[0].strip(), args.words[1].strip()
@@ -55,8 +55,8 @@ def _pair(source: str, destination: str) -> dict[str, str]:
     return {"source": source, "destination": destination}
 
 
-def body_of(args: Args) -> dict[str, Any]:
-    """Return the action that the flags ask for, or the permissions that ``-verb`` stands for."""
+def body_from_flags(args: Args) -> dict[str, Any]:
+    """Return the request body: the action that the flags specify, or the permissions for ``-verb``."""
     if args.on("allow") and args.on("deny"):
         raise UsageError("lictor intentions create: -allow and -deny are mutually exclusive")
     body: dict[str, Any] = {"Action": "deny" if args.on("deny") else "allow"}
@@ -82,10 +82,10 @@ def body_of(args: Args) -> dict[str, Any]:
     return body
 
 
-def _rows_of(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
+def _intentions_to_create(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
     """Return (source, destination, body) for each intention to create, from flags or files."""
     if not args.on("file"):
-        return [(*_sides(args, "create"), body_of(args))]
+        return [(*_source_and_destination(args, "create"), body_from_flags(args))]
     args.refuse(_DEFINITION_FLAGS, "set this in the file, or omit -file")
     found = []
     for path in args.words:
@@ -108,7 +108,7 @@ def _rows_of(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
 )
 def create(args: Args) -> None:
     """Allow or deny calls from a source to a destination."""
-    rows, api = _rows_of(args), Api.of(args)
+    rows, api = _intentions_to_create(args), Api.of(args)
     for source, destination, body in rows:
         _create(api, source, destination, body, replace=args.on("replace"))
 
@@ -140,15 +140,15 @@ def _note_unknown_services(api: Api, source: str, destination: str) -> None:
         return
     row = response.json()
     services = api.get("/v1/catalog/services").json()
-    for side, typed in (("Source", source), ("Destination", destination)):
-        name = row.get(f"{side}Name", typed)
-        if typed == "*" or row.get(f"{side}Service") or name in services:
+    for side, argument in (("Source", source), ("Destination", destination)):
+        name = row.get(f"{side}Name", argument)
+        if argument == "*" or row.get(f"{side}Service") or name in services:
             continue
         if not api.get(f"/v1/health/connect/{quote(name)}").json():  # and not behind a gateway either
-            note(f"Note: nothing is registered as {typed!r} yet; the intention treats it as a service name.")
+            note(f"Note: nothing is registered as {argument!r} yet; the intention treats it as a service name.")
 
 
-def _one_row(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
+def _lookup(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
     """Return the intention that an id or a pair of names selects, and its name for messages."""
     if len(args.words) == 1 and not args.given("from"):
         if not _UUID.fullmatch(args.words[0]):
@@ -156,26 +156,26 @@ def _one_row(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
                 f"lictor intentions {command}: {args.words[0]!r} is not an intention's id; give two names"
             )
         response = api.get(f"/v1/connect/intentions/{quote(args.words[0])}", allow_404=True)
-        called = args.words[0]
+        label = args.words[0]
     else:
-        source, destination = _sides(args, command)
+        source, destination = _source_and_destination(args, command)
         response = api.get(EXACT, _pair(source, destination), allow_404=True)
-        called = f"{source} => {destination}"
+        label = f"{source} => {destination}"
     if response.status == 404:
-        raise CliError(f"there is no intention {called}. See: lictor intentions list")
-    return response.json(), called
+        raise CliError(f"there is no intention {label}. See: lictor intentions list")
+    return response.json(), label
 
 
-@commands.add("intentions delete", *_SIDES, *API_FLAGS, words=f"{_PAIR} | ID", example="web api")
+@commands.add("intentions delete", *_SOURCE_DESTINATION_FLAGS, *API_FLAGS, words=f"{_PAIR} | ID", example="web api")
 def delete(args: Args) -> None:
     """Delete an intention."""
     api = Api.of(args)
-    row, called = _one_row(api, args, "delete")
+    row, label = _lookup(api, args, "delete")
     api.write("DELETE", f"/v1/connect/intentions/{quote(row['ID'])}")
-    say(f"Intention deleted: {called}")
+    say(f"Intention deleted: {label}")
 
 
-def action_of(row: dict[str, Any]) -> str:
+def format_action(row: dict[str, Any]) -> str:
     """Return an intention's action in a word or two."""
     permissions = row.get("Permissions") or ()
     if not permissions:
@@ -186,7 +186,7 @@ def action_of(row: dict[str, Any]) -> str:
     return f"{first['Action']} http{' ' + ','.join(methods) if methods else ''}{more}"
 
 
-def side_of(row: dict[str, Any], side: str) -> str:
+def format_side(row: dict[str, Any], side: str) -> str:
     """Format an intention's source or destination as ``name`` or ``service:instance``."""
     service = row.get(f"{side}Service")
     return f"{service}:{row[f'{side}Name']}" if service else str(row[f"{side}Name"])
@@ -206,7 +206,13 @@ def list_intentions(args: Args) -> int:
         return 0
     rows.sort(key=lambda row: -row.get("Precedence", 0))
     rendered = [
-        (side_of(r, "Source"), action_of(r), side_of(r, "Destination"), r.get("Precedence", "-"), r.get("ID", ""))
+        (
+            format_side(r, "Source"),
+            format_action(r),
+            format_side(r, "Destination"),
+            r.get("Precedence", "-"),
+            r.get("ID", ""),
+        )
         for r in rows
     ]
     if called_as_consul():  # scripts select Consul's columns by position
@@ -218,15 +224,15 @@ def list_intentions(args: Args) -> int:
     return 0
 
 
-@commands.add("intentions get", *_SIDES, *READ_FLAGS, words=f"{_PAIR} | ID", example="web api")
+@commands.add("intentions get", *_SOURCE_DESTINATION_FLAGS, *READ_FLAGS, words=f"{_PAIR} | ID", example="web api")
 def get(args: Args) -> None:
     """Show an intention."""
-    row, _ = _one_row(Api.of(args), args, "get")
+    row, _ = _lookup(Api.of(args), args, "get")
     if print_if_json(args, row):
         return
-    say(f"Source:       {side_of(row, 'Source')}")
-    say(f"Destination:  {side_of(row, 'Destination')}")
-    say(f"Action:       {action_of(row)}")
+    say(f"Source:       {format_side(row, 'Source')}")
+    say(f"Destination:  {format_side(row, 'Destination')}")
+    say(f"Action:       {format_action(row)}")
     for key in ("Description", "ID", "Precedence", "CreatedAt", "UpdatedAt"):
         if row.get(key):
             say(f"{key + ':':<13} {row[key]}")
@@ -234,10 +240,10 @@ def get(args: Args) -> None:
         say(f"Meta[{key}]:   {value}")
 
 
-@commands.add("intentions check", *_SIDES, *READ_FLAGS, words=_PAIR, example="web api")
+@commands.add("intentions check", *_SOURCE_DESTINATION_FLAGS, *READ_FLAGS, words=_PAIR, example="web api")
 def check(args: Args) -> int:
     """Check whether a connection would be allowed (exit code 1 if not)."""
-    source, destination = _sides(args, "check")
+    source, destination = _source_and_destination(args, "check")
     found = Api.of(args).get("/v1/connect/intentions/check", _pair(source, destination)).json()
     if print_if_json(args, found):
         return 0 if found["Allowed"] else 1
@@ -266,7 +272,7 @@ def match(args: Args) -> None:
     if not found.get(name):
         note(f"No intention names {name!r} as its {by}, or *. To list all intentions: lictor intentions list")
     for row in found.get(name) or ():
-        say(f"{side_of(row, 'Source')} => {side_of(row, 'Destination')} ({action_of(row)})")
+        say(f"{format_side(row, 'Source')} => {format_side(row, 'Destination')} ({format_action(row)})")
 
 
 commands |= intentions_seen.commands

@@ -9,13 +9,13 @@ from typing import TYPE_CHECKING, Any
 from cli.client import API_FLAGS, Api
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag, duration
-from cli.output import Styled, named, note, print_json, print_table, say
+from cli.output import Styled, name_list, note, print_json, print_table, say
 
 if TYPE_CHECKING:  # a slow import that the family's other commands do not need
     from cli.commands.apply_rows import Row
 
-SINCE_S = 3600.0
-FRESH_S = 3.0
+DEFAULT_SINCE_S = 3600.0
+REPORT_WAIT_S = 3.0
 """How long to wait for the next report. Sidecars report every 2 s while traffic is watched, otherwise every 15 s."""
 EXIT_WOULD_BLOCK = 2
 _COLOURS = {"cut": "red", "allowed": "green", "depends": "yellow"}
@@ -27,8 +27,10 @@ def _request_fresh_reports(api: Api) -> None:
     """Have the sidecars report what they have counted since their last report."""
     index = api.get("/v1/mesh/traffic").headers.get("X-Consul-Index", "0")
     for _ in range(2):  # from the sidecars to their agents, and from the agents to the servers
-        blocking = {"index": index, "wait": f"{FRESH_S:.0f}s"}
-        index = api.get("/v1/mesh/traffic", blocking, held_s=FRESH_S).headers.get("X-Consul-Index", "0")
+        blocking = {"index": index, "wait": f"{REPORT_WAIT_S:.0f}s"}
+        index = api.get("/v1/mesh/traffic", blocking, blocking_wait_s=REPORT_WAIT_S).headers.get(
+            "X-Consul-Index", "0"
+        )
 
 
 @commands.add(
@@ -49,10 +51,10 @@ def learn(args: Args) -> None:
     """
     import msgspec
 
-    from cli.commands.apply import show, write
+    from cli.commands.apply import print_changes, write
     from cli.commands.apply_formats import SUFFIXES, write_document
     from cli.commands.apply_plan import plan
-    from cli.commands.apply_rows import INTENTION, DesiredState, document_of, intention_of
+    from cli.commands.apply_rows import INTENTION, DesiredState, intention_from_api, to_document
     from cli.commands.files import JSON
     from node.mesh.learn import learned_intentions
     from raftstate.model.intention import Intention
@@ -66,31 +68,31 @@ def learn(args: Args) -> None:
         raise UsageError("lictor intentions learn: -prune requires -apply")
     api = Api.of(args)
     _request_fresh_reports(api)
-    seen, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", SINCE_S)
+    observed, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", DEFAULT_SINCE_S)
     stored = api.rows("/v1/connect/intentions")
-    found = learned_intentions(seen, msgspec.convert(stored, list[Intention]), since)
-    rows = [intention_of(msgspec.to_builtins(item)) for item in found]
-    existing = [intention_of(row) for row in stored]
+    found = learned_intentions(observed, msgspec.convert(stored, list[Intention]), since)
+    rows = [intention_from_api(msgspec.to_builtins(item)) for item in found]
+    existing = [intention_from_api(row) for row in stored]
     if kind:
-        say(write_document(document_of(rows) or {"Intentions": []}, kind), end="")
+        say(write_document(to_document(rows) or {"Intentions": []}, kind), end="")
     elif not args.on("apply"):
-        _table(rows, existing, seen)
-    for text in _notes(seen, since, rows, existing, pruned=args.on("prune")):
+        _print_learned(rows, existing, observed)
+    for text in _notes(observed, since, rows, existing, pruned=args.on("prune")):
         note(f"Note: {text}")
     if args.on("apply"):
         changes = plan(DesiredState(rows, {INTENTION}), existing, prune=args.on("prune"))
-        show(changes)
+        print_changes(changes)
         if changes:
             write(api, changes)
             say("Applied.")
 
 
-def _table(rows: list[Row], held: list[Row], seen: Mapping[str, Any]) -> None:
+def _print_learned(rows: list[Row], stored_rows: list[Row], observed: Mapping[str, Any]) -> None:
     if not rows:
         say("No calls were observed, so there is nothing to allow.")
         return
-    existing = {row.name: row for row in held}
-    calls = {f"{pair['Source']} => {pair['Destination']}": pair for pair in seen["Pairs"]}
+    existing = {row.name: row for row in stored_rows}
+    calls = {f"{pair['Source']} => {pair['Destination']}": pair for pair in observed["Pairs"]}
     cells = []
     for row in rows:
         source, _, destination = row.name.partition(" => ")
@@ -111,33 +113,36 @@ def _action(row: Row) -> str:
     return f"{text} +{len(more)}" if more else text
 
 
-def _notes(seen: Mapping[str, Any], since: float, rows: list[Row], held: list[Row], *, pruned: bool) -> Iterator[str]:
+def _notes(
+    observed: Mapping[str, Any], since: float, rows: list[Row], stored_rows: list[Row], *, pruned: bool
+) -> Iterator[str]:
     from node.mesh.ledger import KEEP_S
     from node.mesh.merge import time_text
 
-    requested = time_text(since)
+    since_text = time_text(since)
     if since < time.time() - KEEP_S - 1:
         yield f"a pair of services is forgotten {KEEP_S / 86400:.0f} days after its last call."
-    if started_late := [f"{node} since {at}" for node, at in sorted(seen["Since"].items()) if at > requested]:
-        yield f"agents remember traffic only while they run: {named(started_late)}. Earlier calls are not included."
-    if seen["Silent"]:
-        yield f"no report from the agents of {named(seen['Silent'])}: calls to their services may be missing."
-    if uncounted := seen.get("Uncounted"):
+    if started_late := [f"{node} since {at}" for node, at in sorted(observed["Since"].items()) if at > since_text]:
+        nodes = name_list(started_late)
+        yield f"agents remember traffic only while they run: {nodes}. Earlier calls are not included."
+    if observed["Silent"]:
+        yield f"no report from the agents of {name_list(observed['Silent'])}: calls to their services may be missing."
+    if uncounted := observed.get("Uncounted"):
         yield (
-            f"the sidecars of {named(uncounted)} have not reported which calls they allowed (Envoy never does), so "
-            "the intentions for these services are unchanged."
+            f"the sidecars of {name_list(uncounted)} have not reported which calls they allowed (Envoy never does), "
+            "so the intentions for these services are unchanged."
         )
     names = {row.name for row in rows}
-    refused = [
+    denied = [
         name
-        for pair in seen["Pairs"]
-        if pair["LastRefusal"] >= requested and (name := f"{pair['Source']} => {pair['Destination']}") not in names
+        for pair in observed["Pairs"]
+        if pair["LastRefusal"] >= since_text and (name := f"{pair['Source']} => {pair['Destination']}") not in names
     ]
-    if refused:
-        yield f"denied calls are excluded: {named(refused)}."
-    too_broad = [row.name for row in held if row.name not in names]
+    if denied:
+        yield f"denied calls are excluded: {name_list(denied)}."
+    too_broad = [row.name for row in stored_rows if row.name not in names]
     if too_broad and not pruned:
-        yield f"these intentions allow more than was observed: {named(too_broad)}. -apply -prune deletes them."
+        yield f"these intentions allow more than was observed: {name_list(too_broad)}. -apply -prune deletes them."
 
 
 @commands.add(
@@ -157,7 +162,7 @@ def simulate(args: Args) -> int:
     """
     from cli.commands.apply import read_desired_state
     from cli.commands.apply_plan import plan
-    from cli.commands.apply_rows import INTENTION, body_of
+    from cli.commands.apply_rows import INTENTION, batch_operation
     from cli.commands.apply_state import intentions
 
     default = args.text("default")
@@ -166,18 +171,18 @@ def simulate(args: Args) -> int:
     if not args.words and not default:
         raise UsageError("lictor intentions simulate: name a file with intentions, or give -default deny")
     api = Api.of(args)
-    wanted = read_desired_state(args.words, api, prune=args.on("prune"))
-    if args.words and INTENTION not in wanted.kinds:
+    desired = read_desired_state(args.words, api, prune=args.on("prune"))
+    if args.words and INTENTION not in desired.kinds:
         raise UsageError(f"{', '.join(args.words)} has no intentions")
     _request_fresh_reports(api)
-    wanted.rows = [row for row in wanted.rows if row.kind == INTENTION]
-    changes = plan(wanted, intentions(api), prune=args.on("prune"))
-    requested = {
-        "Intentions": [body_of(change.after)["Intention"] for change in changes if change.after is not None],
+    desired.rows = [row for row in desired.rows if row.kind == INTENTION]
+    changes = plan(desired, intentions(api), prune=args.on("prune"))
+    request = {
+        "Intentions": [batch_operation(change.after)["Intention"] for change in changes if change.after is not None],
         "Delete": [change.before.id for change in changes if change.after is None and change.before is not None],
         "Default": default,
     }
-    effects = api.put("/v1/mesh/simulate", requested).json()
+    effects = api.put("/v1/mesh/simulate", request).json()
     if args.on("json"):
         print_json(effects)
     elif not effects:

@@ -7,8 +7,8 @@ import binascii
 from typing import Any
 
 from cli.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api, key_path
-from cli.commands.check_and_set import cas_flags, cas_params, require_done
-from cli.commands.files import JSON, lower_keys, parsed, read_bytes, text_of
+from cli.commands.check_and_set import cas_flags, cas_params, require_cas_success
+from cli.commands.files import JSON, lower_keys, parse_text, read_bytes, resolve_text_argument
 from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
@@ -48,7 +48,7 @@ def get(args: Args) -> None:
         _print_names(api, key, args)
         return
     response = api.get(key_path(key), {"recurse": ""} if args.on("recurse") else {}, allow_404=True)
-    api.report_filtered(response, nothing_left=response.status == 404)
+    api.report_filtered(response, is_empty=response.status == 404)
     if response.status == 404:
         if args.on("recurse") and called_as_consul():
             return
@@ -92,9 +92,9 @@ def _separator(args: Args) -> dict[str, str]:
     *_CAS,
     Flag("flags", "an integer stored with the value", "NUMBER", parse=whole_number),
     _BASE64,
-    Flag("session", "the session for -acquire and -release", "ID", goes_with=("acquire", "release")),
-    Flag("acquire", "acquire the key's lock for the session", switch=True, goes_with=("session",)),
-    Flag("release", "release the key's lock", switch=True, goes_with=("session",)),
+    Flag("session", "the session for -acquire and -release", "ID", required_by=("acquire", "release")),
+    Flag("acquire", "acquire the key's lock for the session", switch=True, required_by=("session",)),
+    Flag("release", "release the key's lock", switch=True, required_by=("session",)),
     *API_FLAGS,
     words="KEY [DATA]",
     data_after=1,
@@ -124,14 +124,14 @@ def put(args: Args) -> None:
             params[verb] = args.text("session")
     if args.text("session") and not params.keys() & {"acquire", "release"}:
         warn("lictor kv put: -session has no effect without -acquire or -release: the key is written without a lock")
-    done = Api.of(args).put(key_path(key), value, params).json()
-    if not done and params.keys() & {"acquire", "release"}:
+    succeeded = Api.of(args).put(key_path(key), value, params).json()
+    if not succeeded and params.keys() & {"acquire", "release"}:
         raise CliError(f"{key} was not written: another session holds its lock, or it was released a moment ago")
-    require_done(args, done, key, "written")
-    say(f"Success! {_DONE[next((verb for verb in _DONE if args.on(verb)), '')]}: {key}")
+    require_cas_success(args, succeeded, key, "written")
+    say(f"Success! {_SUCCESS_MESSAGES[next((verb for verb in _SUCCESS_MESSAGES if args.on(verb)), '')]}: {key}")
 
 
-_DONE = {"acquire": "Lock acquired on", "release": "Lock released on", "": "Data written to"}
+_SUCCESS_MESSAGES = {"acquire": "Lock acquired on", "release": "Lock released on", "": "Data written to"}
 
 
 def _decoded(value: bytes | str, key: str) -> bytes:
@@ -155,7 +155,7 @@ def delete(args: Args) -> None:
         raise UsageError("lictor kv delete: expects KEY (or -recurse: all keys). See: lictor kv delete -help")
     key = args.words[0] if args.words else ""
     params = cas_params(args) | ({"recurse": ""} if args.on("recurse") else {})
-    require_done(args, Api.of(args).write("DELETE", key_path(key), params=params).json(), key, "deleted")
+    require_cas_success(args, Api.of(args).write("DELETE", key_path(key), params=params).json(), key, "deleted")
     say(f"Success! Deleted key{'s with prefix' if args.on('recurse') else ''}: {key}")
 
 
@@ -176,8 +176,10 @@ def export(args: Args) -> None:
 )
 def import_(args: Args) -> None:
     """Import keys from the output of lictor kv export or consul kv export."""
-    entries = [_entry(entry, position) for position, entry in enumerate(_entries(text_of(args.words[0])))]
-    _warn_of_repeats(entries)
+    entries = [
+        _entry(entry, position) for position, entry in enumerate(_entries(resolve_text_argument(args.words[0])))
+    ]
+    _warn_duplicates(entries)
     prefix = args.text("prefix")
     api = Api.of(args)
     for key, flags, value in entries:
@@ -186,17 +188,17 @@ def import_(args: Args) -> None:
         say(f"Imported: {one_line(target)}")
 
 
-def _warn_of_repeats(entries: list[tuple[str, int, bytes]]) -> None:
+def _warn_duplicates(entries: list[tuple[str, int, bytes]]) -> None:
     seen: dict[str, tuple[int, int, bytes]] = {}
     for position, (key, flags, value) in enumerate(entries):
-        earlier, *same = seen.setdefault(key, (position, flags, value))
-        if same != [flags, value]:
+        earlier, *first_value = seen.setdefault(key, (position, flags, value))
+        if first_value != [flags, value]:
             warn(f"entries {earlier + 1} and {position + 1} give {key} different values; the last one is kept")
 
 
 def _entries(text: str) -> list[Any]:
     try:
-        entries = parsed(text, JSON, "the data")
+        entries = parse_text(text, JSON, "the data")
     except UsageError as error:
         raise UsageError(f"{error}. Give @FILE to read a file, - to read stdin") from None
     if not isinstance(entries, list):

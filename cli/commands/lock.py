@@ -27,7 +27,7 @@ _FORWARDED = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 commands = Commands()
 
 
-class _Stopped(CliError):
+class _Interrupted(CliError):
     """A signal arrived while waiting for the lock."""
 
     def __init__(self, number: int) -> None:
@@ -36,24 +36,24 @@ class _Stopped(CliError):
 
 
 @contextmanager
-def _signals(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
+def _forward_signals(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
     """Forward signals to the program; before it starts, they abort the wait. It gets Ctrl-C from the terminal."""
 
     def handle(number: int, _: FrameType | None) -> None:
         if not child:
-            raise _Stopped(number)
+            raise _Interrupted(number)
         if number != signal.SIGINT:
             child[0].send_signal(number)
 
-    before = [signal.signal(number, handle) for number in _FORWARDED]
+    previous_handlers = [signal.signal(number, handle) for number in _FORWARDED]
     try:
         yield
     finally:
-        for number, handler in zip(_FORWARDED, before, strict=True):
+        for number, handler in zip(_FORWARDED, previous_handlers, strict=True):
             signal.signal(number, handler)
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _terminate(process: subprocess.Popen[bytes]) -> None:
     process.terminate()
     try:
         process.wait(KILL_AFTER_S)
@@ -62,7 +62,7 @@ def _end(process: subprocess.Popen[bytes]) -> None:
         process.wait()
 
 
-def _run(held: SessionLock, command: list[str], child: list[subprocess.Popen[bytes]], *, stdin: bool) -> int:
+def _run(session_lock: SessionLock, command: list[str], child: list[subprocess.Popen[bytes]], *, stdin: bool) -> int:
     """Run the program until it ends or the lock is lost. Returns its exit code."""
     variables = {"CONSUL_LOCK_HELD": "true", "LICTOR_LOCK_HELD": "true"}
     try:
@@ -72,29 +72,29 @@ def _run(held: SessionLock, command: list[str], child: list[subprocess.Popen[byt
     except OSError as error:
         raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
     child.append(process)
-    over, lost = threading.Event(), []
+    finished, lost = threading.Event(), []
 
     def watch() -> None:
-        if reason := held.keep(over):
+        if reason := session_lock.keep_alive(finished):
             lost.append(reason)
-            _end(process)
+            _terminate(process)
 
     watcher = threading.Thread(target=watch, daemon=True)
     watcher.start()
     code = process.wait()
-    over.set()
+    finished.set()
     # Do not join the watcher: it may block on the agent for a quarter of the TTL, and its result no longer matters.
     if lost:
         watcher.join()
-        raise CliError(f"the lock {held.key} was lost, and {command[0]} was terminated: {lost[0]}")
+        raise CliError(f"the lock {session_lock.key} was lost, and {command[0]} was terminated: {lost[0]}")
     return 128 - code if code < 0 else code
 
 
 def program(args: Args) -> list[str]:
     """Return the command to run, wrapped in a shell if ``-shell`` is set or it is one string with spaces."""
     command = args.rest
-    as_text = len(command) == 1 and len(command[0].split()) > 1 and not os.path.exists(command[0])
-    if command and (args.on("shell") if args.given("shell") else as_text):
+    is_shell_string = len(command) == 1 and len(command[0].split()) > 1 and not os.path.exists(command[0])
+    if command and (args.on("shell") if args.given("shell") else is_shell_string):
         return [os.environ.get("SHELL") or "/bin/sh", "-c", " ".join(command)]
     return command
 
@@ -154,10 +154,10 @@ def lock(args: Args) -> int:
         raise UsageError(f"lictor lock: flag -ttl must be at least {TTL_S_MIN:g}s")
     if limit < 1:
         raise UsageError("lictor lock: flag -n must be at least 1")
-    give_up_at = time.monotonic() + (args.seconds("timeout", 0.0) or float("inf"))
+    deadline = time.monotonic() + (args.seconds("timeout", 0.0) or float("inf"))
     log_step = note if args.on("verbose") else lambda text: None
     child: list[subprocess.Popen[bytes]] = []
-    with _signals(child):
+    with _forward_signals(child):
         api, name = Api.of(args), args.text("name", f"lictor lock for {prefix}")
         session_lock: SessionLock = (
             Lock(api, prefix, ttl_s, name, _FORWARDED)
@@ -167,7 +167,7 @@ def lock(args: Args) -> int:
         try:
             log_step(f"Waiting for the lock {session_lock.key}")
             session_lock.open()
-            session_lock.acquire(give_up_at)
+            session_lock.acquire(deadline)
             log_step("The lock is held")
             code = _run(session_lock, command, child, stdin=args.on("pass-stdin") or not args.given("pass-stdin"))
         finally:

@@ -33,7 +33,7 @@ RETRYABLE = (NoLeader, NoAgent, OutcomeUnknown)
 """Errors that are worth retrying."""
 
 
-class OtherUse(CliError):
+class LockConflict(CliError):
     """The key is in use for something other than this lock."""
 
 
@@ -48,17 +48,17 @@ class SessionLock(ABC):
         self.prefix, self.key, self.ttl_s = prefix, f"{prefix}/.lock", ttl_s
         self._long_timeout_api = api
         self._name = name
-        self._blocked = tuple(forwarded)
-        self.good_until = 0.0
+        self._blocked_signals = tuple(forwarded)
+        self.valid_until = 0.0
         """The monotonic time until which the session is certain to be valid."""
         self.session = ""
 
     @abstractmethod
-    def _try(self, index: int, wait_s: float) -> tuple[bool, int]:
+    def _try_acquire(self, index: int, wait_s: float) -> tuple[bool, int]:
         """Try to acquire the lock, waiting up to ``wait_s``. Return (whether it is held, the next index)."""
 
     @abstractmethod
-    def _holds(self, index: int, wait_s: float) -> tuple[bool, int]:
+    def _still_held(self, index: int, wait_s: float) -> tuple[bool, int]:
         """Wait for a change or the timeout, then return (whether the session still holds the lock, the index)."""
 
     @abstractmethod
@@ -69,28 +69,28 @@ class SessionLock(ABC):
         """Create the session."""
         body = {"Name": self._name, "TTL": f"{self.ttl_s:g}s", "Behavior": self.behavior, "NodeChecks": []}
         # Block signals until the session id is known; otherwise the session could not be destroyed.
-        signal.pthread_sigmask(signal.SIG_BLOCK, self._blocked)
+        signal.pthread_sigmask(signal.SIG_BLOCK, self._blocked_signals)
         try:
-            self.good_until = time.monotonic() + self.ttl_s
+            self.valid_until = time.monotonic() + self.ttl_s
             self.session = self._long_timeout_api.put("/v1/session/create", body).json()["ID"]
         finally:
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked)
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, self._blocked_signals)
 
-    def acquire(self, give_up_at: float) -> None:
-        """Wait for the lock. Raises :class:`CliError` at ``give_up_at`` (monotonic), or on a permanent error."""
+    def acquire(self, deadline: float) -> None:
+        """Wait for the lock. Raises :class:`CliError` at ``deadline`` (monotonic), or on a permanent error."""
         index = 0
         while True:
             try:
                 self.renew()
-                held, index = self._try(index, min(self.ttl_s / 4, max(give_up_at - time.monotonic(), 0.0)))
+                held, index = self._try_acquire(index, min(self.ttl_s / 4, max(deadline - time.monotonic(), 0.0)))
                 if held:
                     return
             except RETRYABLE as error:
-                if time.monotonic() > self.good_until:
+                if time.monotonic() > self.valid_until:
                     raise
                 note(f"still waiting for {self.key}: {error}")
                 time.sleep(RETRY_S)
-            if time.monotonic() >= give_up_at:
+            if time.monotonic() >= deadline:
                 raise CliError(
                     f"timed out waiting for the lock {self.key}. To see its holder: lictor kv get -detailed "
                     f"{self.key}"
@@ -102,21 +102,21 @@ class SessionLock(ABC):
         response = self.api.write("PUT", f"/v1/session/renew/{self.session}", allow_404=True)
         if response.status == 404:
             raise CliError(f"the session of {self.key} has ended, so the lock is lost")
-        self.good_until = sent_at + self.ttl_s
+        self.valid_until = sent_at + self.ttl_s
 
-    def keep(self, over: threading.Event) -> str:
-        """Renew until ``over`` is set. Return why the lock was lost, or "" if it was not."""
+    def keep_alive(self, stop: threading.Event) -> str:
+        """Renew the session until ``stop`` is set. Return why the lock was lost, or "" if it was not."""
         index = 0
-        while not over.is_set():
+        while not stop.is_set():
             try:
                 self.renew()
-                held, index = self._holds(index, self.ttl_s / 4)
+                held, index = self._still_held(index, self.ttl_s / 4)
                 if not held:
                     return "its key was released or deleted"
             except RETRYABLE as error:
-                if time.monotonic() + RETRY_S > self.good_until:
+                if time.monotonic() + RETRY_S > self.valid_until:
                     return f"the servers were unreachable for {self.ttl_s:g} s ({error})"
-                over.wait(RETRY_S)
+                stop.wait(RETRY_S)
             except CliError as error:
                 return str(error)
         return ""
@@ -143,13 +143,13 @@ class SessionLock(ABC):
 
     def _check_flags(self, row: dict[str, Any] | None, flags: int) -> None:
         if row is not None and row["Flags"] != flags:
-            raise OtherUse(f"the key {self.key} is in use for something else; choose another PREFIX")
+            raise LockConflict(f"the key {self.key} is in use for something else; choose another PREFIX")
 
 
 class Lock(SessionLock):
     """A lock that one session holds at a time."""
 
-    def _try(self, index: int, wait_s: float) -> tuple[bool, int]:
+    def _try_acquire(self, index: int, wait_s: float) -> tuple[bool, int]:
         rows, index = self._read(key_path(self.key), index, wait_s)
         row = rows[0] if rows else None
         self._check_flags(row, LOCK_FLAGS)
@@ -161,7 +161,7 @@ class Lock(SessionLock):
         time.sleep(RETRY_S)
         return False, 0
 
-    def _holds(self, index: int, wait_s: float) -> tuple[bool, int]:
+    def _still_held(self, index: int, wait_s: float) -> tuple[bool, int]:
         rows, index = self._read(key_path(self.key), index, wait_s)
         return bool(rows) and rows[0].get("Session") == self.session, index
 
@@ -185,7 +185,7 @@ class Semaphore(SessionLock):
         super().__init__(api, prefix, ttl_s, name, forwarded)
         self.limit = limit
 
-    def _try(self, index: int, wait_s: float) -> tuple[bool, int]:
+    def _try_acquire(self, index: int, wait_s: float) -> tuple[bool, int]:
         if not index:
             self._put(f"{self.prefix}/{self.session}", b"", SEMAPHORE_FLAGS, acquire=self.session)
         holders, row_index, index = self._holders(index, wait_s)
@@ -195,7 +195,7 @@ class Semaphore(SessionLock):
             return False, index
         return self._write_holders({*holders, self.session}, row_index), 0
 
-    def _holds(self, index: int, wait_s: float) -> tuple[bool, int]:
+    def _still_held(self, index: int, wait_s: float) -> tuple[bool, int]:
         holders, _, index = self._holders(index, wait_s)
         return self.session in holders, index
 
@@ -210,9 +210,9 @@ class Semaphore(SessionLock):
             state = json.loads(base64.b64decode(row["Value"] or ""))
             limit, listed = int(state["Limit"]), set(state["Holders"] or ())
         except (ValueError, KeyError, TypeError):
-            raise OtherUse(f"the key {self.key} is not a semaphore; choose another PREFIX") from None
+            raise LockConflict(f"the key {self.key} is not a semaphore; choose another PREFIX") from None
         if limit != self.limit:
-            raise OtherUse(f"the semaphore {self.key} has a limit of {limit} holders, but -n is {self.limit}")
+            raise LockConflict(f"the semaphore {self.key} has a limit of {limit} holders, but -n is {self.limit}")
         alive = {row["Session"] for row in rows if row.get("Session")}
         return listed & alive, row["ModifyIndex"], index
 
@@ -221,13 +221,13 @@ class Semaphore(SessionLock):
         return self._put(self.key, json.dumps(state).encode(), SEMAPHORE_FLAGS, cas=str(row_index))
 
     def _release_keys(self) -> None:
-        with suppress(OtherUse):  # in which case there is no slot to release
+        with suppress(LockConflict):  # in which case there is no slot to release
             holders, row_index, _ = self._holders(0, 0.0)
             while self.session in holders and not self._write_holders(holders - {self.session}, row_index):
                 holders, row_index, _ = self._holders(0, 0.0)
         self._long_timeout_api.write("DELETE", key_path(f"{self.prefix}/{self.session}"))
         self._long_timeout_api.put(f"/v1/session/destroy/{self.session}")
-        with suppress(OtherUse):
+        with suppress(LockConflict):
             holders, row_index, _ = self._holders(0, 0.0)
             if row_index and not holders:
                 self._long_timeout_api.write("DELETE", key_path(self.key), params={"cas": str(row_index)})

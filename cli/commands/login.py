@@ -18,9 +18,9 @@ from cli.flags import Args, Commands, Flag
 from cli.output import note, one_line, say
 from node.host.files import write_private
 
-LISTEN = "localhost:8550"
-CALLBACK = "/oidc/callback"
-BROWSER_S = 600.0
+DEFAULT_CALLBACK_ADDRESS = "localhost:8550"
+CALLBACK_PATH = "/oidc/callback"
+BROWSER_TIMEOUT_S = 600.0
 """The timeout of a browser login, which matches the servers' limit."""
 
 commands = Commands()
@@ -35,8 +35,8 @@ commands = Commands()
     Flag("meta", "metadata to add to the token's description", "KEY=VALUE", many=True),
     Flag(
         "oidc-callback-listen-addr",
-        f"listen address for the OIDC callback (default {LISTEN}); http://HOST:PORT{CALLBACK} must be allowed by "
-        "the method and the provider",
+        f"listen address for the OIDC callback (default {DEFAULT_CALLBACK_ADDRESS}); "
+        f"http://HOST:PORT{CALLBACK_PATH} must be allowed by the method and the provider",
         "HOST:PORT",
     ),
     *API_FLAGS,
@@ -48,16 +48,16 @@ def login(args: Args) -> None:
     if kind not in ("", "jwt", "oidc"):
         raise UsageError(f"lictor login: -type must be jwt or oidc, not {kind!r}")
     api = replace(Api.of(args), token="")
-    built = _by_browser(args, api) if kind == "oidc" else _by_token(args, api)
+    token = _login_with_oidc(args, api) if kind == "oidc" else _login_with_jwt(args, api)
     sink = Path(args.text("token-sink-file"))
     try:
-        write_private(sink, built["SecretID"].encode())
+        write_private(sink, token["SecretID"].encode())
     except OSError as error:
         raise CliError(f"cannot write {sink}: {error.strerror}") from None
-    note(f"Logged in until {built.get('ExpirationTime') or 'you log out'}. Use the token: -token-file {sink}")
+    note(f"Logged in until {token.get('ExpirationTime') or 'you log out'}. Use the token: -token-file {sink}")
 
 
-def _by_token(args: Args, api: Api) -> Any:
+def _login_with_jwt(args: Args, api: Api) -> Any:
     if not args.given("bearer-token-file"):
         raise UsageError("lictor login: missing -bearer-token-file, or -type oidc to log in with a browser")
     bearer = read_text(args.text("bearer-token-file")).strip()
@@ -67,7 +67,7 @@ def _by_token(args: Args, api: Api) -> Any:
     return api.write("POST", "/v1/acl/login", body).json()
 
 
-class _Callback(HTTPServer):
+class _CallbackServer(HTTPServer):
     """Waits for the provider to redirect the browser back."""
 
     def __init__(self, host: str, port: int) -> None:
@@ -79,23 +79,21 @@ class _Callback(HTTPServer):
 
 class _CallbackHandler(BaseHTTPRequestHandler):
     timeout = 10.0
-    server: _Callback
+    server: _CallbackServer
 
     def do_GET(self) -> None:
         """Accept the authorization code if it belongs to this login."""
         url = urlsplit(self.path)
-        provided = {name: values[0] for name, values in parse_qs(url.query).items()}
-        if url.path != CALLBACK or not secrets.compare_digest(
-            provided.get("state", "").encode(), self.server.state.encode()
+        params = {name: values[0] for name, values in parse_qs(url.query).items()}
+        if url.path != CALLBACK_PATH or not secrets.compare_digest(
+            params.get("state", "").encode(), self.server.state.encode()
         ):
             self._respond(404, "This request does not belong to the lictor login in progress.")
-        elif provided.get("code"):
-            self.server.code = provided["code"]
+        elif params.get("code"):
+            self.server.code = params["code"]
             self._respond(200, "Logged in. You can close this page and go back to the terminal.")
         else:
-            reason = (
-                provided.get("error_description") or provided.get("error") or "no authorization code was returned"
-            )
+            reason = params.get("error_description") or params.get("error") or "no authorization code was returned"
             self.server.failure = one_line(reason)[:300]
             self._respond(403, "The login failed. See the terminal for details.")
 
@@ -110,37 +108,39 @@ class _CallbackHandler(BaseHTTPRequestHandler):
         """Log nothing, because the URL contains the authorization code."""
 
 
-def _by_browser(args: Args, api: Api) -> Any:
-    host, _, port = args.text("oidc-callback-listen-addr", LISTEN).rpartition(":")
+def _login_with_oidc(args: Args, api: Api) -> Any:
+    host, _, port = args.text("oidc-callback-listen-addr", DEFAULT_CALLBACK_ADDRESS).rpartition(":")
     if not host or not port.isascii() or not port.isdigit() or int(port) > 65535:
-        raise UsageError(f"lictor login: -oidc-callback-listen-addr must be HOST:PORT, such as {LISTEN}")
+        raise UsageError(
+            f"lictor login: -oidc-callback-listen-addr must be HOST:PORT, such as {DEFAULT_CALLBACK_ADDRESS}"
+        )
     try:
-        server = _Callback(host, int(port))
+        server = _CallbackServer(host, int(port))
     except OSError as error:
         raise CliError(f"cannot listen on {host}:{port}: {error.strerror}; see -oidc-callback-listen-addr") from None
     with server:
         nonce, method = secrets.token_urlsafe(24), args.text("method")
-        begin = {
+        auth_request = {
             "AuthMethod": method,
-            "RedirectURI": f"http://{host}:{server.server_port}{CALLBACK}",
+            "RedirectURI": f"http://{host}:{server.server_port}{CALLBACK_PATH}",
             "ClientNonce": nonce,
             "Meta": args.pairs("meta"),
         }
-        address = api.write("POST", "/v1/acl/oidc/auth-url", begin).json()["AuthURL"]
+        address = api.write("POST", "/v1/acl/oidc/auth-url", auth_request).json()["AuthURL"]
         server.state = parse_qs(urlsplit(address).query)["state"][0]
         note("Complete the login with your provider. If no browser opens, go to:")
         say(address)
         webbrowser.open(address)
-        ends = time.monotonic() + BROWSER_S
+        deadline = time.monotonic() + BROWSER_TIMEOUT_S
         while not server.code and not server.failure:
-            server.timeout = ends - time.monotonic()
+            server.timeout = deadline - time.monotonic()
             if server.timeout <= 0:
                 raise CliError("the login timed out; try again")
             server.handle_request()
     if server.failure:
         raise CliError(f"the provider rejected the login: {server.failure}")
-    end = {"AuthMethod": method, "State": server.state, "Code": server.code, "ClientNonce": nonce}
-    return api.write("POST", "/v1/acl/oidc/callback", end).json()
+    callback_request = {"AuthMethod": method, "State": server.state, "Code": server.code, "ClientNonce": nonce}
+    return api.write("POST", "/v1/acl/oidc/callback", callback_request).json()
 
 
 @commands.add("logout", *API_FLAGS, example="-token-file token")

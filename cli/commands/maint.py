@@ -35,7 +35,7 @@ def maint(args: Args) -> None:
         raise UsageError("lictor maint: -service needs -enable or -disable")
     api = Api.of(args)
     if not (enable or disable):
-        _show(api)
+        _print_status(api)
         return
     service = args.text("service")
     path = f"/v1/agent/service/maintenance/{quote(service)}" if service else "/v1/agent/maintenance"
@@ -45,7 +45,7 @@ def maint(args: Args) -> None:
     say(f"{what} maintenance is now {state}" + (f' for "{service}"' if service else ""))
 
 
-def _show(api: Api) -> None:
+def _print_status(api: Api) -> None:
     checks = [
         check
         for check in api.rows("/v1/agent/checks").values()

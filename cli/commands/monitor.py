@@ -17,21 +17,21 @@ _LEVEL = Flag("log-level", f"minimum log level: {', '.join(LEVELS)} (default inf
 commands = Commands()
 
 
-def log_lines(api: Api, level: str, **more: str) -> Iterator[str]:
-    """Stream the agent's log lines at or above a level. ``more`` holds extra query parameters."""
-    params = {"loglevel": level.lower(), **more}
-    return lines_of(api.read_stream("/v1/agent/monitor", params, silence_s=None))
+def log_lines(api: Api, level: str, **extra_params: str) -> Iterator[str]:
+    """Stream the agent's log lines at or above a level. ``extra_params`` holds extra query parameters."""
+    params = {"loglevel": level.lower(), **extra_params}
+    return split_lines(api.read_stream("/v1/agent/monitor", params, idle_timeout_s=None))
 
 
-def lines_of(chunks: Iterable[bytes]) -> Iterator[str]:
+def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:
     """Yield the lines of a byte stream; a character may be split between chunks."""
     decoder = codecs.getincrementaldecoder("utf-8")("replace")
-    kept = ""
+    partial_line = ""
     for chunk in chunks:
-        *whole, kept = (kept + decoder.decode(chunk)).split("\n")
-        yield from whole
-    if kept:
-        yield kept
+        *complete, partial_line = (partial_line + decoder.decode(chunk)).split("\n")
+        yield from complete
+    if partial_line:
+        yield partial_line
 
 
 @commands.add(
@@ -39,8 +39,8 @@ def lines_of(chunks: Iterable[bytes]) -> Iterator[str]:
 )
 def monitor(args: Args) -> int:
     """Stream the agent's log until Ctrl-C."""
-    form = {"logjson": "true"} if args.on("log-json") else {}
-    for line in log_lines(Api.of(args), args.text("log-level", "info"), **form):
+    format_params = {"logjson": "true"} if args.on("log-json") else {}
+    for line in log_lines(Api.of(args), args.text("log-level", "info"), **format_params):
         say(line)
     raise CliError("the agent closed the log stream: it stopped or restarted")
 
@@ -60,10 +60,10 @@ def logs(args: Args) -> None:
     NAME is a service, an instance or a gateway on the host of the agent you connect to. The agent keeps the last 300
     lines of each proxy, even after it has exited, until the agent restarts.
     """
-    follow, ends = args.on("follow"), {} if args.on("follow") else {"follow": "false"}
+    follow, follow_params = args.on("follow"), {} if args.on("follow") else {"follow": "false"}
     proxy = {"proxy": args.words[0]} if args.words else {}
     lines = str(args.number("lines", 100))
-    for line in log_lines(Api.of(args), args.text("log-level", "info"), recent=lines, **ends, **proxy):
+    for line in log_lines(Api.of(args), args.text("log-level", "info"), recent=lines, **follow_params, **proxy):
         say(line)
     if follow:
         raise CliError("the agent closed the log stream: it stopped or restarted")

@@ -109,9 +109,9 @@ def recover(args: Args) -> None:
     if args.text("peers"):
         _force_members(config, node, args.text("peers"))
         return
-    aside = prepare(config, node)
-    if aside is not None:
-        say(f"Kept the old Raft data in {aside}: delete it when you no longer need it")
+    backup_dir = prepare(config, node)
+    if backup_dir is not None:
+        say(f"Kept the old Raft data in {backup_dir}: delete it when you no longer need it")
     say(f"{node.name} rejoins when it starts: its peers remove it, then add it again as a non-voter until it has")
     say("caught up. Start it, and see: lictor operator raft list-peers")
 
@@ -124,8 +124,8 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
     state, recovery = recovered.state, recovered.recovery
     say(f"{node.name} keeps its own state, up to log index {state.index} (term {state.last_term}).")
     say(f"Members: {', '.join(recovery.members.voters)}. New cluster id: {recovery.cluster_id}")
-    own = certified_name(node.data_dir) or node.name
-    others = [name for name in recovery.members.voters if name != own]
+    own_name = certified_name(node.data_dir) or node.name
+    others = [name for name in recovery.members.voters if name != own_name]
     if others:
         say(f"Run the same command on {' and '.join(others)} before you start any of them.")
     say(f"Then start {node.name}, and see: lictor operator raft list-peers")
@@ -205,17 +205,17 @@ def set_config(args: Args) -> None:
 
     liveness.remove_server_after in cluster.toml sets how long a server must be down before it is removed.
     """
-    provided: dict[str, bool | int] = {}
+    settings: dict[str, bool | int] = {}
     if args.given("cleanup-dead-servers"):
-        provided["CleanupDeadServers"] = args.on("cleanup-dead-servers")
+        settings["CleanupDeadServers"] = args.on("cleanup-dead-servers")
     for key, flag in (("MaxTrailingLogs", "max-trailing-logs"), ("MinQuorum", "min-quorum")):
         if args.given(flag):
-            provided[key] = args.number(flag)
-    if not provided:
+            settings[key] = args.number(flag)
+    if not settings:
         raise UsageError("lictor operator autopilot set-config: specify at least one setting; see -help")
     api = Api.of(args)
     found = api.get(_AUTOPILOT).json()
-    if not api.put(_AUTOPILOT, {**found, **provided}, {"cas": str(found["ModifyIndex"])}).json():
+    if not api.put(_AUTOPILOT, {**found, **settings}, {"cas": str(found["ModifyIndex"])}).json():
         raise CliError("the configuration was changed concurrently: review it and try again")
     say("Configuration updated!")
 

@@ -24,29 +24,29 @@ def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
         return {"Error": str(error), "Healthy": False}
 
 
-def is_healthy(found: dict[str, Any]) -> bool:
+def is_healthy(status: dict[str, Any]) -> bool:
     """Whether nothing is failing or unknown. Agents of older releases list only problems."""
     return bool(
-        found["Healthy"] if "Healthy" in found else all(problem["Level"] >= INFO for problem in found["Troubles"])
+        status["Healthy"] if "Healthy" in status else all(problem["Level"] >= INFO for problem in status["Troubles"])
     )
 
 
-def status_lines(found: dict[str, Any]) -> Iterator[tuple[str, str]]:
+def status_lines(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield (line, colour) pairs for the result of `mesh_status`."""
-    if "Error" in found:
-        yield f"Cannot get the status of services and calls: {found['Error']}", "yellow"
+    if "Error" in status:
+        yield f"Cannot get the status of services and calls: {status['Error']}", "yellow"
         return
-    yield ", ".join(_counts(found)), ""
-    yield from problem_lines(found["Troubles"])
-    if found.get("Unverified"):
-        yield f"The mesh is not verified: {found['Unverified']}.", "yellow"
-    elif not found["Troubles"]:
+    yield ", ".join(_counts(status)), ""
+    yield from problem_lines(status["Troubles"])
+    if status.get("Unverified"):
+        yield f"The mesh is not verified: {status['Unverified']}.", "yellow"
+    elif not status["Troubles"]:
         yield (
             ("All is well.", "green")
-            if is_healthy(found)
+            if is_healthy(status)
             else ("Some objects are not verified: lictor status -all", "yellow")
         )
-    for text in found.get("Notes", ()):
+    for text in status.get("Notes", ()):
         yield f"Note: {one_line(text)}", ""
 
 
@@ -60,13 +60,13 @@ def problem_lines(rows: Sequence[dict[str, Any]]) -> Iterator[tuple[str, str]]:
         yield f"… and {len(rows) - PROBLEMS_MAX} more: lictor ui", ""
 
 
-def _counts(found: dict[str, Any]) -> Iterator[str]:
+def _counts(status: dict[str, Any]) -> Iterator[str]:
     for key, item in (
         ("Servers", "server"),
         ("Agents", "client agent"),
         ("Services", "service"),
         ("Sidecars", "sidecar"),
     ):
-        yield f"{found[key]} {item}{'' if found[key] == 1 else 's'}"
-    if external := found.get("ExternalNodes", 0):  # agents of older releases do not count them
+        yield f"{status[key]} {item}{'' if status[key] == 1 else 's'}"
+    if external := status.get("ExternalNodes", 0):  # agents of older releases do not count them
         yield f"{external} external node{'' if external == 1 else 's'}"

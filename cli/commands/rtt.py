@@ -16,10 +16,10 @@ UNMEASURED = 1.5
 commands = Commands()
 
 
-def distance_s(one: dict[str, Any], other: dict[str, Any]) -> float:
+def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
     """Return the round-trip time in seconds between two coordinates (Vivaldi, with heights and adjustments)."""
-    distance = math.dist(one["Vec"], other["Vec"]) + float(one["Height"]) + float(other["Height"])
-    adjusted = distance + float(one["Adjustment"]) + float(other["Adjustment"])
+    distance = math.dist(first["Vec"], second["Vec"]) + float(first["Height"]) + float(second["Height"])
+    adjusted = distance + float(first["Adjustment"]) + float(second["Adjustment"])
     return adjusted if adjusted > 0 else distance
 
 
@@ -30,16 +30,16 @@ def rtt(args: Args) -> None:
     The second node defaults to the agent's own.
     """
     api = Api.of(args)
-    own = [] if len(args.words) > 1 else [str(api.get("/v1/agent/self").json()["Config"]["NodeName"])]
-    names = [*args.words, *own]
-    known = {str(row["Node"]).lower(): row["Coord"] for row in api.rows("/v1/coordinate/nodes")}
+    local_node = [] if len(args.words) > 1 else [str(api.get("/v1/agent/self").json()["Config"]["NodeName"])]
+    names = [*args.words, *local_node]
+    coordinates = {str(row["Node"]).lower(): row["Coord"] for row in api.rows("/v1/coordinate/nodes")}
     for name in names:
-        if name.lower() not in known:
+        if name.lower() not in coordinates:
             raise CliError(f"node {name} has no coordinate. See: lictor members")
-        if known[name.lower()]["Error"] >= UNMEASURED:
+        if coordinates[name.lower()]["Error"] >= UNMEASURED:
             raise CliError(
                 f"the coordinate of {name} has never been measured: agents do not measure coordinates. Store one "
                 "with PUT /v1/coordinate/update, or use ping"
             )
-    first, second = (known[name.lower()] for name in names)
+    first, second = (coordinates[name.lower()] for name in names)
     say(f"Estimated {names[0]} <-> {names[1]} rtt: {distance_s(first, second) * 1000:.3f} ms (using LAN coordinates)")

@@ -9,7 +9,7 @@ from typing import Any
 from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.catalog import not_registered
 from cli.commands.files import read_object
-from cli.commands.health import HEAD, rows_of
+from cli.commands.health import INSTANCE_COLUMNS, instance_rows
 from cli.commands.overview import problem_lines
 from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
@@ -41,21 +41,21 @@ def read_definitions(path: str) -> list[dict[str, Any]]:
 
 def definitions_in(content: dict[str, Any], path: str) -> list[dict[str, Any]]:
     """Return the service definitions in a file's content, as they are written. Raises :class:`UsageError`."""
-    found: list[Any] = []
+    definitions: list[Any] = []
     others = []
     for key, value in content.items():
         if key.lower() in ("service", "services"):
-            found += value if isinstance(value, list) else [value]
+            definitions += value if isinstance(value, list) else [value]
         else:
             others.append(key)
-    if not found:
-        found = [content]
+    if not definitions:
+        definitions = [content]
     elif others:
         note(f"Note: only services are read from {path}; ignoring: {', '.join(others)}")
-    for position, definition in enumerate(found):
+    for position, definition in enumerate(definitions):
         if not isinstance(definition, dict) or not service_name(definition):
             raise UsageError(f'{path}: service {position + 1} has no name: write service {{ name = "…" … }}')
-    return found
+    return definitions
 
 
 def service_name(definition: dict[str, Any]) -> str:
@@ -69,7 +69,7 @@ def service_id(definition: dict[str, Any]) -> str:
     return next(provided, service_name(definition))
 
 
-def definition_of(args: Args) -> dict[str, Any]:
+def definition_from_flags(args: Args) -> dict[str, Any]:
     """Return the service definition that the flags describe."""
     definition: dict[str, Any] = {"Name": args.text("name")}
     for flag, field in (("id", "ID"), ("address", "Address")):
@@ -108,13 +108,13 @@ def register(args: Args) -> None:
     from node.agent.definition_files import duplicate_warnings, from_file
     from node.agent.definitions import ServiceDefinition
 
-    written = [from_file(item, ServiceDefinition) for path in args.words for item in read_definitions(path)]
-    for warning in duplicate_warnings((f"service {service_id(item)!r}", item) for item, _ in written):
+    from_files = [from_file(item, ServiceDefinition) for path in args.words for item in read_definitions(path)]
+    for warning in duplicate_warnings((f"service {service_id(item)!r}", item) for item, _ in from_files):
         note(f"Warning: {warning}")
     api = Api.of(args)
-    for definition, token in written or [(definition_of(args), "")]:
-        own = replace(api, token=token) if token else api
-        own.put("/v1/agent/service/register", definition)
+    for definition, token in from_files or [(definition_from_flags(args), "")]:
+        client = replace(api, token=token) if token else api
+        client.put("/v1/agent/service/register", definition)
         say(f"Registered service: {service_name(definition)}")
 
 
@@ -152,7 +152,7 @@ def list_services(args: Args) -> None:
     rows = []
     for service in sorted(services.values(), key=lambda row: (row["Service"], row["ID"])):
         states = [check["Status"] for check in checks.values() if check["ServiceID"] == service["ID"]]
-        state = next((bad for bad in ("critical", "warning") if bad in states), "passing")
+        state = next((status for status in ("critical", "warning") if status in states), "passing")
         kind = service.get("Kind") or "service"
         rows.append(
             (
@@ -167,7 +167,7 @@ def list_services(args: Args) -> None:
     print_table(("Service", "ID", "Port", "Kind", "Health", "Tags"), rows, empty=_NO_LOCAL_SERVICES)
 
 
-_CALLS = ("Service", "Calls/s", "Errors", "Rejected/s", "p99 ms")
+_TRAFFIC_COLUMNS = ("Service", "Calls/s", "Errors", "Rejected/s", "p99 ms")
 
 
 @commands.add("services show", *READ_FLAGS, words="SERVICE", example="web")
@@ -180,47 +180,47 @@ def show(args: Args) -> None:
     defaults = api.get(f"/v1/config/service-defaults/{quote(name)}", allow_404=True)
     entry: dict[str, Any] = defaults.json() if defaults.status == 200 else {}
     traffic: dict[str, Any] = api.get("/v1/mesh/traffic").json()
-    found = [
+    problems = [
         problem
         for problem in api.get("/v1/mesh/status").json()["Troubles"]
         if name in (problem["Service"], problem["Source"])
     ]
     callers = [pair for pair in traffic["Pairs"] if pair["Destination"] == name]
-    called = [pair for pair in traffic["Pairs"] if pair["Source"] == name]
+    callees = [pair for pair in traffic["Pairs"] if pair["Source"] == name]
     if args.on("json"):
         print_json({
-            "Service": name, "Defaults": entry, "Instances": instances, "Troubles": found, "CalledBy": callers,
-            "Calls": called,
+            "Service": name, "Defaults": entry, "Instances": instances, "Troubles": problems, "CalledBy": callers,
+            "Calls": callees,
         })  # fmt: skip
         return
     count = len(instances)
     protocol = entry.get("Protocol") or "tcp (none is declared)"
     say(one_line(f"{name}: {count} instance{'' if count == 1 else 's'}, protocol {protocol}"))
-    for line, colour in problem_lines(found):
+    for line, colour in problem_lines(problems):
         say(Styled(line, colour) if colour else line)
     say("")
-    print_table(HEAD, rows_of(api, name, instances))
-    for title, pairs, side in (("Called by", callers, "Source"), ("Calls", called, "Destination")):
+    print_table(INSTANCE_COLUMNS, instance_rows(api, name, instances))
+    for title, pairs, side in (("Called by", callers, "Source"), ("Calls", callees, "Destination")):
         say(f"\n{title}" + ("" if pairs else ": none observed"))
         if pairs:
-            print_table(_CALLS, [_row(pair, side) for pair in pairs])
+            print_table(_TRAFFIC_COLUMNS, [_row(pair, side) for pair in pairs])
 
 
 def _row(pair: dict[str, Any], side: str) -> tuple[object, ...]:
-    refusals = pair["RefusalsPerSecond"]
+    rejected = pair["RefusalsPerSecond"]
     return (
         pair[side],
         f"{pair['CallsPerSecond']:.1f}",
-        errors(pair),
-        Styled(f"{refusals:.1f}", "red") if refusals else "0.0",
+        format_error_rate(pair),
+        Styled(f"{rejected:.1f}", "red") if rejected else "0.0",
         f"{pair['P99Ms']:.1f}" if pair["P99Ms"] else "-",
     )
 
 
-def errors(pair: dict[str, Any]) -> str:
+def format_error_rate(pair: dict[str, Any]) -> str:
     """Return the error rate. For TCP, only connections that the app did not accept count as errors."""
     calls, failed = pair["CallsPerSecond"], pair["ErrorsPerSecond"]
     if not failed and pair["Protocol"] == "tcp":
         return "not measured"
-    share = f"{100 * failed / calls:.0f} %" if calls else "-"
-    return Styled(share, "red") if failed else share
+    rate = f"{100 * failed / calls:.0f} %" if calls else "-"
+    return Styled(rate, "red") if failed else rate

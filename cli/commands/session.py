@@ -31,7 +31,7 @@ def list_all(args: Args) -> None:
     print_rows(args, rows, columns, empty="There are no sessions.")
 
 
-def _known(api: Api, session_id: str) -> dict[str, Any]:
+def _require_session(api: Api, session_id: str) -> dict[str, Any]:
     rows: list[dict[str, Any]] = api.get(f"/v1/session/info/{quote(session_id)}").json()
     if not rows:
         raise CliError(
@@ -43,7 +43,7 @@ def _known(api: Api, session_id: str) -> dict[str, Any]:
 @commands.add("session info", *READ_FLAGS, words="ID", example=_ID)
 def info(args: Args) -> None:
     """Show one session."""
-    session = _known(Api.of(args), args.words[0])
+    session = _require_session(Api.of(args), args.words[0])
     if print_if_json(args, session):
         return
     checks = [*(session.get("NodeChecks") or ()), *(item["ID"] for item in session.get("ServiceChecks") or ())]
@@ -100,6 +100,6 @@ def renew(args: Args) -> None:
 def destroy(args: Args) -> None:
     """Destroy a session and release its locks."""
     api = Api.of(args)
-    _known(api, args.words[0])
+    _require_session(api, args.words[0])
     api.put(f"/v1/session/destroy/{quote(args.words[0])}")
     say(f"Session destroyed: {args.words[0]}")

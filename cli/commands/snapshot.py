@@ -39,7 +39,7 @@ _READ_BYTES = 1 << 20
 commands = Commands()
 
 
-def _verified(path: Path) -> SnapshotSummary:
+def _verify(path: Path) -> SnapshotSummary:
     """Read a whole snapshot file, plain or gzipped, and check it. Raises :class:`CliError`."""
     return _read(path, lambda _chunk: None)
 
@@ -55,8 +55,8 @@ def _read(path: Path, on_chunk: Callable[[bytes], None]) -> SnapshotSummary:
     try:
         with path.open("rb") as file:
             while data := file.read(_READ_BYTES):
-                for piece in reader.feed(data):
-                    for chunk in decoder.feed(piece):
+                for block in reader.feed(data):
+                    for chunk in decoder.feed(block):
                         on_chunk(chunk)
         reader.finish()
         return decoder.finish()
@@ -66,7 +66,7 @@ def _read(path: Path, on_chunk: Callable[[bytes], None]) -> SnapshotSummary:
         raise CliError(str(error)) from None
 
 
-def _write_whole(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
+def _write_atomically(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
     """Write a file under a temporary name, sync and check it, then rename it. Return its summary."""
     temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
@@ -76,7 +76,7 @@ def _write_whole(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
                 file.write(chunk)
             file.flush()
             os.fsync(file.fileno())
-        summary = _verified(temporary)
+        summary = _verify(temporary)
         temporary.replace(path)
         directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
         try:
@@ -101,20 +101,20 @@ def _write_whole(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
 def save(args: Args) -> None:
     """Save a snapshot of a running cluster, or of a stopped server."""
     path = Path(args.words[0])
-    chunks = _stored(args) if args.text("data-dir") else Api.of(args).read_stream("/v1/snapshot")
-    summary = _write_whole(path, chunks)
+    chunks = _snapshot_from_data_dir(args) if args.text("data-dir") else Api.of(args).read_stream("/v1/snapshot")
+    summary = _write_atomically(path, chunks)
     say(f"Saved and verified snapshot to index {summary.header.index}: {path}")
 
 
-def _stored(args: Args) -> Iterator[bytes]:
+def _snapshot_from_data_dir(args: Args) -> Iterator[bytes]:
     """Yield the snapshot of a stopped server's state, as an agent would send it."""
     from node.server.forced_recovery import load_stored_state
     from raftstate.storage.archive import ArchiveWriter
 
     with tempfile.TemporaryFile() as spool:
         archive = ArchiveWriter(spool)
-        for piece in load_stored_state(Path(args.text("data-dir"))).snapshot():
-            archive.add(piece)
+        for block in load_stored_state(Path(args.text("data-dir"))).snapshot():
+            archive.add(block)
         yield from archive.packed()
 
 
@@ -128,7 +128,7 @@ def _stored(args: Args) -> Iterator[bytes]:
 def restore(args: Args) -> None:
     """Restore the cluster's state from a snapshot."""
     path = Path(args.words[0])
-    summary = _verified(path)
+    summary = _verify(path)
     with path.open("rb") as file:
         Api.of(args).put_file("/v1/snapshot" + ("?foreign=true" if args.on("foreign") else ""), file)
     say(f"Restored snapshot of index {summary.header.index}")
@@ -151,10 +151,10 @@ def agent(args: Args) -> None:
     directory, interval_s = Path(args.text("local-path", ".")), args.seconds("interval", INTERVAL_S)
     if not directory.is_dir():
         raise UsageError(f"lictor snapshot agent: -local-path {directory} is not a directory")
-    over = threading.Event()
+    stopped = threading.Event()
     for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: over.set())
-    while not over.is_set():
+        signal.signal(number, lambda *_: stopped.set())
+    while not stopped.is_set():
         wait_s = interval_s
         try:
             save(args.with_words(str(directory / f"lictor-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}.snap")))
@@ -166,7 +166,7 @@ def agent(args: Args) -> None:
             note(f"Snapshot failed: {error}. Retrying in {wait_s:g} s")
         if not interval_s:
             break
-        over.wait(wait_s)
+        stopped.wait(wait_s)
 
 
 @commands.add("snapshot inspect", Flag("json", "print JSON", switch=True), words="FILE", example="backup.snap")
@@ -183,7 +183,7 @@ def inspect(args: Args) -> None:
     domains: list[str] = []
     summary = _read(path, lambda chunk: domains.append(trust_domain_in(chunk)))
     header = summary.header
-    facts: dict[str, object] = {
+    metadata: dict[str, object] = {
         "File": str(path),
         "Size": path.stat().st_size,
         "Index": header.index,
@@ -195,6 +195,6 @@ def inspect(args: Args) -> None:
         "SHA256": summary.sha256,
     }
     if args.on("json"):
-        print_json(facts)
+        print_json(metadata)
     else:
-        print_table(("Snapshot", "verified, complete"), facts.items())
+        print_table(("Snapshot", "verified, complete"), metadata.items())

@@ -46,17 +46,17 @@ def print_consul_snapshot(header: SnapshotHeader, size: int, contents: Contents,
         print_json({"Meta": meta, "Stats": stats, "StatsKV": None, "TotalSize": total, "TotalSizeKV": 0})
         return
     line = ("----", "----", "----")
-    rows = [("Type", "Count", "Size"), line, *((name, count, _amount(size)) for name, (count, size) in found)]
-    rows += [line, ("Total", "", _amount(total))]
+    rows = [("Type", "Count", "Size"), line, *((name, count, _format_bytes(size)) for name, (count, size) in found)]
+    rows += [line, ("Total", "", _format_bytes(total))]
     for name, value in meta.items():
         say(f" {name:<12}{value}")
     say("")
     width = max(len(name) for name, *_ in rows) + 6
-    for name, count, amount in rows:
-        say(f" {one_line(name):<{width}}{count:<12}{amount}".rstrip())
+    for name, count, formatted_size in rows:
+        say(f" {one_line(name):<{width}}{count:<12}{formatted_size}".rstrip())
 
 
-def _amount(size: int) -> str:
+def _format_bytes(size: int) -> str:
     """Return a number of bytes as Consul writes it: 512B, 1.5KB."""
     value, unit = float(size), 0
     while value >= 1024 and unit < len(_UNITS) - 1:

@@ -34,11 +34,11 @@ commands = Commands()
 def members(args: Args) -> int:
     """List the cluster's members: the nodes that run an agent."""
     try:
-        wanted = re.compile(args.text("status", ".*"))
+        pattern = re.compile(args.text("status", ".*"))
     except re.error as error:
         raise UsageError(f"lictor members: -status is not a regular expression: {error}") from None
     found = Api.of(args).rows("/v1/agent/members", {"wan": "1"} if args.on("wan") else {})
-    found = [item for item in found if wanted.search(_state(item))]
+    found = [item for item in found if pattern.search(_state(item))]
     if print_if_json(args, found):
         return 0
     if not found:
@@ -48,10 +48,10 @@ def members(args: Args) -> int:
         rows = [(item["Name"], _address(item), _state(item), _tags(item.get("Tags") or {})) for item in found]
         print_table(("Node", "Address", "Status", "Tags"), rows)
         return 0
-    columns, of_member = _COLUMNS, _member_row
+    columns, to_row = _COLUMNS, _member_row
     if called_as_consul():
-        columns, of_member = _CONSUL_COLUMNS, _consul_member_row
-    print_table(columns, [of_member(item) for item in found])
+        columns, to_row = _CONSUL_COLUMNS, _consul_member_row
+    print_table(columns, [to_row(item) for item in found])
     for item in found:
         if warning := (item.get("Tags") or {}).get("warning"):
             note(f"Warning: {item['Name']}: {warning}")
@@ -116,14 +116,14 @@ def _is_healthy(sidecar: dict[str, Any]) -> bool:
     return sidecar["Ready"] and not sidecar["Trouble"] and sidecar["Configuration"] != "old"
 
 
-_CONFIGURATIONS = {"present": Styled("present", "green"), "old": Styled("old", "yellow")}
+_CONFIGURATION_STATES = {"present": Styled("present", "green"), "old": Styled("old", "yellow")}
 """Whether a sidecar's configuration is up to date. Sidecars of older releases do not report this."""
-_SIDECAR: Columns = {
+_SIDECAR_COLUMNS: Columns = {
     **{name: name for name in ("Service", "Instance", "Node")},
-    "State": lambda one: Styled("ready", "green") if one["Ready"] else Styled("down", "red"),
-    "Configuration": lambda one: _CONFIGURATIONS.get(one["Configuration"], "-"),
+    "State": lambda sidecar: Styled("ready", "green") if sidecar["Ready"] else Styled("down", "red"),
+    "Configuration": lambda sidecar: _CONFIGURATION_STATES.get(sidecar["Configuration"], "-"),
     "Intentions": "Intentions",
-    "Certificate expires": lambda one: one["CertificateExpires"][:16].replace("T", " ") or "-",
+    "Certificate expires": lambda sidecar: sidecar["CertificateExpires"][:16].replace("T", " ") or "-",
     "Problem": "Trouble",
 }
 
@@ -136,7 +136,7 @@ def sidecars(args: Args) -> None:
     """
     found: list[dict[str, Any]] = Api.of(args).get("/v1/mesh/traffic").json()["Sidecars"]
     found.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
-    print_rows(args, found, _SIDECAR, empty="No service has a sidecar yet. See: lictor connect -help")
+    print_rows(args, found, _SIDECAR_COLUMNS, empty="No service has a sidecar yet. See: lictor connect -help")
 
 
 @commands.add("info", *READ_FLAGS, example="-json")
@@ -159,8 +159,8 @@ def reload(args: Args) -> None:
     """Reload the agent's configuration."""
     headers = Api.of(args).put("/v1/agent/reload").headers
     say(f"Configuration reloaded. Changed: {headers.get('X-Lictor-Applied') or 'nothing'}")
-    if later := headers.get("X-Lictor-Need-Restart"):
-        say(f"These changes need a restart of the agent: {later}")
+    if need_restart := headers.get("X-Lictor-Need-Restart"):
+        say(f"These changes need a restart of the agent: {need_restart}")
 
 
 @commands.add("leave", *API_FLAGS, example="-wait 30s")
@@ -205,9 +205,9 @@ def join(args: Args) -> None:
     succeeds if the addresses already belong to members.
     """
     api = Api.of(args)
-    known = {row["Addr"] for row in api.rows("/v1/agent/members")}
+    member_addresses = {row["Addr"] for row in api.rows("/v1/agent/members")}
     # An agent without members is still waiting to join a cluster.
-    non_members = [address for address in args.words if known and not known & _resolved(address)]
+    non_members = [address for address in args.words if member_addresses and not member_addresses & _resolve(address)]
     for address in args.words:
         if address not in non_members:
             api.put(f"/v1/agent/join/{quote(address)}")
@@ -219,7 +219,7 @@ def join(args: Args) -> None:
     say(f"Successfully joined cluster by contacting {len(args.words)} nodes.")
 
 
-def _resolved(address: str) -> set[str]:
+def _resolve(address: str) -> set[str]:
     """Return the IP addresses of HOST or HOST:PORT. Raises :class:`CliError`."""
     host = address.rpartition(":")[0] if re.fullmatch(r"\[.*\]:\d+|[^:]+:\d+", address) else address
     try:

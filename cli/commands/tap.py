@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from cli.client import API_FLAGS, Api, quote
-from cli.commands.monitor import lines_of
+from cli.commands.monitor import split_lines
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag
 from cli.output import Styled, note, one_line, say
@@ -35,7 +35,7 @@ def tap(args: Args) -> int:
         )
     params = {name: args.text(flag) for flag, name in _FILTERS.items() if args.given(flag)}
     # The stream starts once the sidecars are notified. While idle, it sends an empty line several times a second.
-    for line in lines_of(api.read_stream(f"/v1/mesh/tap/{quote(service)}", params)):
+    for line in split_lines(api.read_stream(f"/v1/mesh/tap/{quote(service)}", params)):
         if not line:
             continue
         if args.on("json"):
@@ -62,13 +62,13 @@ def format_call(call: dict[str, Any]) -> list[object]:
         via = call["Instance"] if "Host" in call else f"via {call['Instance']}"
         target = (call["Destination"] or call["Gateway"]) + (f" ({via})" if via else "")
     request = f"{call['Method']} {call.get('Host', '')}{call['Path']}" if call["Method"] else call["Protocol"]
-    ended = call["Outcome"] if call["Outcome"] != "app" or not call["Status"] else ""
-    result = " ".join(str(part) for part in (call["Status"] or "", "ended" if ended == "app" else ended) if part)
-    bad = call["Status"] >= 500 or call["Outcome"] != "app"
+    outcome = call["Outcome"] if call["Outcome"] != "app" or not call["Status"] else ""
+    result = " ".join(str(part) for part in (call["Status"] or "", "ended" if outcome == "app" else outcome) if part)
+    failed = call["Status"] >= 500 or call["Outcome"] != "app"
     return [
         call["Time"][11:23],
         one_line(f"{source} -> {target}"),
         one_line(request),
-        Styled(one_line(result), "red" if bad else "green"),
+        Styled(one_line(result), "red" if failed else "green"),
         f"{call['DurationMs']:g} ms",
     ]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from cli.commands.files import named, read_text
+from cli.commands.files import read_text, source_name
 from cli.errors import UsageError
 from node.input.json_text import BadText, parse_json
 from raftstate.acl.hcl import BadSyntax, parse_hcl
@@ -22,10 +22,11 @@ def templated_policies(source: str) -> list[dict[str, Any]]:
     try:
         found = list(_json(text) if text.lstrip().startswith("{") else _hcl(text))
     except (BadSyntax, BadText) as error:
-        raise UsageError(f"{named(source)} cannot be read: {error}") from None
+        raise UsageError(f"{source_name(source)} cannot be read: {error}") from None
     if not found:
         raise UsageError(
-            f'{named(source)} has no templated policies: write TemplatedPolicy "builtin/service" {{ Name = "web" }}'
+            f"{source_name(source)} has no templated policies: "
+            'write TemplatedPolicy "builtin/service" { Name = "web" }'
         )
     return found
 
@@ -52,5 +53,5 @@ def _row(section: str, template: str, body: Any) -> dict[str, Any]:
     for key, value in body.items():
         if key.lower() != "name" or not isinstance(value, str):
             raise BadSyntax(f"{template}: the only variable is Name, a string; found {key[:60]!r}")
-    named_by = next(iter(body.values()), "")
-    return {"TemplateName": template} | ({"TemplateVariables": {"name": named_by}} if named_by else {})
+    name_variable = next(iter(body.values()), "")
+    return {"TemplateName": template} | ({"TemplateVariables": {"name": name_variable}} if name_variable else {})

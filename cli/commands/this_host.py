@@ -32,22 +32,22 @@ def interfaces() -> list[Interface]:
 
     from node.consul_config.host import Interface
 
-    default, states, found = _default_interface(), psutil.net_if_stats(), psutil.net_if_addrs()
+    default, stats, addresses_by_name = _default_interface(), psutil.net_if_stats(), psutil.net_if_addrs()
     order = [name for _, name in socket.if_nameindex()]
-    built = []
-    for name in sorted(found, key=lambda item: order.index(item) if item in order else len(order)):
+    result = []
+    for name in sorted(addresses_by_name, key=lambda item: order.index(item) if item in order else len(order)):
         addresses = []
-        for item in sorted(found[name], key=lambda item: item.family):
+        for item in sorted(addresses_by_name[name], key=lambda item: item.family):
             if item.family == socket.AF_INET:
                 addresses.append(str(ipaddress.ip_interface(f"{item.address}/{item.netmask or 32}")))
             elif item.family == socket.AF_INET6:
                 length = bin(int(ipaddress.IPv6Address(item.netmask or "::"))).count("1") or 128
                 addresses.append(f"{item.address.partition('%')[0]}/{length}")
-        flags = states[name].flags.split(",") if name in states else ["up"]
-        built.append(
+        flags = stats[name].flags.split(",") if name in stats else ["up"]
+        result.append(
             Interface(name, tuple(addresses), frozenset(_FLAGS.get(flag, flag) for flag in flags), name == default)
         )
-    return built
+    return result
 
 
 def _default_interface() -> str:

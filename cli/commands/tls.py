@@ -39,21 +39,21 @@ def rotate_ca(args: Args) -> None:
 @commands.add("tls ca status", *READ_FLAGS, example="-json")
 def ca_status(args: Args) -> None:
     """Show the progress of a node CA rotation, and which nodes it is waiting for."""
-    found = Api.of(args).get("/v1/operator/node-ca").json()
+    status = Api.of(args).get("/v1/operator/node-ca").json()
     if args.on("json"):
-        print_json(found)
-    elif not found["Step"]:
+        print_json(status)
+    elif not status["Step"]:
         say("One CA signs the nodes' certificates. No rotation is in progress.")
     else:
         step = (
             "1 of 2: distributing the new CA certificate to all nodes"
-            if found["Step"] == "trust"
+            if status["Step"] == "trust"
             else "2 of 2: issuing certificates from the new CA"
         )
         say(f"A rotation is in progress, step {step}.")
-        if found["WaitsFor"]:
-            say(f"Waiting for: {', '.join(found['WaitsFor'])}")
-        elif until := found["OldTrustedUntil"]:
+        if status["WaitsFor"]:
+            say(f"Waiting for: {', '.join(status['WaitsFor'])}")
+        elif until := status["OldTrustedUntil"]:
             say(f"Every live node has its new certificate. The old CA stays trusted until {until}, so that nodes")
             say("that are down can come back.")
 
@@ -85,8 +85,8 @@ def create_https_cert(args: Args) -> None:
 def create_cert(args: Args) -> None:
     """Create a node's key and certificate."""
     if args.on("https"):
-        if typed := [name for name in ("role", "server", "client", "dc") if args.given(name)]:
-            raise UsageError(f"lictor tls cert create: -{typed[0]} cannot be used with -https")
+        if given_flags := [name for name in ("role", "server", "client", "dc") if args.given(name)]:
+            raise UsageError(f"lictor tls cert create: -{given_flags[0]} cannot be used with -https")
         create_https_cert(args)
         return
     if args.given("additional-dnsname") or args.given("additional-ipaddress"):
@@ -95,10 +95,10 @@ def create_cert(args: Args) -> None:
 
     role = args.text("role")
     if args.on("server") or args.on("client"):
-        typed = [word for word in ("server", "client") if args.on(word)]
-        if len(typed) > 1 or (role and role != typed[0]):
+        given_flags = [word for word in ("server", "client") if args.on(word)]
+        if len(given_flags) > 1 or (role and role != given_flags[0]):
             raise UsageError("lictor tls cert create: the role is given twice; give one of -server, -client, -role")
-        role = typed[0]
+        role = given_flags[0]
     directory = Path(args.text("dir", DEFAULT_DIR))
     cert, key = issue_node_cert(directory, args.text("node"), role or "client", args.text("dc", "dc1"))
     say(f"Created {cert} and {key}: copy them, with ca.pem, into the node's tls_dir")

@@ -13,14 +13,14 @@ from cli.flags import Args, Commands, Flag, whole_number
 from cli.output import say
 from raftstate.clock import utc_now
 
-CA_DAYS, DAYS = 1825, 365
+CA_DAYS, CERT_DAYS = 1825, 365
 
 _DOMAIN = Flag("domain", "DNS domain (default consul)", "DOMAIN")
 
 commands = Commands()
 
 
-def _new(*paths: Path) -> None:
+def _require_absent(*paths: Path) -> None:
     if existing := next((path for path in paths if path.exists()), None):
         raise CliError(f"{existing} exists: remove it, or work in another directory")
 
@@ -40,10 +40,12 @@ def create_ca(args: Args) -> None:
 
     domain = args.text("domain", "consul")
     cert, key = Path(f"{domain}-agent-ca.pem"), Path(f"{domain}-agent-ca-key.pem")
-    _new(cert, key)
-    built, secret = generate_ca(utc_now(), args.text("common-name", "Consul Agent CA"), args.number("days", CA_DAYS))
-    write_private(key, key_pem(secret))
-    write_public(cert, certificate_pem(built))
+    _require_absent(cert, key)
+    certificate, private_key = generate_ca(
+        utc_now(), args.text("common-name", "Consul Agent CA"), args.number("days", CA_DAYS)
+    )
+    write_private(key, key_pem(private_key))
+    write_public(cert, certificate_pem(certificate))
     say(f"==> Saved {cert}")
     say(f"==> Saved {key}")
 
@@ -56,7 +58,7 @@ def create_ca(args: Args) -> None:
     Flag("dc", "the datacenter (default dc1)", "DC"),
     _DOMAIN,
     Flag("node", "with -server: a node name to add to the certificate", "NODE"),
-    Flag("days", f"how long it is valid (default {DAYS})", "N", whole_number),
+    Flag("days", f"how long it is valid (default {CERT_DAYS})", "N", whole_number),
     Flag("ca", "CA certificate (default #DOMAIN#-agent-ca.pem)", "FILE"),
     Flag("key", "CA private key (default #DOMAIN#-agent-ca-key.pem)", "FILE"),
     Flag("additional-dnsname", "additional DNS name; may be repeated", "NAME", many=True),
@@ -78,20 +80,20 @@ def create_cert(args: Args) -> None:
     if args.given("node") and role != "server":
         raise UsageError("consul tls cert create: -node needs -server")
     ca, ca_key = (
-        Path(args.text(flag, f"#DOMAIN#-agent-ca{end}.pem").replace("#DOMAIN#", domain))
-        for flag, end in (("ca", ""), ("key", "-key"))
+        Path(args.text(flag, f"#DOMAIN#-agent-ca{suffix}.pem").replace("#DOMAIN#", domain))
+        for flag, suffix in (("ca", ""), ("key", "-key"))
     )
     name = f"{role}.{dc}.{domain}"
-    own = [name, "localhost", *(["127.0.0.1"] if role != "cli" else [])]
-    names = [*([f"{args.text('node')}.{name}"] if args.given("node") else []), *own]
+    default_names = [name, "localhost", *(["127.0.0.1"] if role != "cli" else [])]
+    names = [*([f"{args.text('node')}.{name}"] if args.given("node") else []), *default_names]
     names += [*args.many("additional-dnsname"), *args.many("additional-ipaddress")]
     cert, key = next(
         pair for number in itertools.count()
         if not any((pair := _paths(f"{dc}-{role}-{domain}-{number}"))[side].exists() for side in (0, 1))
     )  # fmt: skip
-    certificate, secret = issue_named_cert(ca, ca_key, name, names, args.number("days", DAYS))
+    certificate, private_key = issue_named_cert(ca, ca_key, name, names, args.number("days", CERT_DAYS))
     say(f"==> Using {ca} and {ca_key}")
-    write_private(key, secret)
+    write_private(key, private_key)
     write_public(cert, certificate)
     say(f"==> Saved {cert}")
     say(f"==> Saved {key}")

@@ -18,11 +18,11 @@ from raftstate.model.catalog import GATEWAYS
 if TYPE_CHECKING:
     from rich.console import RenderableType
 
-FRESH_S = 3.0
+REPORT_WAIT_S = 3.0
 """How long to wait for fresh reports. Sidecars report every 2 s while traffic is being watched."""
 WAIT_S = 5.0
 RETRY_S = 1.0
-HEAD = ("Service", "Sidecars", "Callers", "Calls/s", "Errors/s", "Rejected/s", "p50 ms", "p99 ms", "Open")
+COLUMNS = ("Service", "Sidecars", "Callers", "Calls/s", "Errors/s", "Rejected/s", "p50 ms", "p99 ms", "Open")
 
 commands = Commands()
 
@@ -33,12 +33,13 @@ class View:
 
     leader: str
     services: list[dict[str, Any]]
-    refused: list[dict[str, Any]]
+    denied: list[dict[str, Any]]
     """Source and destination pairs that were denied, or would have been without audit mode; most recent first."""
-    silent: list[str]
+    unreported: list[str]
+    """The nodes whose agents sent no report."""
 
 
-def view_of(traffic: dict[str, Any], leader: str) -> View:
+def build_view(traffic: dict[str, Any], leader: str) -> View:
     """Build a view from a ``/v1/mesh/traffic`` response: services with problems first, then the busiest."""
     found: dict[str, dict[str, Any]] = {}
 
@@ -62,11 +63,11 @@ def view_of(traffic: dict[str, Any], leader: str) -> View:
             service[name] = round(service[name] + pair[name], 3)
         for name in ("P50Ms", "P99Ms"):
             service[name] = max(service[name], pair[name])
-    refused = sorted((pair for pair in traffic["Pairs"] if last_denial(pair)), key=last_denial, reverse=True)
+    denied = sorted((pair for pair in traffic["Pairs"] if last_denial(pair)), key=last_denial, reverse=True)
     services = sorted(
         found.values(), key=lambda item: (not has_problems(item), -item["CallsPerSecond"], item["Service"])
     )
-    return View(leader, services, refused, traffic["Silent"])
+    return View(leader, services, denied, traffic["Silent"])
 
 
 def _receivers(traffic: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -92,7 +93,7 @@ def last_denial(pair: dict[str, Any]) -> str:
 
 
 def cells(service: dict[str, Any]) -> tuple[object, ...]:
-    """Return a service's table row; :data:`HEAD` lists the columns."""
+    """Return a service's table row; :data:`COLUMNS` lists the columns."""
     sidecars = f"{service['Ready']}/{service['Sidecars']}"
     errors, measured = service["ErrorsPerSecond"], service["P99Ms"] or not service["CallsPerSecond"]
     return (
@@ -115,10 +116,10 @@ def _error_rate_cell(rate: float) -> str:
 def denial_line(pair: dict[str, Any]) -> str:
     """Return the line for a denied pair."""
     audited = pair["LastAudited"] > pair["LastRefusal"]
-    count, by = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
+    count, cause = (pair["Audited"], pair["AuditedBy"]) if audited else (pair["Refusals"], pair["RefusedBy"])
     outcome = "Allowed only by audit mode" if audited else "Denied"
     times = f"{count} time{'' if count == 1 else 's'}"
-    return one_line(f"{last_denial(pair)[11:19]}  {by['Text']} {outcome} {times}.")
+    return one_line(f"{last_denial(pair)[11:19]}  {cause['Text']} {outcome} {times}.")
 
 
 @commands.add(
@@ -136,12 +137,12 @@ def top(args: Args) -> None:
     """
     api = Api.of(args)
     if args.on("json") or args.on("once") or not has_terminal():
-        views = _views(api, FRESH_S)
+        views = _views(api, REPORT_WAIT_S)
         next(views)  # may be stale: sidecars report less often while nobody is watching
         view = next(views)
         if args.on("json"):
             print_json({
-                "Leader": view.leader, "Services": view.services, "Refused": view.refused, "Silent": view.silent
+                "Leader": view.leader, "Services": view.services, "Refused": view.denied, "Silent": view.unreported
             })  # fmt: skip
         else:
             _print(view)
@@ -154,14 +155,14 @@ def has_terminal() -> bool:
     return sys.stdout.isatty()
 
 
-def _views(api: Api, held_s: float) -> Iterator[View]:
-    """Yield the current view, then a new one after each change or after ``held_s``."""
+def _views(api: Api, wait_s: float) -> Iterator[View]:
+    """Yield the current view, then a new one after each change or after ``wait_s``."""
     index = "0"
     while True:
-        blocking = {"index": index, "wait": f"{held_s:.0f}s"} if index != "0" else {}
-        response = api.get("/v1/mesh/traffic", blocking, held_s=held_s if blocking else 0.0)
+        blocking = {"index": index, "wait": f"{wait_s:.0f}s"} if index != "0" else {}
+        response = api.get("/v1/mesh/traffic", blocking, blocking_wait_s=wait_s if blocking else 0.0)
         index = response.headers.get("X-Consul-Index", "0")
-        yield view_of(response.json(), _leader(api))
+        yield build_view(response.json(), _leader(api))
 
 
 def _leader(api: Api) -> str:
@@ -176,15 +177,15 @@ def _leader(api: Api) -> str:
 def _print(view: View) -> None:
     say(f"Leader: {view.leader or '(none)'}")
     if view.services:
-        print_table(HEAD, map(cells, view.services))
+        print_table(COLUMNS, map(cells, view.services))
     else:
         say("No service has a sidecar yet. See: lictor connect -help")
-    if view.refused:
+    if view.denied:
         say("\nDenied:")
-        for pair in view.refused:
+        for pair in view.denied:
             say(f"  {denial_line(pair)}")
-    if view.silent:
-        say(f"\nNo report from the agents of: {', '.join(view.silent)}")
+    if view.unreported:
+        say(f"\nNo report from the agents of: {', '.join(view.unreported)}")
 
 
 def _live(api: Api) -> None:
@@ -197,7 +198,7 @@ def _live(api: Api) -> None:
         while True:
             try:
                 for view in _views(api, WAIT_S):
-                    live.update(picture(view, console.height), refresh=True)
+                    live.update(render(view, console.height), refresh=True)
             except (NoAgent, NoLeader) as error:
                 live.update(one_line(f"Retrying: {error}"), refresh=True)
                 time.sleep(RETRY_S)
@@ -205,7 +206,7 @@ def _live(api: Api) -> None:
                 return
 
 
-def picture(view: View, height: int) -> RenderableType:
+def render(view: View, height: int) -> RenderableType:
     """Render a view to fit a terminal of the given height."""
     from rich.console import Group
     from rich.table import Table
@@ -214,14 +215,14 @@ def picture(view: View, height: int) -> RenderableType:
     def text(value: object) -> Text:  # never markup, because names are untrusted
         return Text(one_line(value), style=value.style if isinstance(value, Styled) else "")
 
-    refused = view.refused[: max(1, height // 4)]
-    room = max(1, height - 6 - len(refused) - (2 if refused else 0))
+    denied = view.denied[: max(1, height // 4)]
+    visible_rows = max(1, height - 6 - len(denied) - (2 if denied else 0))
     table = Table(box=None, pad_edge=False, header_style="bold")
-    for position, head in enumerate(HEAD):
-        table.add_column(head, justify="right" if position else "left", no_wrap=True)
-    for service in view.services[:room]:
+    for position, heading in enumerate(COLUMNS):
+        table.add_column(heading, justify="right" if position else "left", no_wrap=True)
+    for service in view.services[:visible_rows]:
         table.add_row(*map(text, cells(service)))
-    hidden = view.services[room:]
+    hidden = view.services[visible_rows:]
     total = sum(item["CallsPerSecond"] for item in view.services if not item["Kind"])
     lines: list[RenderableType] = [
         text(f"Leader: {view.leader or '(none)'}   {len(view.services)} services   {total:.1f} calls/s"),
@@ -233,14 +234,14 @@ def picture(view: View, height: int) -> RenderableType:
         lines.append(
             Text(f"… and {len(hidden)} more" + (f", {unhealthy} of them with problems" if unhealthy else ""))
         )
-    if refused:
-        lines += [Text(), Text("Denied", style="bold"), *_lines(text(denial_line(pair)) for pair in refused)]
-    if view.silent:
-        lines += [Text(), text(Styled(f"No report from the agents of: {', '.join(view.silent)}", "yellow"))]
+    if denied:
+        lines += [Text(), Text("Denied", style="bold"), *_no_wrap(text(denial_line(pair)) for pair in denied)]
+    if view.unreported:
+        lines += [Text(), text(Styled(f"No report from the agents of: {', '.join(view.unreported)}", "yellow"))]
     return Group(*lines)
 
 
-def _lines(texts: Iterable[Any]) -> list[Any]:
+def _no_wrap(texts: Iterable[Any]) -> list[Any]:
     found = list(texts)
     for item in found:
         item.no_wrap, item.overflow = True, "ellipsis"

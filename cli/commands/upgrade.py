@@ -18,7 +18,7 @@ from cli.member_versions import mixed_versions, version_of
 from cli.output import note, print_table, say
 
 PROGRESS_FILE = "lictor-upgrade.json"
-WITHIN_S = 300.0
+HEALTH_TIMEOUT_S = 300.0
 POLL_S = 1.0
 HEALTHY_POLLS = 3
 """Consecutive healthy polls that are required, because a node's failure takes a moment to show."""
@@ -36,17 +36,17 @@ class Member(NamedTuple):
     role: str
     """``server`` or ``client``."""
     version: str
-    leads: bool
+    is_leader: bool
 
 
-def in_order(members: Sequence[Member]) -> list[Member]:
+def upgrade_order(members: Sequence[Member]) -> list[Member]:
     """Return the upgrade order. Servers go first, because newer agents make requests that older servers do not
     support. The leader is the last server, so that leadership moves only once.
     """
-    return sorted(members, key=lambda item: (item.role != "server", item.leads, item.name))
+    return sorted(members, key=lambda item: (item.role != "server", item.is_leader, item.name))
 
 
-def members_of(api: Api) -> tuple[list[Member], list[str]]:
+def list_members(api: Api) -> tuple[list[Member], list[str]]:
     """Return the members, and the names of those that are not responding."""
     rows = [row for row in api.rows("/v1/agent/members") if row["Status"] != 3]  # 3: it has left
     leader = next(
@@ -66,39 +66,41 @@ def failing_checks(api: Api, node: str) -> dict[str, str]:
     return {row["CheckID"]: str(row["Output"]) for row in rows if row["Status"] == "critical"}
 
 
-def health_problem(api: Api, node: str, known: dict[str, str]) -> str:
-    """Return why the next node must wait; empty if healthy. ``known``: checks of ``node`` that already failed."""
-    members, silent = members_of(api)
-    if silent:
-        return f"{', '.join(silent)} is not responding"
+def health_problem(api: Api, node: str, already_failing: dict[str, str]) -> str:
+    """Return why the next node must wait; empty if healthy. ``already_failing``: checks of ``node`` that already
+    failed.
+    """
+    members, unresponsive = list_members(api)
+    if unresponsive:
+        return f"{', '.join(unresponsive)} is not responding"
     health: dict[str, Any] = api.get("/v1/operator/autopilot/health", accepted=(429,)).json()
-    if bad := [row["Name"] for row in health.get("Servers") or () if not row["Healthy"]]:
-        return f"{', '.join(bad)} is not a healthy server yet"
+    if unhealthy := [row["Name"] for row in health.get("Servers") or () if not row["Healthy"]]:
+        return f"{', '.join(unhealthy)} is not a healthy server yet"
     if not health.get("Healthy"):
         return "the servers are not healthy"
     servers = sum(member.role == "server" for member in members)
     if servers >= 3 and not health.get("FailureTolerance"):
         return "the cluster cannot tolerate a server failure"
     for check, output in failing_checks(api, node).items():
-        if check not in known:
+        if check not in already_failing:
             return f"check {check} of {node} is critical: {output}"
     return ""
 
 
-def wait_until_healthy(api: Api, node: str, known: dict[str, str], within_s: float) -> None:
+def wait_until_healthy(api: Api, node: str, already_failing: dict[str, str], timeout_s: float) -> None:
     """Wait until the cluster is healthy. Raises CliError with the reason on timeout."""
-    deadline, good, reason = time.monotonic() + within_s, 0, ""
-    while good < HEALTHY_POLLS:
+    deadline, healthy_polls, reason = time.monotonic() + timeout_s, 0, ""
+    while healthy_polls < HEALTHY_POLLS:
         try:
-            reason = health_problem(api, node, known)
+            reason = health_problem(api, node, already_failing)
         except Rejected:
             raise
         except CliError as error:  # this host's own agent may be the one that is restarted
             reason = str(error)
-        good = 0 if reason else good + 1
+        healthy_polls = 0 if reason else healthy_polls + 1
         if reason and time.monotonic() > deadline:
             raise CliError(reason)
-        if good < HEALTHY_POLLS:
+        if healthy_polls < HEALTHY_POLLS:
             time.sleep(POLL_S)
 
 
@@ -110,24 +112,24 @@ class Progress:
         self._path, self._command = path, list(command)
         self.done: list[str] = []
         try:
-            kept = json.loads(path.read_text())
-            known, self.done = kept["Command"], list(kept["Done"])
+            saved = json.loads(path.read_text())
+            saved_command, self.done = saved["Command"], list(saved["Done"])
         except FileNotFoundError:
             return
         except (OSError, ValueError, KeyError, TypeError) as error:
             raise CliError(f"{path} cannot be read: {error}. Delete it to begin with the first node") from None
-        if known != self._command:
+        if saved_command != self._command:
             raise CliError(
-                f"{path} belongs to an upgrade with another command ({' '.join(map(str, known))}), which has "
+                f"{path} belongs to an upgrade with another command ({' '.join(map(str, saved_command))}), which has "
                 f"upgraded {', '.join(self.done) or 'no node'}. Run that again, or delete the file"
             )
 
     def add(self, name: str) -> None:
         """Record that a node is upgraded."""
         self.done.append(name)
-        new = self._path.with_name(f".{self._path.name}.new")
-        new.write_text(json.dumps({"Command": self._command, "Done": self.done}, indent=2) + "\n")
-        new.replace(self._path)
+        temporary = self._path.with_name(f".{self._path.name}.new")
+        temporary.write_text(json.dumps({"Command": self._command, "Done": self.done}, indent=2) + "\n")
+        temporary.replace(self._path)
 
     def finish(self) -> None:
         """Remove the file."""
@@ -155,13 +157,13 @@ def upgrade(args: Args) -> int:
     command = program(args)
     if not command:
         raise UsageError("lictor upgrade: the command that upgrades a node is missing. See: lictor upgrade -help")
-    api, within_s = Api.of(args), args.seconds("within", WITHIN_S)
+    api, timeout_s = Api.of(args), args.seconds("within", HEALTH_TIMEOUT_S)
     progress = Progress(Path(args.text("progress", PROGRESS_FILE)), command)
-    members, _ = members_of(api)
-    wanted = args.many("node")
-    if unknown := set(wanted) - {member.name for member in members}:
+    members, _ = list_members(api)
+    selected = args.many("node")
+    if unknown := set(selected) - {member.name for member in members}:
         raise UsageError(f"lictor upgrade: no node is named {', '.join(sorted(unknown))}. See: lictor members")
-    plan = in_order([member for member in members if not wanted or member.name in wanted])
+    plan = upgrade_order([member for member in members if not selected or member.name in selected])
     rows = [
         (n, item.name, item.role, item.address, item.version, _state(item, progress))
         for n, item in enumerate(plan, 1)
@@ -174,10 +176,10 @@ def upgrade(args: Args) -> int:
     )
     if args.on("dry-run"):
         return 0
-    left = [item for item in plan if item.name not in progress.done]
+    remaining = [item for item in plan if item.name not in progress.done]
     try:
-        for item in left:
-            _upgrade_one(api, item, command, within_s)
+        for item in remaining:
+            _upgrade_one(api, item, command, timeout_s)
             progress.add(item.name)
     except KeyboardInterrupt:
         say(f"Stopped at {item.name}. Run the same command to resume")
@@ -189,30 +191,34 @@ def upgrade(args: Args) -> int:
     return 0
 
 
-def _state(one: Member, progress: Progress) -> str:
-    return "done" if one.name in progress.done else "leader: last of the servers" if one.leads else ""
+def _state(target: Member, progress: Progress) -> str:
+    return "done" if target.name in progress.done else "leader: last of the servers" if target.is_leader else ""
 
 
-def _upgrade_one(api: Api, one: Member, command: Sequence[str], within_s: float) -> None:
-    known = failing_checks(api, one.name)
+def _upgrade_one(api: Api, target: Member, command: Sequence[str], timeout_s: float) -> None:
+    already_failing = failing_checks(api, target.name)
     try:
-        wait_until_healthy(api, one.name, known, 0.0)
+        wait_until_healthy(api, target.name, already_failing, 0.0)
     except CliError as error:
-        raise CliError(f"cannot upgrade {one.name} while {error}. Fix this, then run the same command") from None
-    say(f"{one.name}: upgrading")
-    began = time.monotonic()
-    variables = {**os.environ, "NODE": one.name, "ADDRESS": one.address, "ROLE": one.role}
+        raise CliError(f"cannot upgrade {target.name} while {error}. Fix this, then run the same command") from None
+    say(f"{target.name}: upgrading")
+    started = time.monotonic()
+    variables = {**os.environ, "NODE": target.name, "ADDRESS": target.address, "ROLE": target.role}
     try:
         code = subprocess.run(command, env=variables, check=False).returncode
     except OSError as error:
         raise CliError(f"cannot run {command[0]}: {error.strerror}") from None
-    again = f"No further nodes were changed. Fix the problem, then run the same command to resume with {one.name}"
+    resume_hint = (
+        f"No further nodes were changed. Fix the problem, then run the same command to resume with {target.name}"
+    )
     if code:
-        raise CliError(f"{one.name}: the command exited with code {code}. {again}")
+        raise CliError(f"{target.name}: the command exited with code {code}. {resume_hint}")
     try:
-        wait_until_healthy(api, one.name, known, within_s)
+        wait_until_healthy(api, target.name, already_failing, timeout_s)
     except CliError as error:
-        raise CliError(f"{one.name}: not healthy {within_s:g} s after its upgrade: {error}. {again}") from None
-    version = next((member.version for member in members_of(api)[0] if member.name == one.name), one.version)
-    change = f"still {version}" if version == one.version else f"{one.version} -> {version}"
-    say(f"{one.name}: healthy after {time.monotonic() - began:.0f} s, version {change}")
+        raise CliError(
+            f"{target.name}: not healthy {timeout_s:g} s after its upgrade: {error}. {resume_hint}"
+        ) from None
+    version = next((member.version for member in list_members(api)[0] if member.name == target.name), target.version)
+    change = f"still {version}" if version == target.version else f"{target.version} -> {version}"
+    say(f"{target.name}: healthy after {time.monotonic() - started:.0f} s, version {change}")

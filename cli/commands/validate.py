@@ -6,11 +6,11 @@ from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from cli.commands.agent_consul import checked, remarks
-from cli.commands.apply_formats import documents_in
-from cli.commands.apply_plan import joined
-from cli.commands.apply_rows import SECTIONS, Row, rows_of
-from cli.commands.files import files_of, first_line, object_in, read_text
+from cli.commands.agent_consul import config_messages, validate_config
+from cli.commands.apply_formats import parse_documents
+from cli.commands.apply_plan import merge_states
+from cli.commands.apply_rows import SECTIONS, Row, parse_rows
+from cli.commands.files import expand_paths, first_line, parse_object, read_text
 from cli.commands.route_warnings import warn_of_routing_differences
 from cli.commands.services import service_name
 from cli.errors import EXIT_FAILED, CliError, UsageError
@@ -31,7 +31,7 @@ _MESH_KEYS = frozenset(section.lower() for section in SECTIONS)
 commands = Commands()
 
 
-def subject_of(path: str, text: str) -> str:
+def file_type(path: str, text: str) -> str:
     """Return a file's type. ``agent`` is Consul agent configuration that contains more than services. Raises
     :class:`CliError` for a file that is neither JSON nor HCL.
     """
@@ -41,7 +41,7 @@ def subject_of(path: str, text: str) -> str:
         return "mesh"
     if not _rules_problem(text):
         return "rules"
-    content = object_in(text, path, "service definitions, a configuration entry, a mesh file or a policy's rules")
+    content = parse_object(text, path, "service definitions, a configuration entry, a mesh file or a policy's rules")
     keys = {key.lower() for key in content}
     if {key.replace("_", "") for key in keys} <= _MESH_KEYS:
         return "agent" if _has_bootstrap_entries(content) else "mesh"
@@ -49,8 +49,8 @@ def subject_of(path: str, text: str) -> str:
         return "entry" if "kind" in keys and "service" not in keys else "services"
     if _looks_like_acl_rules(content):
         return "rules"
-    agents = keys & {*KEYS, *OLD_NAMES, *TABLES}
-    return "agent" if agents - SHARED_KEYS or not agents & {"service", "services"} else "services"
+    agent_keys = keys & {*KEYS, *OLD_NAMES, *TABLES}
+    return "agent" if agent_keys - SHARED_KEYS or not agent_keys & {"service", "services"} else "services"
 
 
 def _has_bootstrap_entries(content: dict[str, Any]) -> bool:
@@ -59,25 +59,27 @@ def _has_bootstrap_entries(content: dict[str, Any]) -> bool:
     return any("bootstrap" in part for part in (parts if isinstance(parts, list) else [parts]) if part)
 
 
-def problems_of(path: str, text: str, rows: list[Row]) -> Iterator[str]:
+def file_problems(path: str, text: str, rows: list[Row]) -> Iterator[str]:
     """Yield the problems in a file that is not agent configuration, and add its valid rows to ``rows``."""
     try:
-        match subject_of(path, text):
+        match file_type(path, text):
             case "rules":
                 yield from filter(None, [_rules_problem(text)])
             case "mesh":
-                rows += joined((path, rows_of(document, path)) for document in documents_in(text, path)).rows
+                rows += merge_states(
+                    (path, parse_rows(document, path)) for document in parse_documents(text, path)
+                ).rows
             case "entry":
-                rows.append(_checked_entry(object_in(text, path, "a configuration entry")))
+                rows.append(_validate_entry(parse_object(text, path, "a configuration entry")))
             case _:
-                yield from _service_problems(object_in(text, path, "service definitions"))
+                yield from _service_problems(parse_object(text, path, "service definitions"))
     except CliError as error:
         yield str(error).removeprefix(path).lstrip(": ")
 
 
 def _is_agent_config(path: str, text: str) -> bool:
     try:
-        return subject_of(path, text) == "agent"
+        return file_type(path, text) == "agent"
     except CliError:
         return False  # the per-file check reports the error
 
@@ -88,18 +90,20 @@ def agent_config_problems(texts: Mapping[str, str]) -> Iterator[str]:
     from node.errors import ConfigErrors, NodeError
 
     try:
-        agent = checked(object_in(text, path, "a configuration", may_be_empty=True) for path, text in texts.items())
+        agent = validate_config(
+            parse_object(text, path, "a configuration", may_be_empty=True) for path, text in texts.items()
+        )
     except ConfigErrors as error:
         if isinstance(error, Refused):
-            _print_lines(remarks(error.notes, error.warnings))
+            _print_lines(config_messages(error.notes, error.warnings))
         yield from error.problems
     except (CliError, NodeError) as error:
         yield str(error)
     else:
-        _print_lines(remarks(agent.notes, agent.warnings))
+        _print_lines(config_messages(agent.notes, agent.warnings))
         for number, entry in enumerate(agent.entries):
             try:
-                _checked_entry(dict(entry))
+                _validate_entry(dict(entry))
             except CliError as error:
                 yield f"config_entries.bootstrap[{number}]: {error}"
 
@@ -146,7 +150,7 @@ def _cluster_problems(path: str) -> Iterator[str]:
         yield str(error).removeprefix(path).lstrip(": ")
 
 
-def _checked_entry(entry: dict[str, Any]) -> Row:
+def _validate_entry(entry: dict[str, Any]) -> Row:
     from node.input.given_entries import stored_entry
     from raftstate.chain.entry_limits import limit_problem
     from raftstate.chain.kinds import KINDS, unknown_kind
@@ -191,29 +195,31 @@ def validate(args: Args) -> int:
     """
     if args.text("config-format", "hcl") not in ("hcl", "json"):
         raise UsageError("lictor validate: -config-format must be hcl or json")
-    found: list[str] = []
+    problems: list[str] = []
     texts: dict[str, str] = {}
-    for path in files_of(args.words, () if args.given("config-format") else SUFFIXES):
+    for path in expand_paths(args.words, () if args.given("config-format") else SUFFIXES):
         if Path(path).suffix == ".toml":
-            found += [f"{path}: {problem}" for problem in _cluster_problems(path)]
+            problems += [f"{path}: {problem}" for problem in _cluster_problems(path)]
             continue
         try:
             text = read_text(path)
         except CliError as error:
-            found.append(str(error))
+            problems.append(str(error))
             continue
         if first_line(text) or path in args.words:
             texts[path] = text
         else:
             warn(f"{path} is empty")
     if args.given("config-format") or any(_is_agent_config(path, text) for path, text in texts.items()):
-        found += agent_config_problems(texts)
+        problems += agent_config_problems(texts)
     else:
         rows: list[Row] = []
-        found += [f"{path}: {problem}" for path, text in texts.items() for problem in problems_of(path, text, rows)]
+        problems += [
+            f"{path}: {problem}" for path, text in texts.items() for problem in file_problems(path, text, rows)
+        ]
         warn_of_routing_differences(rows)
-    for problem in found:
+    for problem in problems:
         note(problem)
-    if not found and not args.on("quiet"):
+    if not problems and not args.on("quiet"):
         say("Configuration is valid!")
-    return EXIT_FAILED if found else 0
+    return EXIT_FAILED if problems else 0

@@ -20,15 +20,15 @@ def run(args: Args) -> None:
 
     When run as consul, through a symlink, it prints the Consul version that it is compatible with.
     """
-    form = args.text("format", "pretty")
-    if form not in ("pretty", "json"):
-        raise UsageError(f"lictor version: -format must be pretty or json, not {form!r}")
+    output_format = args.text("format", "pretty")
+    if output_format not in ("pretty", "json"):
+        raise UsageError(f"lictor version: -format must be pretty or json, not {output_format!r}")
     if called_as_consul():
-        _print_consul_version(form)
+        _print_consul_version(output_format)
         return
     revision = commit()
     plane = "compiled" if is_compiled() else "plain Python, not compiled"
-    if form == "json":
+    if output_format == "json":
         print_json({"Version": LICTOR_VERSION, "Revision": revision, "DataPlane": plane})
     else:
         say(f"Lictor v{LICTOR_VERSION}")
@@ -36,18 +36,18 @@ def run(args: Args) -> None:
         say(f"Data plane: {plane}")
 
 
-def _print_consul_version(form: str) -> None:
+def _print_consul_version(output_format: str) -> None:
     """Print the version in Consul's format, for programs that parse it."""
-    facts: dict[str, Any] = {
+    info: dict[str, Any] = {
         "Version": CONSUL_VERSION,
         "Revision": f"lictor-{LICTOR_VERSION}",
         "Prerelease": "",
         "BuildDate": CONSUL_BUILD_DATE,
         "RPC": {"Default": 2, "Min": 2, "Max": 3},
     }
-    if form == "json":
-        print_json(facts)
+    if output_format == "json":
+        print_json(info)
         return
     say(f"Consul v{CONSUL_VERSION}")
-    say(f"Revision {facts['Revision']}")
+    say(f"Revision {info['Revision']}")
     say(f"This is Lictor v{LICTOR_VERSION}, which is compatible with this version of Consul.")

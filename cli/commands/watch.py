@@ -42,16 +42,16 @@ _TYPES: dict[str, tuple[str, tuple[str, ...], tuple[str, ...]]] = {
 """By watch type: the path template, the required flags and the optional flags."""
 
 
-def query_of(args: Args) -> Query:
+def build_query(args: Args) -> Query:
     """Return the query that the flags describe. Raises :class:`UsageError` for a flag of another watch type."""
     kind = args.text("type")
     if kind not in _TYPES:
         raise UsageError(f"lictor watch: -type must be one of {', '.join(_TYPES)}, not {kind!r}")
-    path, needed, others = _TYPES[kind]
-    if missing := [flag for flag in needed if not args.text(flag)]:
+    path, required, optional = _TYPES[kind]
+    if missing := [flag for flag in required if not args.text(flag)]:
         raise UsageError(f"lictor watch: -type {kind} needs -{missing[0]}")
     known = {flag for _, first, second in _TYPES.values() for flag in (*first, *second)}
-    if unexpected := [flag for flag in sorted(known - {*needed, *others}) if args.given(flag)]:
+    if unexpected := [flag for flag in sorted(known - {*required, *optional}) if args.given(flag)]:
         raise UsageError(f"lictor watch: -{unexpected[0]} cannot be used with -type {kind}")
     if kind == "checks" and args.text("service"):
         path = "/v1/health/checks/{service}"
@@ -59,42 +59,46 @@ def query_of(args: Args) -> Query:
     params += [("name", args.text("name"))] if args.text("name") else []
     params += [("passing", "1")] if args.on("passingonly") else []
     params += [("recurse", "")] if kind == "keyprefix" else []
-    typed = {flag: quote(args.text(flag)) for flag in (*needed, *others) if args.given(flag)}
-    return path.format_map({"state": "any", **typed}), params
+    path_values = {flag: quote(args.text(flag)) for flag in (*required, *optional) if args.given(flag)}
+    return path.format_map({"state": "any", **path_values}), params
 
 
-def changes(
-    api: Api, query: Query, *, one: bool, is_over: Callable[[], bool] = lambda: False
+def watch_changes(
+    api: Api, query: Query, *, single: bool, is_stopped: Callable[[], bool] = lambda: False
 ) -> Iterator[tuple[int, Any]]:
-    """Yield (index, state) now and after each change, until ``is_over``. With ``one``, state is one row or None."""
+    """Yield (index, state) now and after each change, until ``is_stopped``. With ``single``, state is one row or
+    None.
+    """
     path, params = query
-    index, content_hash, pause_s = 0, "", RETRY_S
+    index, content_hash, backoff_s = 0, "", RETRY_S
     last: Any = _UNKNOWN
-    while not is_over():
-        seen = [("hash", content_hash)] if content_hash else [("index", str(index))] if index else []
-        blocking = [*seen, ("wait", f"{WAIT_S:.0f}s")] if seen else []
+    while not is_stopped():
+        cursor = [("hash", content_hash)] if content_hash else [("index", str(index))] if index else []
+        blocking = [*cursor, ("wait", f"{WAIT_S:.0f}s")] if cursor else []
         try:
-            response = api.get(path, [*params, *blocking], allow_404=True, held_s=WAIT_S if blocking else 0.0)
+            response = api.get(
+                path, [*params, *blocking], allow_404=True, blocking_wait_s=WAIT_S if blocking else 0.0
+            )
         except (NoAgent, NoLeader) as error:
             if not blocking:
                 raise
-            if is_over():
+            if is_stopped():
                 return
             note(f"Still watching: {error}")
-            time.sleep(pause_s * random.uniform(0.5, 1.0))
-            pause_s = min(pause_s * 2, RETRY_S_MAX)
+            time.sleep(backoff_s * random.uniform(0.5, 1.0))
+            backoff_s = min(backoff_s * 2, RETRY_S_MAX)
             continue
-        pause_s = RETRY_S
-        found = response.json() if response.status == 200 else None
-        if one and found is not None:
-            found = found[0]
+        backoff_s = RETRY_S
+        state = response.json() if response.status == 200 else None
+        if single and state is not None:
+            state = state[0]
         content_hash = response.headers.get("X-Consul-ContentHash", "")  # agent-local data has a hash, not an index
-        new = int(response.headers.get("X-Consul-Index", "0"))
-        index = new if new >= index else 0  # the index goes backwards after a snapshot restore
-        if found != last:
-            last = found
-            yield new, found
-        elif not new and not content_hash:
+        new_index = int(response.headers.get("X-Consul-Index", "0"))
+        index = new_index if new_index >= index else 0  # the index goes backwards after a snapshot restore
+        if state != last:
+            last = state
+            yield new_index, state
+        elif not new_index and not content_hash:
             time.sleep(RETRY_S)  # an endpoint without an index does not block
 
 
@@ -102,13 +106,13 @@ def run_handler(command: Sequence[str], index: int, state: Any) -> None:
     """Run the program with the state as JSON on its stdin. Raises :class:`CliError` when it fails."""
     variables = {"CONSUL_INDEX": str(index), "LICTOR_INDEX": str(index)}
     try:
-        done = subprocess.run(
+        result = subprocess.run(
             command, input=json.dumps(state).encode() + b"\n", env={**os.environ, **variables}, check=False
         )
     except OSError as error:
         raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
-    if done.returncode:
-        raise CliError(f"{command[0]} failed with exit code {done.returncode}; stopping the watch")
+    if result.returncode:
+        raise CliError(f"{command[0]} failed with exit code {result.returncode}; stopping the watch")
 
 
 @commands.add(
@@ -138,8 +142,8 @@ def watch(args: Args) -> None:
 
     CMD gets the state as JSON on stdin, and its index as LICTOR_INDEX and CONSUL_INDEX.
     """
-    query, command = query_of(args), program(args)
-    for index, state in changes(Api.of(args), query, one=args.text("type") == "key"):
+    query, command = build_query(args), program(args)
+    for index, state in watch_changes(Api.of(args), query, single=args.text("type") == "key"):
         if not command:
             print_json(state)
             break

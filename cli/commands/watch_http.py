@@ -33,27 +33,34 @@ class HttpHandler:
         """Send the request. Raises :class:`CliError` unless the response is 2xx."""
         target = urlsplit(self.url)
         body = json.dumps(state).encode() + b"\n"
-        provided = {name.lower() for name, _ in self.headers}
-        own = {"Content-Type": "application/json", "X-Consul-Index": str(index), "Content-Length": str(len(body))}
-        rendered = f"{self.method} {self.url.partition('?')[0]}"  # the query string may contain secrets
+        configured = {name.lower() for name, _ in self.headers}
+        default_headers = {
+            "Content-Type": "application/json",
+            "X-Consul-Index": str(index),
+            "Content-Length": str(len(body)),
+        }
+        label = f"{self.method} {self.url.partition('?')[0]}"  # the query string may contain secrets
         connection = self._connection(target.hostname or "", target.port, tls=target.scheme == "https")
         try:
             path = (target.path or "/") + (f"?{target.query}" if target.query else "")
-            connection.putrequest(self.method, path, skip_host="host" in provided)
-            for name, value in (*(item for item in own.items() if item[0].lower() not in provided), *self.headers):
+            connection.putrequest(self.method, path, skip_host="host" in configured)
+            for name, value in (
+                *(item for item in default_headers.items() if item[0].lower() not in configured),
+                *self.headers,
+            ):
                 connection.putheader(name, value)
             connection.endheaders(body)
             status = connection.getresponse().status
         except (OSError, http.client.HTTPException) as error:
-            raise CliError(f"{rendered} failed: {error}") from None
+            raise CliError(f"{label} failed: {error}") from None
         except ValueError:
             raise CliError(
-                f"{rendered}: its method, path or header contains a character that is not valid in HTTP"
+                f"{label}: its method, path or header contains a character that is not valid in HTTP"
             ) from None
         finally:
             connection.close()
         if not 200 <= status < 300:
-            raise CliError(f"{rendered} returned status {status}")
+            raise CliError(f"{label} returned status {status}")
 
     def _connection(self, host: str, port: int | None, *, tls: bool) -> http.client.HTTPConnection:
         if not tls:
@@ -64,7 +71,7 @@ class HttpHandler:
         return http.client.HTTPSConnection(host, port, timeout=self.timeout_s, context=context)
 
 
-def handler_of(config: Any) -> HttpHandler:
+def parse_http_handler(config: Any) -> HttpHandler:
     """Return the handler that ``http_handler_config`` describes. Raises :class:`UsageError`."""
     if isinstance(config, list) and len(config) == 1:
         config = config[0]  # an HCL block parses as a list

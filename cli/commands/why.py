@@ -45,19 +45,19 @@ def why(args: Args) -> int:
         raise UsageError("lictor why: -path must begin with /")
     params = dict(zip(("url",) if is_url else ("source", "destination"), args.words, strict=True))
     params |= {name: args.text(name) for name in ("method", "path") if args.text(name)}
-    found = Api.of(args).get("/v1/mesh/why", params).json()
-    if print_if_json(args, found):
-        return int(found["Status"])
-    for step in found.get("Steps", ()):
+    result = Api.of(args).get("/v1/mesh/why", params).json()
+    if print_if_json(args, result):
+        return int(result["Status"])
+    for step in result.get("Steps", ()):
         say(f"{step['Name'] + ':':<13}{one_line(step['Text'])}")
-    healthy = found["Cause"] == NOTHING
-    say(Styled(one_line(found["Text"]), "green" if healthy else "red"))
-    if found["Remedy"]:
-        say(f"To fix it: {one_line(found['Remedy'])}")
-    others = [text for text in found["Troubles"] if text.partition(": ")[2] not in found["Text"]]
+    healthy = result["Cause"] == NOTHING
+    say(Styled(one_line(result["Text"]), "green" if healthy else "red"))
+    if result["Remedy"]:
+        say(f"To fix it: {one_line(result['Remedy'])}")
+    others = [text for text in result["Troubles"] if text.partition(": ")[2] not in result["Text"]]
     for text in others:
         say(f"Also: {one_line(text)}")
-    return int(found["Status"])
+    return int(result["Status"])
 
 
 def _explain_ingress(args: Args, service: str) -> int:
@@ -92,7 +92,7 @@ def _explain_ingress(args: Args, service: str) -> int:
             route["Gateway"],
             route["Listener"] or "-",
             route["Route"],
-            _reaches(route["Cause"]),
+            _reachability_cell(route["Cause"]),
         )
         for route in routes
     ]
@@ -137,7 +137,7 @@ def _failing_objects(api: Api, name: str) -> list[dict[str, Any]]:
     ]
 
 
-def _reaches(cause: str) -> Styled:
+def _reachability_cell(cause: str) -> Styled:
     if cause == NOTHING:
         return Styled("yes", "green")
     return Styled(f"{'partly' if cause == 'limited' else 'no'}: {cause}", "red")

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from cli.demo.stage import Background
+from cli.demo.stage import BackgroundProcess
 from cli.output import Styled, say
 
 
-def print_instructions(hosts: tuple[str, str], upstream: str, directory: Path, running: Sequence[Background]) -> None:
+def print_instructions(
+    hosts: tuple[str, str], upstream: str, directory: Path, running: Sequence[BackgroundProcess]
+) -> None:
     """Print commands to try, how to stop the demo, and the web UI's URL."""
     host, other = hosts
     cluster = directory / "cluster"

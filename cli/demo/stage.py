@@ -42,7 +42,7 @@ def app(name: str) -> str:
 
 
 @dataclass
-class Background:
+class BackgroundProcess:
     """A process the demo started, in a session of its own."""
 
     name: str
@@ -60,7 +60,7 @@ class Background:
         except ProcessLookupError:
             return  # the whole group has ended
 
-    def end(self) -> None:
+    def stop(self) -> None:
         """Stop it gracefully, and kill it after 5 s."""
         if self.process.poll() is None:
             try:
@@ -80,7 +80,7 @@ class DemoRunner:
 
     directory: Path
     offset: int
-    backgrounds: list[Background] = field(default_factory=list)
+    backgrounds: list[BackgroundProcess] = field(default_factory=list)
     cluster_up: bool = False
     ready_timeout_s: ClassVar[float] = 20.0
     """How long a sidecar may take until it is ready."""
@@ -91,10 +91,10 @@ class DemoRunner:
         ports = Plan(3, 2, self.offset).ports()
         return f"{HOST}:{ports['client-1']['http_port']}", f"{HOST}:{ports['client-2']['http_port']}"
 
-    def environment(self, more: Mapping[str, str] | None = None) -> dict[str, str]:
+    def environment(self, extra: Mapping[str, str] | None = None) -> dict[str, str]:
         """Return the environment for the demo's processes, which must not contact the user's own agent."""
-        kept = {k: v for k, v in os.environ.items() if not k.startswith(("CONSUL_", "LICTOR_"))}
-        return {**kept, "PYTHONUNBUFFERED": "1", "LICTOR_HTTP_ADDR": self.hosts[0], **(more or {})}
+        inherited = {k: v for k, v in os.environ.items() if not k.startswith(("CONSUL_", "LICTOR_"))}
+        return {**inherited, "PYTHONUNBUFFERED": "1", "LICTOR_HTTP_ADDR": self.hosts[0], **(extra or {})}
 
     def _address(self, host: int) -> list[str]:
         return [] if host == 0 else ["-http-addr", self.hosts[host]]
@@ -115,11 +115,11 @@ class DemoRunner:
         """Print a check that passed."""
         say("", Styled("✓", "green"), text)
 
-    def show(self, typed: str) -> None:
+    def print_command(self, command_line: str) -> None:
         """Print a command as it is typed."""
-        lines = textwrap.wrap(typed, _WIDTH - 8, break_long_words=False, break_on_hyphens=False)
-        joint = " \\\n       "
-        say("  ", Styled("$ " + joint.join(lines), "cyan"))
+        lines = textwrap.wrap(command_line, _WIDTH - 8, break_long_words=False, break_on_hyphens=False)
+        separator = " \\\n       "
+        say("  ", Styled("$ " + separator.join(lines), "cyan"))
 
     def require(self, condition: bool, text: str) -> None:
         """Raise :class:`StepFailed` unless ``condition``."""
@@ -146,26 +146,28 @@ class DemoRunner:
         self, *arguments: str, host: int | None = None, may_fail: bool = False, quiet: bool = False
     ) -> subprocess.CompletedProcess[str]:
         """Run a command and print it with its output; ``host`` selects the client agent."""
-        typed = [*arguments, *([] if host is None else self._address(host))]
+        argv = [*arguments, *([] if host is None else self._address(host))]
         if not quiet:
-            self.show("lictor " + shlex.join(typed))
-        done = self._run([*LICTOR, *typed])
-        output = (done.stdout + done.stderr).rstrip()
+            self.print_command("lictor " + shlex.join(argv))
+        result = self._run([*LICTOR, *argv])
+        output = (result.stdout + result.stderr).rstrip()
         if output and not quiet:
             say(textwrap.indent(output, "   "))
-        if done.returncode and not may_fail:
+        if result.returncode and not may_fail:
             detail = "" if not quiet else f"\n{output}"
-            raise StepFailed(f"lictor {shlex.join(typed)} failed with exit code {done.returncode}{detail}")
-        return done
+            raise StepFailed(f"lictor {shlex.join(argv)} failed with exit code {result.returncode}{detail}")
+        return result
 
-    def sidecar(self, instance: str, host: int, arguments: Sequence[str], variables: Mapping[str, str]) -> Background:
+    def sidecar(
+        self, instance: str, host: int, arguments: Sequence[str], variables: Mapping[str, str]
+    ) -> BackgroundProcess:
         """Start ``lictor connect`` in the directory of its app and wait until it is ready."""
         command = ["connect", *arguments]
         marker = command.index("--") if "--" in command else len(command)
         command[marker:marker] = self._address(host)
         displayed = [os.path.basename(word) if word.endswith(".py") else word for word in command]
         prefix = "".join(f"{key}={value} " for key, value in variables.items())
-        self.show(
+        self.print_command(
             prefix + "lictor " + shlex.join("python3" if word == sys.executable else word for word in displayed)
         )
         home = self.directory / instance
@@ -180,7 +182,7 @@ class DemoRunner:
                 env=self.environment(variables),
                 start_new_session=True,
             )
-        background = Background(instance, process, log)
+        background = BackgroundProcess(instance, process, log)
         self.backgrounds.append(background)
         deadline = time.monotonic() + self.ready_timeout_s
         while not (lines := ready_lines(background.text())):
@@ -206,17 +208,17 @@ class DemoRunner:
             start_new_session=True,
         )
         client = Client(process)
-        self.backgrounds.append(Background(f"client {mode}", process, self.directory / "client.log"))
+        self.backgrounds.append(BackgroundProcess(f"client {mode}", process, self.directory / "client.log"))
         return client
 
-    def clear(self) -> None:
+    def clean_up(self) -> None:
         """Stop everything. Never raises, because it may run while another error propagates."""
         for background in self.backgrounds:
             if background.process.poll() is None:
                 background.process.terminate()  # all at once, because a sidecar waits for its app to exit
         for background in reversed(self.backgrounds):
             try:
-                background.end()
+                background.stop()
             except OSError as error:
                 note(f"could not stop {background.name}, pid {background.process.pid}: {error}")
         self.backgrounds.clear()
@@ -264,23 +266,23 @@ class Client:
 class Call:
     """One call of the load generator: its start (monotonic seconds), its duration, and the response or ``!error``."""
 
-    began_s: float
-    took_ms: float
-    answer: str
+    started_s: float
+    duration_ms: float
+    response: str
 
     @property
     def failed(self) -> bool:
         """Whether the call failed."""
-        return self.answer.startswith("!")
+        return self.response.startswith("!")
 
 
-def calls(lines: Sequence[str]) -> list[Call]:
+def parse_calls(lines: Sequence[str]) -> list[Call]:
     """Parse the load generator's output."""
-    found = []
+    parsed = []
     for line in lines:
-        began, took, response = line.split(" ", 2)
-        found.append(Call(float(began), float(took), response))
-    return found
+        started, duration_ms, response = line.split(" ", 2)
+        parsed.append(Call(float(started), float(duration_ms), response))
+    return parsed
 
 
 def wait_until(condition: Callable[[], T], timeout_s: float) -> T:

@@ -38,7 +38,7 @@ _DURATIONS = (
 )
 """Fields that the file stores as nanoseconds and the API returns as strings."""
 _TIMES = ("ExpirationTime",)
-_OWN = ("LocallyRegisteredAsSidecar",)
+_INTERNAL_FIELDS = ("LocallyRegisteredAsSidecar",)
 """Fields that the API does not show."""
 _YEAR_1 = datetime.datetime(1, 1, 1, tzinfo=datetime.UTC)
 
@@ -48,25 +48,25 @@ def is_snapshot(address: str) -> bool:
     return Path(address).is_file()
 
 
-def responses_in(path: str) -> dict[str, Any]:
+def read_snapshot(path: str) -> dict[str, Any]:
     """Return the API responses by path. Raises :class:`CliError` if the file is not a valid Consul snapshot."""
-    found: dict[str, Any] = {"/v1/kv/?recurse": [], "/v1/catalog/nodes": [], "/v1/health/state/any": []}
-    found |= {name: [] for name in _LISTS.values()}
+    responses: dict[str, Any] = {"/v1/kv/?recurse": [], "/v1/catalog/nodes": [], "/v1/health/state/any": []}
+    responses |= {name: [] for name in _LISTS.values()}
     try:
-        for type_, record in _records(_state_in(path)):
-            _add_record(found, type_, record)
+        for type_, record in _records(_read_state(path)):
+            _add_record(responses, type_, record)
     except (OSError, EOFError, zlib.error, tarfile.TarError, msgpack.UnpackException, ValueError, KeyError) as error:
         raise CliError(f"{path} is not a complete Consul snapshot: {_first_line(error)}") from None
-    for policy in found["/v1/acl/policies"]:
-        found[f"/v1/acl/policy/{policy['ID']}"] = policy
-    return found
+    for policy in responses["/v1/acl/policies"]:
+        responses[f"/v1/acl/policy/{policy['ID']}"] = policy
+    return responses
 
 
 def _first_line(error: Exception) -> str:
     return str(error).partition("\n")[0].rstrip(":") or type(error).__name__
 
 
-def _state_in(path: str) -> bytes:
+def _read_state(path: str) -> bytes:
     with tarfile.open(path) as archive:
         files = {member.name: file.read() for member in archive if (file := archive.extractfile(member))}
     listed = dict(line.split()[::-1] for line in files.pop("SHA256SUMS").decode().splitlines())
@@ -83,22 +83,22 @@ def _records(state: bytes) -> Iterator[tuple[int, Any]]:
         yield type_[0], values.unpack()
 
 
-def _add_record(found: dict[str, Any], type_: int, record: Any) -> None:
+def _add_record(responses: dict[str, Any], type_: int, record: Any) -> None:
     if type_ == ENTRY:
         entry = _read_entry(record)
         if entry["Kind"] == INTENTIONS:
-            found[_LISTS[INTENTION]] += _sources(entry)
+            responses[_LISTS[INTENTION]] += _sources(entry)
         else:
-            found.setdefault(f"/v1/config/{entry['Kind']}", []).append(entry)
+            responses.setdefault(f"/v1/config/{entry['Kind']}", []).append(entry)
     elif type_ == KEY:
         value = base64.b64encode(record.pop(b"Value") or b"").decode()
-        found["/v1/kv/?recurse"].append(_plain(record) | {"Value": value})
+        responses["/v1/kv/?recurse"].append(_to_json(record) | {"Value": value})
     elif type_ == REGISTER:
-        _register(found, _plain(record))
+        _register(responses, _to_json(record))
     elif type_ == CA_CONFIG:
-        found["/v1/connect/ca/configuration"] = _plain(record)
+        responses["/v1/connect/ca/configuration"] = _to_json(record)
     elif type_ in _LISTS:
-        found[_LISTS[type_]].append(_plain(record))
+        responses[_LISTS[type_]].append(_to_json(record))
 
 
 def _read_entry(record: bytes) -> dict[str, Any]:
@@ -106,7 +106,7 @@ def _read_entry(record: bytes) -> dict[str, Any]:
     values = msgpack.Unpacker(raw=True, strict_map_key=False)
     values.feed(record)
     values.unpack()
-    entry: dict[str, Any] = _plain(values.unpack())["Entry"]
+    entry: dict[str, Any] = _to_json(values.unpack())["Entry"]
     return entry
 
 
@@ -128,26 +128,26 @@ def _sources(entry: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
         }
 
 
-def _register(found: dict[str, Any], request: Mapping[str, Any]) -> None:
+def _register(responses: dict[str, Any], request: Mapping[str, Any]) -> None:
     """Add a registration record. A node comes first, followed by its services and checks."""
     node = request["Node"]
-    services = found.setdefault(f"/v1/catalog/node-services/{node}", {"Services": []})["Services"]
+    services = responses.setdefault(f"/v1/catalog/node-services/{node}", {"Services": []})["Services"]
     if request.get("Service"):
         services.append(request["Service"])
     elif request.get("Check"):
-        found["/v1/health/state/any"].append(request["Check"])
+        responses["/v1/health/state/any"].append(request["Check"])
     else:
-        about = {name: request.get(name) for name in ("ID", "Node", "Address", "TaggedAddresses", "PeerName")}
-        found["/v1/catalog/nodes"].append(about | {"Meta": request.get("NodeMeta")})
+        node_fields = {name: request.get(name) for name in ("ID", "Node", "Address", "TaggedAddresses", "PeerName")}
+        responses["/v1/catalog/nodes"].append(node_fields | {"Meta": request.get("NodeMeta")})
 
 
-def _plain(value: Any, name: str = "") -> Any:
+def _to_json(value: Any, name: str = "") -> Any:
     """Convert a value to its JSON form in the API."""
     if isinstance(value, dict):
         texts = {key.decode(): item for key, item in value.items() if item not in (None, b"")}
-        return {key: _plain(item, key) for key, item in texts.items() if key not in _OWN}
+        return {key: _to_json(item, key) for key, item in texts.items() if key not in _INTERNAL_FIELDS}
     if isinstance(value, list):
-        return [_plain(item) for item in value]
+        return [_to_json(item) for item in value]
     if name in _TIMES and isinstance(value, bytes):
         return _time(value)
     if name in _DURATIONS and isinstance(value, int):

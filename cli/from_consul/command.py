@@ -12,20 +12,20 @@ from cli.client import API_FLAGS, DEFAULT_WAIT_S, Api
 from cli.commands.apply_plan import Change, plan
 from cli.commands.apply_rows import INTENTION, KEY, DesiredState, Row
 from cli.commands.route_warnings import warn_of_routing_differences
-from cli.connection import TlsSettings, token_of
+from cli.connection import TlsSettings, resolve_token
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
-from cli.from_consul.archive import is_snapshot, responses_in
+from cli.from_consul.archive import is_snapshot, read_snapshot
 from cli.from_consul.read import Source, read_content, read_unsupported
-from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, Skipped, with_results
+from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, Skipped, with_check_results
 from cli.from_consul.write import write_changes
 from cli.output import Styled, note, print_json, print_table, say
 from raftstate.chain import stored_kinds
 
-PAUSE_S = 10.0
-PRUNED = (KEY, INTENTION, QUERY, *stored_kinds())
+DEFAULT_INTERVAL_S = 10.0
+PRUNED_KINDS = (KEY, INTENTION, QUERY, *stored_kinds())
 """Kinds that ``-prune`` deletes. Tokens and policies are not among them: this cluster may need its own."""
-_WORDS = {"+": "new", "~": "changed", "-": "deleted"}
+_ACTIONS = {"+": "new", "~": "changed", "-": "deleted"}
 
 commands = Commands()
 
@@ -66,9 +66,9 @@ def run(args: Args) -> int:
     if is_snapshot(args.text("from")):
         if args.on("watch"):
             raise UsageError("lictor import: -watch needs a running cluster, but -from is a file")
-        old = responses_in(args.text("from"))
+        old = read_snapshot(args.text("from"))
     else:
-        old = _old(args)
+        old = _source_api(args)
         _require_distinct(old, new)
     if args.on("watch"):
         if args.on("dry-run") or args.on("json"):
@@ -76,27 +76,27 @@ def run(args: Args) -> int:
         assert isinstance(old, Api)
         return _watch(args, old, new)
     skipped = read_unsupported(old)
-    source, here = read_content(old), read_content(new)
+    source, destination = read_content(old), read_content(new)
     warn_of_routing_differences(source.rows)
-    changes, absent = compare(source, here, prune=args.on("prune"))
+    changes, absent = compare(source, destination, prune=args.on("prune"))
     rejected: list[Skipped] = []
     if not args.on("dry-run"):
         note(f"Writing {len(changes)} rows")
         rejected = write_changes(new, changes)
     not_written = {(item.kind, item.name) for item in rejected}
-    built = [change for change in changes if (change.row.kind, change.row.name) not in not_written]
+    written = [change for change in changes if (change.row.kind, change.row.name) not in not_written]
     skipped += [*source.skipped, *absent, *rejected]
     if args.on("json"):
-        print_json(_json(built, skipped, applied=not args.on("dry-run")))
+        print_json(_json(written, skipped, applied=not args.on("dry-run")))
     else:
-        _report(source, built, skipped, dry=args.on("dry-run"))
+        _report(source, written, skipped, dry_run=args.on("dry-run"))
     return 1 if any(item.failed for item in skipped) else 0
 
 
-def _old(args: Args) -> Api:
+def _source_api(args: Args) -> Api:
     token_flags = {name: args.value(f"from-{name}") for name in ("token", "token-file") if args.given(f"from-{name}")}
     # The environment's settings are for this cluster, and its token must not be sent to the other one.
-    token = token_of(Args(token_flags, [], [])) if token_flags else ""
+    token = resolve_token(Args(token_flags, [], [])) if token_flags else ""
     tls = TlsSettings(ca_file=args.text("from-ca-file"))
     return Api(args.text("from"), token=token, tls=tls, wait_s=args.seconds("wait", DEFAULT_WAIT_S), prints_json=True)
 
@@ -120,60 +120,63 @@ def _agent_config(api: Api) -> dict[str, Any]:
     return response.json().get("Config") or {} if response.status == 200 else {}
 
 
-def compare(there: Content, here: Content, *, prune: bool) -> tuple[list[Change], list[Skipped]]:
-    """Return the changes that make ``here`` match ``there``, and the rows that cannot be imported."""
-    secrets = {row.fields.get("SecretID"): row.name for row in here.rows if row.kind == TOKEN}
-    conflicts = [(row, _conflict(row, here, secrets)) for row in there.rows]
-    served = [row for row, conflict in conflicts if row.kind in here.kinds and not conflict]
-    absent = Counter(row.kind for row in there.rows if row.kind not in here.kinds)
+def compare(source: Content, destination: Content, *, prune: bool) -> tuple[list[Change], list[Skipped]]:
+    """Return the changes that make ``destination`` match ``source``, and the rows that cannot be imported."""
+    secrets = {row.fields.get("SecretID"): row.name for row in destination.rows if row.kind == TOKEN}
+    conflicts = [(row, _conflict(row, destination, secrets)) for row in source.rows]
+    importable = [row for row, conflict in conflicts if row.kind in destination.kinds and not conflict]
+    absent = Counter(row.kind for row in source.rows if row.kind not in destination.kinds)
     reason = "cannot list them in this cluster: ACLs are disabled, or -token lacks permission"
-    left = [Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in absent.items()]
-    left += [Skipped(row.kind, row.name, conflict) for row, conflict in conflicts if conflict]
-    existing = {row.name: row for row in here.rows if row.kind == NODE}
-    served = [
-        with_results(row, existing[row.name]) if row.kind == NODE and row.name in existing else row for row in served
+    skipped_rows = [Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in absent.items()]
+    skipped_rows += [Skipped(row.kind, row.name, conflict) for row, conflict in conflicts if conflict]
+    existing = {row.name: row for row in destination.rows if row.kind == NODE}
+    importable = [
+        with_check_results(row, existing[row.name]) if row.kind == NODE and row.name in existing else row
+        for row in importable
     ]
-    changes = plan(DesiredState(served), here.rows)
+    changes = plan(DesiredState(importable), destination.rows)
     if prune:
         # If a row could not be imported, keep this cluster's row of the same name.
-        kept = {(row.kind, row.name) for row in there.rows} | {(item.kind, item.name) for item in there.skipped}
-        whole = there.kinds - {item.kind for item in there.skipped if item.failed}
+        in_source = {(row.kind, row.name) for row in source.rows} | {
+            (item.kind, item.name) for item in source.skipped
+        }
+        fully_read = source.kinds - {item.kind for item in source.skipped if item.failed}
         changes += [
             Change(row, None)
-            for row in here.rows
-            if row.kind in PRUNED and row.kind in whole and (row.kind, row.name) not in kept
+            for row in destination.rows
+            if row.kind in PRUNED_KINDS and row.kind in fully_read and (row.kind, row.name) not in in_source
         ]
-    return changes, left
+    return changes, skipped_rows
 
 
-def _conflict(row: Row, here: Content, secrets: Mapping[str | None, str]) -> str:
+def _conflict(row: Row, destination: Content, secrets: Mapping[str | None, str]) -> str:
     """Return why an existing object prevents importing a row, or "" if none does."""
-    if row.kind == NODE and row.name in here.agents:
+    if row.kind == NODE and row.name in destination.agents:
         return "a node with an agent already has this name here: rename the external node"
     # Both clusters may have been bootstrapped with the same token secret.
     holder = secrets.get(row.fields.get("SecretID"), row.name) if row.kind == TOKEN else row.name
     return "" if holder == row.name else f"token {holder} already uses this secret here, and is kept"
 
 
-class Follower:
+class ContinuousImporter:
     """Imports the old cluster's changes, including deletions, one pass at a time."""
 
     def __init__(self, old: Api, new: Api, *, prune: bool) -> None:
-        self._old, self._new, self._prune = old, new, prune
-        self._known: set[tuple[str, str]] = set()
+        self._source_api, self._new, self._prune = old, new, prune
+        self._imported: set[tuple[str, str]] = set()
         self._reported: set[Skipped] = set()
 
     def step(self) -> tuple[list[Change], list[Skipped]]:
         """Make one pass. Returns the changes, and the newly skipped objects."""
-        source, here = read_content(self._old), read_content(self._new)
-        changes, skipped = compare(source, here, prune=self._prune)
+        source, destination = read_content(self._source_api), read_content(self._new)
+        changes, skipped = compare(source, destination, prune=self._prune)
         names = {(row.kind, row.name) for row in source.rows}
         read = source.kinds - {item.kind for item in source.skipped if item.failed}
-        gone = {key for key in self._known - names if key[0] in read}
+        removed = {key for key in self._imported - names if key[0] in read}
         deleted = {(change.row.kind, change.row.name) for change in changes if change.after is None}
-        changes += [Change(row, None) for row in here.rows if (row.kind, row.name) in gone - deleted]
+        changes += [Change(row, None) for row in destination.rows if (row.kind, row.name) in removed - deleted]
         skipped += [*source.skipped, *write_changes(self._new, changes)]
-        self._known = names | (self._known - gone)
+        self._imported = names | (self._imported - removed)
         new = [item for item in dict.fromkeys(skipped) if item not in self._reported]
         self._reported.update(new)
         return changes, new
@@ -181,16 +184,19 @@ class Follower:
 
 def _watch(args: Args, old: Api, new: Api) -> int:
     """Import until the command is stopped."""
-    follower, pause_s = Follower(old, new, prune=args.on("prune")), args.seconds("every", PAUSE_S)
+    importer, interval_s = (
+        ContinuousImporter(old, new, prune=args.on("prune")),
+        args.seconds("every", DEFAULT_INTERVAL_S),
+    )
     _print_pass((), read_unsupported(old))
-    note(f"Importing every {pause_s:g} s; stop with Ctrl-C once your clients have migrated")
+    note(f"Importing every {interval_s:g} s; stop with Ctrl-C once your clients have migrated")
     try:
         while True:
             try:
-                _print_pass(*follower.step())
+                _print_pass(*importer.step())
             except CliError as error:
-                note(f"{_now()} {error}. Trying again in {pause_s:g} s")
-            time.sleep(pause_s)
+                note(f"{_now()} {error}. Trying again in {interval_s:g} s")
+            time.sleep(interval_s)
     except KeyboardInterrupt:
         return 0
 
@@ -206,17 +212,17 @@ def _print_pass(changes: Iterable[Change], skipped: Iterable[Skipped]) -> None:
         say(Styled(f"{_now()} skipped: {item.kind} {item.name}: {item.reason}", "yellow"))
 
 
-def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry: bool) -> None:
+def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry_run: bool) -> None:
     """Print the counts by kind, then the skipped objects with their reasons."""
     read = Counter(row.kind for row in source.rows)
     signs = Counter((change.row.kind, change.sign) for change in changes)
-    left = Counter(item.kind for item in skipped)
-    kinds = dict.fromkeys([*read, *(change.row.kind for change in changes), *left])
-    head = ("Kind", "Read", *(word.capitalize() for word in _WORDS.values()), "Skipped")
+    skip_counts = Counter(item.kind for item in skipped)
+    kinds = dict.fromkeys([*read, *(change.row.kind for change in changes), *skip_counts])
+    headings = ("Kind", "Read", *(word.capitalize() for word in _ACTIONS.values()), "Skipped")
     print_table(
-        head, [(kind, read[kind], *(signs[kind, sign] for sign in _WORDS), left[kind]) for kind in kinds]
+        headings, [(kind, read[kind], *(signs[kind, sign] for sign in _ACTIONS), skip_counts[kind]) for kind in kinds]
     )  # fmt: skip
-    if dry and changes:
+    if dry_run and changes:
         say()
         for change in changes:
             say(f"{change.sign} {change.row.kind} {change.row.name}")
@@ -226,7 +232,7 @@ def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skippe
             say(Styled(f"  {item.kind} {item.name}: {item.reason}", "red" if item.failed else "yellow"))
     say(
         "\nNothing was written."
-        if dry
+        if dry_run
         else "\nImported."
         if changes
         else "\nNothing to do: everything is already imported."
@@ -236,7 +242,7 @@ def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skippe
 def _json(changes: Iterable[Change], skipped: Iterable[Skipped], *, applied: bool) -> dict[str, Any]:
     return {
         "Changes": [
-            {"Action": _WORDS[change.sign], "Kind": change.row.kind, "Name": change.row.name} for change in changes
+            {"Action": _ACTIONS[change.sign], "Kind": change.row.kind, "Name": change.row.name} for change in changes
         ],
         "LeftOut": [
             {"Kind": item.kind, "Name": item.name, "Reason": item.reason, "Failed": item.failed} for item in skipped

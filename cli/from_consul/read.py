@@ -6,7 +6,17 @@ from collections.abc import Callable, Mapping
 from typing import Any
 
 from cli.client import FILTERED_HEADER, RESTRICTED_HEADER, Api, quote
-from cli.commands.apply_rows import INTENTION, KEY, POLICY, ROLE, Row, is_builtin, key_of, policy_of, role_of
+from cli.commands.apply_rows import (
+    INTENTION,
+    KEY,
+    POLICY,
+    ROLE,
+    Row,
+    is_builtin,
+    key_from_api,
+    policy_from_api,
+    role_from_api,
+)
 from cli.errors import Rejected
 from cli.from_consul.rows import (
     METHOD,
@@ -29,9 +39,9 @@ from cli.from_consul.rows import (
 from raftstate.chain import stored_kinds
 from raftstate.chain.kinds import ABSENT
 
-_UNKNOWN = (400, 404, 405, 500, 501)
+_UNSUPPORTED_STATUSES = (400, 404, 405, 500, 501)
 """The statuses that a cluster returns for an unknown endpoint or entry kind."""
-_NO_ACCESS_CONTROL = 401
+_ACLS_DISABLED = 401
 
 Source = Api | Mapping[str, Any]
 """A cluster's API, or its responses by path."""
@@ -39,49 +49,49 @@ Source = Api | Mapping[str, Any]
 
 def read_content(source: Source) -> Content:
     """Return everything that can be imported, and what has to be skipped."""
-    found = Content()
-    reader = _Reader(source, found)
-    reader.take(KEY, "/v1/kv/?recurse", key_of)
-    reader.take(INTENTION, "/v1/connect/intentions", intention_row)
+    content = Content()
+    reader = _Reader(source, content)
+    reader.add_rows(KEY, "/v1/kv/?recurse", key_from_api)
+    reader.add_rows(INTENTION, "/v1/connect/intentions", intention_row)
     for kind in stored_kinds():
-        reader.take(kind, f"/v1/config/{kind}", entry_row)
-    _read_access(reader, found)
-    reader.take(QUERY, "/v1/query", query_row)
-    _read_nodes(reader, found)
-    return found
+        reader.add_rows(kind, f"/v1/config/{kind}", entry_row)
+    _read_acls(reader, content)
+    reader.add_rows(QUERY, "/v1/query", query_row)
+    _read_nodes(reader, content)
+    return content
 
 
 def read_unsupported(source: Source) -> list[Skipped]:
     """Return the old cluster's objects of unsupported kinds, which `read_content` does not report."""
     reader = _Reader(source, Content())
-    left = [
+    skipped = [
         Skipped(kind, name_of(row), reason)
         for kind, reason in ABSENT.items()
         if reason
         for row in reader.rows(kind, f"/v1/config/{kind}") or ()
     ]
     for row in reader.rows("peering", "/v1/peerings") or ():
-        left.append(Skipped("peering", name_of(row), "Lictor has one datacenter and does not support peering"))
+        skipped.append(Skipped("peering", name_of(row), "Lictor has one datacenter and does not support peering"))
     if sessions := reader.rows("session", "/v1/session/list"):
         reason = "clients must create new sessions and acquire their locks again"
-        left.append(Skipped("session", f"{len(sessions)} of them", reason))
-    authority = reader.rows("CA", "/v1/connect/ca/configuration")
-    if isinstance(authority, Mapping) and authority.get("Provider"):
-        left.append(
+        skipped.append(Skipped("session", f"{len(sessions)} of them", reason))
+    ca_config = reader.rows("CA", "/v1/connect/ca/configuration")
+    if isinstance(ca_config, Mapping) and ca_config.get("Provider"):
+        skipped.append(
             Skipped(
                 "CA",
-                str(authority["Provider"]),
+                str(ca_config["Provider"]),
                 "its key cannot be read through the API; sidecars get certificates from Lictor's own CA",
             )
         )
-    return left
+    return skipped
 
 
 class _Reader:
-    """Reads lists from one cluster, recording unreadable ones in ``found`` as skipped."""
+    """Reads lists from one cluster, recording unreadable ones in ``content`` as skipped."""
 
-    def __init__(self, source: Source, found: Content) -> None:
-        self._source, self._found = source, found
+    def __init__(self, source: Source, content: Content) -> None:
+        self._source, self._content = source, content
 
     def rows(self, kind: str, path: str) -> Any:
         """Return an endpoint's response; None if it is unknown or not readable."""
@@ -89,10 +99,10 @@ class _Reader:
             return self._source.get(path)
         path, _, query = path.partition("?")
         try:
-            response = self._source.get(path, {query: ""} if query else {}, accepted=_UNKNOWN)
+            response = self._source.get(path, {query: ""} if query else {}, accepted=_UNSUPPORTED_STATUSES)
         except Rejected as error:
-            if error.status != _NO_ACCESS_CONTROL:
-                self._found.skipped.append(Skipped(kind, "all", f"not readable: {error}", failed=True))
+            if error.status != _ACLS_DISABLED:
+                self._content.skipped.append(Skipped(kind, "all", f"not readable: {error}", failed=True))
             return None
         if response.status == 404 and kind == KEY:
             return []  # an empty store returns 404
@@ -100,26 +110,24 @@ class _Reader:
             return None
         if response.headers.get(FILTERED_HEADER, "").lower() == "true" or RESTRICTED_HEADER in response.headers:
             reason = "ACLs hide some of them: use a token that can read everything"
-            self._found.skipped.append(Skipped(kind, "some", reason, failed=True))
+            self._content.skipped.append(Skipped(kind, "some", reason, failed=True))
         return response.json() or []
 
-    def take(
+    def add_rows(
         self, kind: str, path: str, read: Callable[[Any], Row], fetch_details: Callable[[Any], Any] = lambda row: row
     ) -> None:
         """Add the objects that an endpoint lists. ``fetch_details`` fetches the fields that the list omits."""
         if (rows := self.rows(kind, path)) is not None:
-            self._found.take(kind, map(fetch_details, rows), read)
+            self._content.add_rows(kind, map(fetch_details, rows), read)
 
 
-def _read_access(reader: _Reader, found: Content) -> None:
+def _read_acls(reader: _Reader, content: Content) -> None:
     policies = reader.rows(POLICY, "/v1/acl/policies")
     if policies is None:
         return
-    fetch_details = [
-        reader.rows(POLICY, f"/v1/acl/policy/{quote(row['ID'])}") for row in policies if not is_builtin(row)
-    ]
-    found.take(POLICY, [row for row in fetch_details if row], policy_of)
-    reader.take(ROLE, "/v1/acl/roles", role_of)
+    details = [reader.rows(POLICY, f"/v1/acl/policy/{quote(row['ID'])}") for row in policies if not is_builtin(row)]
+    content.add_rows(POLICY, [row for row in details if row], policy_from_api)
+    reader.add_rows(ROLE, "/v1/acl/roles", role_from_api)
 
     def token_details(row: Mapping[str, Any]) -> Any:
         """Older versions of Consul list tokens without their secrets."""
@@ -130,18 +138,18 @@ def _read_access(reader: _Reader, found: Content) -> None:
     def method_details(row: Mapping[str, Any]) -> Any:
         return reader.rows(METHOD, f"/v1/acl/auth-method/{quote(row['Name'])}") or row
 
-    reader.take(TOKEN, "/v1/acl/tokens", token_row, token_details)
-    reader.take(METHOD, "/v1/acl/auth-methods", method_row, method_details)
-    reader.take(RULE, "/v1/acl/binding-rules", rule_row)
+    reader.add_rows(TOKEN, "/v1/acl/tokens", token_row, token_details)
+    reader.add_rows(METHOD, "/v1/acl/auth-methods", method_row, method_details)
+    reader.add_rows(RULE, "/v1/acl/binding-rules", rule_row)
 
 
-def _read_nodes(reader: _Reader, found: Content) -> None:
+def _read_nodes(reader: _Reader, content: Content) -> None:
     """Read the nodes without agents: agents register their services themselves, wherever they run."""
     nodes, checks = reader.rows(NODE, "/v1/catalog/nodes"), reader.rows(NODE, "/v1/health/state/any")
     if nodes is None or checks is None:
         return
-    found.agents = agent_nodes(checks)
-    external = [node for node in nodes if node["Node"] not in found.agents]
+    content.agents = agent_nodes(checks)
+    external = [node for node in nodes if node["Node"] not in content.agents]
 
     def fetch_details(node: Mapping[str, Any]) -> Any:
         services = reader.rows(NODE, f"/v1/catalog/node-services/{quote(node['Node'])}") or {}
@@ -151,4 +159,4 @@ def _read_nodes(reader: _Reader, found: Content) -> None:
             [check for check in checks if check["Node"] == node["Node"]],
         )
 
-    found.take(NODE, external, fetch_details)
+    content.add_rows(NODE, external, fetch_details)

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from cli.commands.apply_rows import Row, imported_intention, rows_of
+from cli.commands.apply_rows import Row, imported_intention, parse_rows
 from cli.errors import UsageError
 from node.external.sharing import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.model.acl import ANONYMOUS_ID
@@ -23,12 +23,12 @@ AGENT_CHECK = "serfHealth"
 """The check that a node has if and only if it runs an agent."""
 
 _ONE_DATACENTER = "Lictor has one datacenter, and no partitions or peers"
-_EXACT = ("Weights", "Weight", "Config", "Meta")
+_VERBATIM_FIELDS = ("Weights", "Weight", "Config", "Meta")
 """Fields in which 0 and false are significant."""
 _EMPTY: tuple[Any, ...] = (None, "", {}, [])
-_RESULT = ("Status", "Output")
-_STORED = frozenset(("CreateIndex", "ModifyIndex", "Hash", "CreateTime", "LocalityBlindingHash"))
-_SCOPE = ("Namespace", "Partition", "Datacenter", "PeerName")
+_RESULT_FIELDS = ("Status", "Output")
+_SERVER_FIELDS = frozenset(("CreateIndex", "ModifyIndex", "Hash", "CreateTime", "LocalityBlindingHash"))
+_SCOPE_FIELDS = ("Namespace", "Partition", "Datacenter", "PeerName")
 
 
 @dataclass(frozen=True)
@@ -53,7 +53,9 @@ class Content:
     agents: set[str] = field(default_factory=set)
     """Names of the nodes on which agents run."""
 
-    def take(self, kind: str, rows: Iterable[Mapping[str, Any]], read: Callable[[Mapping[str, Any]], Row]) -> None:
+    def add_rows(
+        self, kind: str, rows: Iterable[Mapping[str, Any]], read: Callable[[Mapping[str, Any]], Row]
+    ) -> None:
         """Add the rows of one kind, recording the reason for each one that is skipped."""
         self.kinds.add(kind)
         for row in rows:
@@ -78,7 +80,7 @@ def name_of(row: Mapping[str, Any]) -> str:
     return str(next((name for name in names if name), "(no name)"))
 
 
-def bare(value: Any) -> Any:
+def without_empty_fields(value: Any) -> Any:
     """Return an API value without empty fields and fields that the server adds."""
     return _without_values(value, _EMPTY)
 
@@ -88,15 +90,15 @@ def _without_defaults(value: Any) -> Any:
     return _without_values(value, (*_EMPTY, False, 0, "0s"))
 
 
-def _without_values(value: Any, skipped: tuple[Any, ...]) -> Any:
+def _without_values(value: Any, omitted: tuple[Any, ...]) -> Any:
     if isinstance(value, Mapping):
         parts = {
-            key: item if key in _EXACT else _without_values(item, skipped)
+            key: item if key in _VERBATIM_FIELDS else _without_values(item, omitted)
             for key, item in value.items()
-            if key not in _STORED
+            if key not in _SERVER_FIELDS
         }
-        return {key: item for key, item in parts.items() if item not in skipped}
-    return [_without_values(item, skipped) for item in value] if isinstance(value, list) else value
+        return {key: item for key, item in parts.items() if item not in omitted}
+    return [_without_values(item, omitted) for item in value] if isinstance(value, list) else value
 
 
 def _require_default_scope(row: Mapping[str, Any], *names: str) -> None:
@@ -117,13 +119,13 @@ def intention_row(row: Mapping[str, Any]) -> Row:
 def entry_row(row: Mapping[str, Any]) -> Row:
     """Return a configuration entry."""
     _require_default_scope(row, "Namespace", "Partition")
-    entry = {key: value for key, value in row.items() if key not in (*_STORED, "Namespace", "Partition")}
+    entry = {key: value for key, value in row.items() if key not in (*_SERVER_FIELDS, "Namespace", "Partition")}
     kind, name = row["Kind"], row["Name"]
     try:
-        (built,) = rows_of({"ConfigEntries": [entry]}, kind).rows
+        (parsed,) = parse_rows({"ConfigEntries": [entry]}, kind).rows
     except UsageError as error:
         raise NotImportable(str(error).removeprefix(f"{kind}: ").removeprefix(f"{kind} {name!r}: ")) from None
-    return Row(built.kind, built.name, _without_defaults(built.fields), index=row.get("ModifyIndex", 0))
+    return Row(parsed.kind, parsed.name, _without_defaults(parsed.fields), index=row.get("ModifyIndex", 0))
 
 
 def token_row(row: Mapping[str, Any]) -> Row:
@@ -146,7 +148,9 @@ def token_row(row: Mapping[str, Any]) -> Row:
         "Local": row.get("Local") or None,
         "ExpirationTime": row.get("ExpirationTime"),
     }
-    return Row(TOKEN, row["AccessorID"].lower(), bare(fields), row["AccessorID"], row.get("ModifyIndex", 0))
+    return Row(
+        TOKEN, row["AccessorID"].lower(), without_empty_fields(fields), row["AccessorID"], row.get("ModifyIndex", 0)
+    )
 
 
 def _names(links: Sequence[Mapping[str, Any]] | None) -> list[str]:
@@ -165,7 +169,7 @@ def rule_row(row: Mapping[str, Any]) -> Row:
     """Return a binding rule. Rules have no name, so their content identifies them."""
     name = " ".join(str(row.get(key) or "-") for key in ("AuthMethod", "BindType", "BindName", "Selector"))
     fields = {key: value for key, value in row.items() if key not in ("ID", "Namespace", "Partition")}
-    return Row(RULE, name, bare(fields), row["ID"], row.get("ModifyIndex", 0))
+    return Row(RULE, name, without_empty_fields(fields), row["ID"], row.get("ModifyIndex", 0))
 
 
 def query_row(row: Mapping[str, Any]) -> Row:
@@ -177,19 +181,28 @@ def query_row(row: Mapping[str, Any]) -> Row:
     if row.get("Token") == HIDDEN:
         raise NotImportable("its token is not readable: the token that reads the old cluster needs acl:write")
     fields = {key: value for key, value in row.items() if key not in ("ID", "Name")}
-    return Row(QUERY, row["Name"], bare(fields), row["ID"], row.get("ModifyIndex", 0))
+    return Row(QUERY, row["Name"], without_empty_fields(fields), row["ID"], row.get("ModifyIndex", 0))
 
 
 def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], checks: Iterable[Any]) -> Row:
     """Return a node without an agent, with its services and checks by their ids."""
-    read_only = (*_STORED, "Node", "ServiceName", "ServiceTags", "ServiceID", "ExposedPort", "Type", *_SCOPE)
+    read_only = (
+        *_SERVER_FIELDS,
+        "Node",
+        "ServiceName",
+        "ServiceTags",
+        "ServiceID",
+        "ExposedPort",
+        "Type",
+        *_SCOPE_FIELDS,
+    )
     _require_default_scope(node, "Partition", "PeerName")
     fields = {
         "ID": node.get("ID"),
         "Address": node["Address"],
         "TaggedAddresses": node.get("TaggedAddresses"),
         "Meta": node.get("Meta"),
-        "Services": {service["ID"]: _without(service, _SCOPE) for service in services},
+        "Services": {service["ID"]: _without(service, _SCOPE_FIELDS) for service in services},
         "Checks": {
             check["CheckID"]: _without(check, read_only) | {"ServiceID": check.get("ServiceID", "")}
             for check in checks
@@ -198,22 +211,24 @@ def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], che
     return Row(NODE, node["Node"], _without_defaults(fields), index=node.get("ModifyIndex", 0))
 
 
-def with_results(row: Row, here: Row) -> Row:
+def with_check_results(row: Row, existing: Row) -> Row:
     """Return the node's row, keeping the current results of the checks that this cluster's agents run."""
     if not is_set(row.fields.get("Meta", {}), EXTERNAL_NODE):
         return row
-    found = here.fields.get("Checks", {})
-    checks = {NODE_HEALTH: found[NODE_HEALTH]} if NODE_HEALTH in found else {}
+    existing_checks = existing.fields.get("Checks", {})
+    checks = {NODE_HEALTH: existing_checks[NODE_HEALTH]} if NODE_HEALTH in existing_checks else {}
     for id, check in row.fields.get("Checks", {}).items():
-        runs_here = id in found and (id == NODE_HEALTH or is_runnable(check.get("Definition") or {}))
-        own = {key: value for key, value in found[id].items() if key in _RESULT} if runs_here else {}
-        checks[id] = (_without(check, _RESULT) | own) if runs_here else check
+        runs_here = id in existing_checks and (id == NODE_HEALTH or is_runnable(check.get("Definition") or {}))
+        results = (
+            {key: value for key, value in existing_checks[id].items() if key in _RESULT_FIELDS} if runs_here else {}
+        )
+        checks[id] = (_without(check, _RESULT_FIELDS) | results) if runs_here else check
     return replace(row, fields=row.fields | {"Checks": checks}) if checks else row
 
 
 def _without(row: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
-    left = set(names)
-    return {key: value for key, value in row.items() if key not in left}
+    excluded = set(names)
+    return {key: value for key, value in row.items() if key not in excluded}
 
 
 def agent_nodes(checks: Iterable[Mapping[str, Any]]) -> set[str]:
@@ -226,21 +241,25 @@ def node_writes(before: Row | None, after: Row) -> Iterator[tuple[str, dict[str,
     fields = after.fields
     checks = [{"Node": after.name, **check} for check in fields.get("Checks", {}).values()]
     node = {"Node": after.name, "Address": fields["Address"]}
-    own = [check for check in checks if not check.get("ServiceID")]
-    about = {"ID": fields.get("ID"), "TaggedAddresses": fields.get("TaggedAddresses"), "NodeMeta": fields.get("Meta")}
-    yield "/v1/catalog/register", bare({**node, **about, "Checks": own})
+    node_checks = [check for check in checks if not check.get("ServiceID")]
+    node_fields = {
+        "ID": fields.get("ID"),
+        "TaggedAddresses": fields.get("TaggedAddresses"),
+        "NodeMeta": fields.get("Meta"),
+    }
+    yield "/v1/catalog/register", without_empty_fields({**node, **node_fields, "Checks": node_checks})
     services = fields.get("Services", {})
     for id, service in services.items():
         service_checks = [check for check in checks if check.get("ServiceID") == id]
         yield (
             "/v1/catalog/register",
-            bare({**node, "SkipNodeUpdate": True, "Service": service, "Checks": service_checks}),
+            without_empty_fields({**node, "SkipNodeUpdate": True, "Service": service, "Checks": service_checks}),
         )
     if before is not None:
         for id in before.fields.get("Services", {}).keys() - services.keys():
             yield "/v1/catalog/deregister", {"Node": after.name, "ServiceID": id}
-        gone = before.fields.get("Checks", {}).keys() - fields.get("Checks", {}).keys()
-        for id in gone:
+        removed = before.fields.get("Checks", {}).keys() - fields.get("Checks", {}).keys()
+        for id in removed:
             if (
                 before.fields["Checks"][id].get("ServiceID")
                 not in before.fields.get("Services", {}).keys() - services

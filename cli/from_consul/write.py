@@ -7,7 +7,7 @@ from typing import Any
 
 from cli.client import Api, quote
 from cli.commands.apply_entry_jwt import shared_jwt_changes
-from cli.commands.apply_plan import Change, body, parts_of
+from cli.commands.apply_plan import Change, batch_body, split_batches
 from cli.commands.apply_rows import KEY, Row
 from cli.errors import Rejected
 from cli.from_consul.rows import METHOD, NODE, QUERY, RULE, TOKEN, Skipped, node_writes
@@ -15,7 +15,7 @@ from raftstate.model.acl import ANONYMOUS_ID
 
 _PATHS = {TOKEN: "/v1/acl/token", QUERY: "/v1/query", METHOD: "/v1/acl/auth-method", RULE: "/v1/acl/binding-rule"}
 """The endpoints of the kinds that, like nodes, are written one by one."""
-_CHANGED, _TOO_LARGE = 409, 413
+_CONFLICT, _TOO_LARGE = 409, 413
 
 
 def write_changes(api: Api, changes: Sequence[Change]) -> list[Skipped]:
@@ -24,7 +24,7 @@ def write_changes(api: Api, changes: Sequence[Change]) -> list[Skipped]:
     single = (NODE, *_PATHS)
     others = [item for item in changes if item.row.kind not in (*single, KEY)]
     for group in (others, shared_jwt_changes(api, others), [item for item in changes if item.row.kind == KEY]):
-        for batch in parts_of(group):
+        for batch in split_batches(group):
             rejected += _write_batch(api, batch)
     for change in changes:
         if change.row.kind in single:
@@ -38,17 +38,17 @@ def write_changes(api: Api, changes: Sequence[Change]) -> list[Skipped]:
 def _write_batch(api: Api, batch: list[Change]) -> list[Skipped]:
     """Write rows as a batch. If that is rejected, write them one by one, so that only invalid ones are skipped."""
     try:
-        api.put("/v1/batch", body(batch))
+        api.put("/v1/batch", batch_body(batch))
     except Rejected as error:
         if error.status in (401, 403) or len(batch) == 1:
             return [_rejection(change, error) for change in batch]
-        return [left for change in batch for left in _write_batch(api, [change])]
+        return [skipped for change in batch for skipped in _write_batch(api, [change])]
     return []
 
 
 def _rejection(change: Change, error: Rejected) -> Skipped:
     text = str(error)
-    if error.status == _CHANGED:
+    if error.status == _CONFLICT:
         text = f"it has changed here since it was read: import again ({text})"
     if error.status == _TOO_LARGE:
         text += "; see limits in the servers' configuration"
@@ -58,9 +58,9 @@ def _rejection(change: Change, error: Rejected) -> Skipped:
 def _write_single(api: Api, change: Change) -> None:
     before, after, row = change.before, change.after, change.row
     if row.kind == NODE:
-        gone = [("/v1/catalog/deregister", {"Node": row.name})]
-        for path, sent in node_writes(before, after) if after is not None else gone:
-            api.put(path, sent)
+        deregistration = [("/v1/catalog/deregister", {"Node": row.name})]
+        for path, request_body in node_writes(before, after) if after is not None else deregistration:
+            api.put(path, request_body)
         return
     path = _PATHS[row.kind]
     if before is not None or row.id == ANONYMOUS_ID:  # the anonymous token always exists
@@ -68,10 +68,10 @@ def _write_single(api: Api, change: Change) -> None:
     if after is None:
         api.write("DELETE", path)
     else:
-        api.write("POST" if row.kind == QUERY and before is None else "PUT", path, _sent(after))
+        api.write("POST" if row.kind == QUERY and before is None else "PUT", path, _request_body(after))
 
 
-def _sent(row: Row) -> dict[str, Any]:
+def _request_body(row: Row) -> dict[str, Any]:
     if row.kind == RULE:
         return row.fields
     if row.kind != TOKEN:

@@ -28,7 +28,7 @@ def processes_listening(port: int) -> list[psutil.Process]:
     return found
 
 
-async def until_no_more_calls(port: int, live_calls: Callable[[], int]) -> bool:
+async def wait_for_app_exit(port: int, live_calls: Callable[[], int]) -> bool:
     """Wait until the app on ``port`` has exited, or is evidently not shutting down.
 
     Return False if its processes are not visible.
@@ -36,25 +36,25 @@ async def until_no_more_calls(port: int, live_calls: Callable[[], int]) -> bool:
     found = await asyncio.to_thread(processes_listening, port)
     if not found:
         return False
-    ended = asyncio.ensure_future(until_ended(found))
+    exited = asyncio.ensure_future(wait_for_exit(found))
     try:
-        while not ended.done():
-            await asyncio.wait({ended}, timeout=STILL_RUNNING_AFTER_S)
+        while not exited.done():
+            await asyncio.wait({exited}, timeout=STILL_RUNNING_AFTER_S)
             listening = await asyncio.to_thread(processes_listening, port)
             if listening and not live_calls():
                 break
     finally:
-        ended.cancel()
+        exited.cancel()
     return True
 
 
-async def until_ended(processes: Collection[psutil.Process]) -> None:
+async def wait_for_exit(processes: Collection[psutil.Process]) -> None:
     """Wait until all of the processes have exited."""
-    while any(_runs(process) for process in processes):  # noqa: ASYNC110 - they are not our children
+    while any(_is_running(process) for process in processes):  # noqa: ASYNC110 - they are not our children
         await asyncio.sleep(POLL_S)
 
 
-def _runs(process: psutil.Process) -> bool:
+def _is_running(process: psutil.Process) -> bool:
     try:
         return process.is_running() and process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:

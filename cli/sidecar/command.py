@@ -11,11 +11,11 @@ from cli.flags import Args, Commands, Flag, port
 from cli.output import note, say
 from cli.sidecar import envoy, expose, proxy_command
 from cli.sidecar.app_check import APP_CHECK, app_check
-from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, choose, read_proxy_file
+from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, read_proxy_file, select_service
 from cli.sidecar.public_address import public_address
-from cli.sidecar.registered import as_proxy_service, kept, registered, sidecar_of
+from cli.sidecar.registered import as_proxy_service, fetch_registration, fetch_sidecar, preserved_fields
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
-from cli.sidecar.startup import RetryingApi, startup_of
+from cli.sidecar.startup import RetryingApi, fetch_startup
 from cli.sidecar.ttl_check import SIDECAR_CHECK, register_check
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment, merge, parse_upstreams, shell_exports
 from proxy.logs.serving_output import serving_output
@@ -37,7 +37,7 @@ and the command exits with its status. Otherwise, run:  eval "$(lictor connect e
 commands = Commands()
 
 
-def _names(args: Args) -> tuple[str, str, ProxyService | None]:
+def _identity_from_args(args: Args) -> tuple[str, str, ProxyService | None]:
     """Return (service name, instance id, entry of the proxy file) from flags and file; a name may be empty."""
     instance = args.text("service-id") or args.text("id")
     if args.given("id") and args.given("service-id") and args.text("id") != args.text("service-id"):
@@ -49,7 +49,7 @@ def _names(args: Args) -> tuple[str, str, ProxyService | None]:
     entry = None
     if args.given("proxy"):
         path = args.text("proxy")
-        entry = choose(read_proxy_file(path), name, instance if args.given("name") else "", path)
+        entry = select_service(read_proxy_file(path), name, instance if args.given("name") else "", path)
         if instance and entry.id and entry.id != instance:
             raise UsageError(
                 f"{path} conflicts with the flags: its id is {entry.id}, but the flags specify {instance}"
@@ -63,9 +63,11 @@ def _names(args: Args) -> tuple[str, str, ProxyService | None]:
     return name, instance, entry
 
 
-def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService | None) -> tuple[str, int, bool]:
+def _ensure_service(
+    api: Api, args: Args, name: str, instance: str, entry: ProxyService | None
+) -> tuple[str, int, bool]:
     """Return the service's name, the app's port, and whether it was registered because of ``-register``."""
-    registration = registered(api, instance)
+    registration = fetch_registration(api, instance)
     if registration is not None:
         where = f"the agent has {instance} registered as {registration['Service']} on port {registration['Port']}"
         if registration.get("Kind"):
@@ -79,8 +81,8 @@ def _service(api: Api, args: Args, name: str, instance: str, entry: ProxyService
                 f"{where}, but {args.text('proxy')} specifies port {entry.port}. Correct one of them, or: lictor "
                 f"services deregister -id {instance}"
             )
-        left_behind = args.on("register") and _has_check(api, instance, APP_CHECK, SIDECAR_CHECK)
-        return str(registration["Service"]), int(registration["Port"]), left_behind
+        from_earlier_run = args.on("register") and _has_check(api, instance, APP_CHECK, SIDECAR_CHECK)
+        return str(registration["Service"]), int(registration["Port"]), from_earlier_run
     if not args.on("register"):
         raise CliError(
             f"the agent has no service {instance}. Register it first (lictor services register -name NAME -port PORT"
@@ -103,7 +105,7 @@ def _has_check(api: Api, instance: str, *names: str) -> bool:
     return any(check["ServiceID"] == instance and check["Name"] in names for check in checks)
 
 
-def _instance(api: Api, instance: str) -> tuple[dict[str, Any], str]:
+def _fetch_instance(api: Api, instance: str) -> tuple[dict[str, Any], str]:
     """Return an instance's registration, and the address at which others reach its node."""
     response = api.get(f"/v1/agent/service/{quote(instance)}")
     return response.json(), response.headers.get("X-Lictor-Node-Address", "")
@@ -112,13 +114,15 @@ def _instance(api: Api, instance: str) -> tuple[dict[str, Any], str]:
 def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
     """Return what the agent has registered as an instance's sidecar."""
     instance = args.text("sidecar-for")
-    clash = [flag for flag in ("proxy", "register", "name", "id", "service-id", "upstreams") if args.given(flag)]
-    if clash:
+    conflicting = [
+        flag for flag in ("proxy", "register", "name", "id", "service-id", "upstreams") if args.given(flag)
+    ]
+    if conflicting:
         raise UsageError(
             "lictor connect: -sidecar-for runs the sidecar as it is registered, so it cannot be used with "
-            f"-{clash[0]}"
+            f"-{conflicting[0]}"
         )
-    row = registered(api, f"{instance}-sidecar-proxy")
+    row = fetch_registration(api, f"{instance}-sidecar-proxy")
     if row is None:
         raise CliError(
             f"no sidecar of {instance} is registered with this agent. Register the service with"
@@ -131,10 +135,10 @@ def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
     return row
 
 
-def _report_dropped(row: dict[str, Any] | None, upstreams: tuple[UpstreamSpec, ...]) -> None:
+def _warn_removed_upstreams(row: dict[str, Any] | None, upstreams: tuple[UpstreamSpec, ...]) -> None:
     """Warn about registered upstreams that this run removes."""
-    before = ((row or {}).get("Proxy") or {}).get("Upstreams") or ()
-    names = {item.get("UpstreamName") or item.get("DestinationName") for item in before}
+    previous = ((row or {}).get("Proxy") or {}).get("Upstreams") or ()
+    names = {item.get("UpstreamName") or item.get("DestinationName") for item in previous}
     if dropped := sorted(names - {spec.name for spec in upstreams}):
         note(f"Warning: these upstreams are removed from the sidecar's registration: {', '.join(dropped)}")
 
@@ -192,13 +196,13 @@ def connect(args: Args) -> int:
         entry = as_proxy_service(row)
         name, instance, app_port, registered_here = entry.name, args.text("sidecar-for"), entry.port, False
         workers, upstreams = _workers(args, entry), merge(entry.upstreams)
-        startup, stays_registered = startup_of(api, name, instance), True
+        startup, stays_registered = fetch_startup(api, name, instance), True
     else:
-        name, instance, from_file = _names(args)
+        name, instance, from_file = _identity_from_args(args)
         entry = from_file or ProxyService(name)
         workers, upstreams = _workers(args, entry), merge(entry.upstreams, flag_upstreams)
-        name, app_port, registered_here = _service(api, args, name, instance, from_file)
-        row, startup = sidecar_of(api, instance), startup_of(api, name, instance)
+        name, app_port, registered_here = _ensure_service(api, args, name, instance, from_file)
+        row, startup = fetch_sidecar(api, instance), fetch_startup(api, name, instance)
         stays_registered = row is not None and startup.declared
         if row is not None and stays_registered:
             keeps_upstreams = not (upstreams or args.given("upstreams"))
@@ -206,17 +210,17 @@ def connect(args: Args) -> int:
             upstreams = merge(declared.upstreams, upstreams)
             if from_file is None:
                 entry, app_port = declared, declared.port or app_port
-        _report_dropped(row, upstreams)
+        _warn_removed_upstreams(row, upstreams)
 
     needs_ttl_check = not app_port and (registered_here or _has_check(api, instance, SIDECAR_CHECK))
     if needs_ttl_check:
         register_check(api, instance)
 
     from cli.sidecar.plan import SidecarPlan
-    from cli.sidecar.ports import PortChoice, ports_of
+    from cli.sidecar.ports import PortChoice, registered_ports
     from cli.sidecar.run import run_sidecar
 
-    app, node_address = _instance(api, instance)
+    app, node_address = _fetch_instance(api, instance)
     host = args.text("public-addr") or entry.public_address or str(app.get("Address") or "")
     public_port = args.number("public-port") or entry.public_port
     plan = SidecarPlan(
@@ -226,8 +230,8 @@ def connect(args: Args) -> int:
         protocol=entry.protocol,
         app_address=entry.app_address,
         config=entry.config,
-        registered=kept(row) if row is not None and stays_registered else None,
-        ports=PortChoice(startup.reserved_ports, ports_of(row)),
+        registered=preserved_fields(row) if row is not None and stays_registered else None,
+        ports=PortChoice(startup.reserved_ports, registered_ports(row)),
         public=public_address(entry.config, host, public_port, node_address),
         upstreams=upstreams,
         serving=serving,
@@ -250,7 +254,7 @@ def connect(args: Args) -> int:
 def env(args: Args) -> None:
     """Print the environment variables with an app's upstream addresses."""
     instance = args.text("service-id")
-    registration = registered(Api.of(args), f"{instance}-sidecar-proxy")
+    registration = fetch_registration(Api.of(args), f"{instance}-sidecar-proxy")
     if registration is None:
         raise CliError(
             f"no sidecar of {instance} is registered with this agent. Start it: lictor connect -service-id …"

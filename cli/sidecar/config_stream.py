@@ -18,7 +18,7 @@ from cli.client import Api, quote
 from cli.errors import CliError, NoAgent, NoLeader, Rejected
 from cli.sidecar.former_instances import FormerInstances
 from cli.sidecar.probes import Prober
-from cli.sidecar.startup import waiting_text
+from cli.sidecar.startup import waiting_message
 from cli.sidecar.traffic_reports import TrafficReports
 from proxy.net.light_aiohttp import aiohttp
 from raftstate.model.reason_codes import REASON_HEADER, STREAM_IN_USE, TOKEN_UNVERIFIED, reason_code
@@ -43,14 +43,14 @@ TAP_BATCH_S = 0.2
 """How long tapped calls are batched before they are sent."""
 FAILURE_POLL_S = 0.5
 """How often the sidecar checks for new failures while traffic is being watched."""
-SILENCE_S = 30.0
+IDLE_TIMEOUT_S = 30.0
 """The agent sends a line every few seconds; after this long without one the connection counts as dead."""
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 2.0
+BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 2.0
 CONNECT_TIMEOUT_S = 5.0
 MAX_LINE_BYTES = 64 << 20
 
 
-class Broken(Exception):
+class StreamError(Exception):
     """The stream ended or could not be opened; another attempt may succeed."""
 
 
@@ -63,10 +63,10 @@ class UpdateStream:
         sidecar_id: str,
         definition: dict[str, Any],
         traffic: TrafficReports,
-        trials: Prober,
+        prober: Prober,
         *,
-        say: Callable[[str], None],
-        applied: Callable[[], None],
+        log: Callable[[str], None],
+        on_applied: Callable[[], None],
         replaces: str = "",
         deregistration_delay_s: float = 0.0,
     ) -> None:
@@ -75,9 +75,9 @@ class UpdateStream:
         """
         self._deregistration_delay_s = deregistration_delay_s
         self._replaces = replaces
-        self.ours = asyncio.Event()
+        self.owned = asyncio.Event()
         """Cleared while another process is about to take over the stream, so that losing it is not reported."""
-        self.ours.set()
+        self.owned.set()
         self.replaced = False
         """Whether another process has taken over. This one still applies updates while its calls drain."""
         self.token_error = ""
@@ -88,12 +88,12 @@ class UpdateStream:
         self._ack_url = f"{api.endpoint.url}/v1/agent/connect/answer/{quote(sidecar_id)}"
         self._ack_task: asyncio.Task[None] | None = None
         self._body = msgspec.json.encode(definition)
-        self._log = say
-        self._applied = applied
+        self._log = log
+        self._on_applied = on_applied
         """Called after each update that the sidecar has applied."""
-        self._traffic, self._prober = traffic, trials
+        self._traffic, self._prober = traffic, prober
         """Their reports and results are sent to the agent with the acknowledgements."""
-        traffic.on_call, trials.on_outcome = self.schedule_ack, self._send_fresh_ack
+        traffic.on_call, prober.on_outcome = self.schedule_ack, self._send_fresh_ack
         self._failure_timer: asyncio.TimerHandle | None = None
         """The timer that checks for new failures while traffic is being watched."""
         self._former = FormerInstances()
@@ -114,47 +114,49 @@ class UpdateStream:
         in time.
         """
         loop = asyncio.get_running_loop()
-        began = loop.time()
-        deadline = began + wait_s
-        pause_s, reported = FIRST_PAUSE_S, False
+        started = loop.time()
+        deadline = started + wait_s
+        backoff_s, reported = BACKOFF_MIN_S, False
         while True:
             try:
                 self._response = await self._dial()
                 return
             except Rejected as error:
-                until = {STREAM_IN_USE: began + RESERVED_WAIT_S, TOKEN_UNVERIFIED: deadline}.get(error.reason, began)
-                if loop.time() >= until:
+                retry_until = {STREAM_IN_USE: started + RESERVED_WAIT_S, TOKEN_UNVERIFIED: deadline}.get(
+                    error.reason, started
+                )
+                if loop.time() >= retry_until:
                     raise
                 if error.reason == TOKEN_UNVERIFIED and not reported:
                     reported = True
-                    self._log(waiting_text(error))
-            except Broken as error:
-                if loop.time() + pause_s > deadline:
+                    self._log(waiting_message(error))
+            except StreamError as error:
+                if loop.time() + backoff_s > deadline:
                     text = f"cannot reach an agent at {self._api.address} ({error}). Start one with lictor cluster up"
                     raise NoAgent(text) from None
             except NoLeader:
-                if loop.time() + pause_s > deadline:
+                if loop.time() + backoff_s > deadline:
                     raise
-            await asyncio.sleep(pause_s)
-            pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
+            await asyncio.sleep(backoff_s)
+            backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
 
     async def updates(self) -> AsyncGenerator[SidecarUpdate, None]:
         """Yield updates forever."""
-        pause_s = FIRST_PAUSE_S
-        lost = ""
+        backoff_s = BACKOFF_MIN_S
+        last_logged = ""
         """The last message logged about the lost connection; empty while connected."""
         while True:
             try:
-                self._traffic.begin()
+                self._traffic.reset()
                 response = self._response or await self._dial()
                 self._response = None
                 self._former_sent = self._upstreams_known = False
                 self._version = 0
                 async with aclosing(self._lines(response)) as lines:
                     async for line in lines:
-                        if lost:
+                        if last_logged:
                             self._log("reconnected to the agent")
-                        lost, pause_s = "", FIRST_PAUSE_S
+                        last_logged, backoff_s = "", BACKOFF_MIN_S
                         update = self.read(line)
                         self._configured |= update.upstreams is not None
                         self.token_error = update.token_error or ""
@@ -164,10 +166,10 @@ class UpdateStream:
                             self._traffic.watch(update.watch)
                             self._poll_failures()
                         if update.trials is not None:
-                            self._prober.make(update.trials)
+                            self._prober.start(update.trials)
                         yield msgspec.structs.replace(update, watch=None, trials=None)
                         self._version = update.version
-                        self._applied()
+                        self._on_applied()
                         self._upstreams_known |= update.upstreams is not None
                         self._acknowledge()
                 message = "lost the agent: it closed the stream"
@@ -176,20 +178,20 @@ class UpdateStream:
                 if self._rejects_token(error) and not self.token_error:
                     self.token_error = f"the agent rejects its ACL token: {error}"
                     yield SidecarUpdate(version=self._version, registered=False)
-                    self._applied()
+                    self._on_applied()
                 self.replaced = self.replaced or (self._draining and error.reason == STREAM_IN_USE)
-            except (Broken, CliError) as error:
-                message = lost or f"lost the agent: {error}"
+            except (StreamError, CliError) as error:
+                message = last_logged or f"lost the agent: {error}"
             except (msgspec.DecodeError, ValueError) as error:
                 message = f"cannot parse an update from the agent: {error}"
-            if not self.ours.is_set():
-                await self.ours.wait()
+            if not self.owned.is_set():
+                await self.owned.wait()
                 continue
-            if message != lost and not self._draining and not self.token_error:
-                lost = message
+            if message != last_logged and not self._draining and not self.token_error:
+                last_logged = message
                 self._log(f"{message}; keeping the last configuration and retrying")
-            await asyncio.sleep(pause_s * random.uniform(0.5, 1.0))
-            pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
+            await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))
+            backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
 
     async def _delay_deregistration(self) -> None:
         if self._deregistration_delay_s:
@@ -208,7 +210,7 @@ class UpdateStream:
         """
         update = self._delta_decoder.apply_delta(self._decoder.decode(line))
         if update.upstreams is not None:
-            self._former.follow(update.upstreams)
+            self._former.update(update.upstreams)
         return update
 
     def _poll_failures(self) -> None:
@@ -217,7 +219,7 @@ class UpdateStream:
             self._failure_timer.cancel()
         if self._traffic.is_watched:
             self._failure_timer = asyncio.get_running_loop().call_later(FAILURE_POLL_S, self._poll_failures)
-            if self._traffic.begins_to_fail():
+            if self._traffic.failures_started():
                 self._send_fresh_ack()
 
     def announce_drain(self) -> None:
@@ -242,9 +244,9 @@ class UpdateStream:
             await session.close()
 
     async def _dial(self) -> aiohttp.ClientResponse:
-        """Send the registration. Raises :class:`Broken`, or a :class:`CliError` when the agent rejects it."""
+        """Send the registration. Raises :class:`StreamError`, or a :class:`CliError` when the agent rejects it."""
         if self._session is None:
-            timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=SILENCE_S)
+            timeout = aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_TIMEOUT_S, sock_read=IDLE_TIMEOUT_S)
             self._session = aiohttp.ClientSession(connector=_connector(self._api), timeout=timeout)
         headers = {"Content-Type": "application/json", **self._headers()}
         try:
@@ -256,7 +258,7 @@ class UpdateStream:
             text = (await response.text()).strip()
             reason = reason_code(response.headers.get(REASON_HEADER), text)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Broken(str(error) or type(error).__name__) from None
+            raise StreamError(str(error) or type(error).__name__) from None
         if "no cluster leader" in text.lower() or response.status in (429, 503):
             raise NoLeader(text)
         raise Rejected(text or f"the agent returned status {response.status}", response.status, reason)
@@ -281,12 +283,12 @@ class UpdateStream:
 
     async def _send_ack(self) -> None:
         while self._session is not None:
-            left = self._former.by_upstream() if self._upstreams_known and not self._former_sent else {}
+            former = self._former.by_upstream() if self._upstreams_known and not self._former_sent else {}
             timeout = aiohttp.ClientTimeout(total=ACK_TIMEOUT_S)
             now = asyncio.get_running_loop().time()
             ack = msgspec.structs.replace(
-                self._traffic.answer(now, self._version),
-                left=left,
+                self._traffic.next_ack(now, self._version),
+                left=former,
                 draining=self._draining,
                 tried=self._prober.outcomes(),
             )
@@ -302,12 +304,12 @@ class UpdateStream:
                     await response.read()
                     accepted = response.status == 200
                     if accepted and ack.traffic is not None:
-                        self._traffic.taken(ack.traffic, now)
+                        self._traffic.mark_reported(ack.traffic, now)
             except (aiohttp.ClientError, TimeoutError, OSError):
                 return  # the stream detects a lost agent, and the next update is acknowledged again
             if self._former_sent or not self._upstreams_known:
                 return
-            if left == self._former.by_upstream():
+            if former == self._former.by_upstream():
                 self._former_sent = accepted
                 return
 
@@ -328,21 +330,21 @@ class UpdateStream:
 
     async def _lines(self, response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:
         # Not StreamReader.readline, because a line with thousands of endpoints exceeds its limit.
-        kept = bytearray()
+        buffer = bytearray()
         try:
             async for chunk in response.content.iter_any():
-                kept += chunk
+                buffer += chunk
                 if b"\n" not in chunk:
-                    if len(kept) > MAX_LINE_BYTES:
-                        raise Broken(f"a line of more than {MAX_LINE_BYTES} bytes")
+                    if len(buffer) > MAX_LINE_BYTES:
+                        raise StreamError(f"a line of more than {MAX_LINE_BYTES} bytes")
                     continue
-                *whole, rest = bytes(kept).split(b"\n")
-                kept = bytearray(rest)
-                for line in whole:
+                *complete, rest = bytes(buffer).split(b"\n")
+                buffer = bytearray(rest)
+                for line in complete:
                     if line.strip():
                         yield line
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise Broken(str(error) or type(error).__name__) from None
+            raise StreamError(str(error) or type(error).__name__) from None
         finally:
             response.close()
 

@@ -16,8 +16,8 @@ from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Command, Flag, duration, port
 from cli.sidecar.envoy_bootstrap import Admin, MetricsEndpoint, bootstrap, needs_admin_port
 from cli.sidecar.public_address import public_address
-from cli.sidecar.registered import kept, registered
-from cli.sidecar.startup import RetryingApi, Startup, is_temporary, note_cached, startup_of, with_short_timeout
+from cli.sidecar.registered import fetch_registration, preserved_fields
+from cli.sidecar.startup import RetryingApi, Startup, fetch_startup, is_temporary, note_cached, with_short_timeout
 from cli.sidecar.upstreams import UpstreamSpec, merge, parse_upstreams
 from node.installation import envoy_install_command
 from raftstate.model.address import LOOPBACK, is_ip
@@ -123,7 +123,7 @@ def _registered_proxy(api: Api, args: Args) -> tuple[str, dict[str, Any]]:
     if bool(proxy_id) == bool(instance):
         raise UsageError("lictor connect envoy: specify the instance with either -sidecar-for ID or -proxy-id ID")
     if proxy_id:
-        existing = registered(api, proxy_id)
+        existing = fetch_registration(api, proxy_id)
         if existing is None or existing.get("Kind") != "connect-proxy":
             raise CliError(f"the agent has no proxy {proxy_id}: -proxy-id must name a service of kind connect-proxy")
         return str((existing.get("Proxy") or {}).get("DestinationServiceID") or ""), existing
@@ -169,7 +169,7 @@ def sidecar_registration(api: Api, args: Args) -> tuple[dict[str, Any], str, boo
     if args.given("upstreams") or "Upstreams" not in proxy:
         proxy["Upstreams"] = _upstreams(merge(parse_upstreams(args.text("upstreams"))), int(app["Port"]), reserved)
     registration = {
-        **kept(existing),
+        **preserved_fields(existing),
         "ID": existing.get("ID") or f"{instance}-sidecar-proxy",
         "Name": existing.get("Service") or f"{app['Service']}-sidecar-proxy",
         "Kind": "connect-proxy",
@@ -185,7 +185,7 @@ def sidecar_registration(api: Api, args: Args) -> tuple[dict[str, Any], str, boo
 
 def _startup(api: Api, service: str, instance: str) -> Startup:
     try:
-        return startup_of(api, service, instance)
+        return fetch_startup(api, service, instance)
     except Rejected as error:
         if error.status != 403 or is_temporary(error):
             raise
@@ -270,7 +270,7 @@ def envoy(args: Args) -> int:
     if not args.on("bootstrap"):  # printing a bootstrap should fail rather than wait
         api = RetryingApi.waiting(api, args)
     proxy_id = args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
-    if proxy_id and (kind := (registered(api, proxy_id) or {}).get("Kind")) in ALL_GATEWAYS:
+    if proxy_id and (kind := (fetch_registration(api, proxy_id) or {}).get("Kind")) in ALL_GATEWAYS:
         from cli.sidecar.gateway import gateway_as_consul
 
         return gateway_as_consul(args, kind)

@@ -48,9 +48,11 @@ def expose(args: Args) -> None:
         say(f'Intention already exists for "{gateway}" -> "{service}"')
         return
     rows = api.get("/v1/connect/intentions/match", {"by": "destination", "name": service}).json()[service]
-    wider: dict[str, Any] = next((row for row in rows if _applies(row, gateway)), {})
-    if wider.get("Permissions") or (wider.get("JWT") and wider["Action"] == "allow"):  # a new one would override it
-        say(f'Intention already exists for "{wider["SourceName"]}" -> "{wider["DestinationName"]}"')
+    broader: dict[str, Any] = next((row for row in rows if _applies(row, gateway)), {})
+    if broader.get("Permissions") or (
+        broader.get("JWT") and broader["Action"] == "allow"
+    ):  # a new one would override it
+        say(f'Intention already exists for "{broader["SourceName"]}" -> "{broader["DestinationName"]}"')
         return
     api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
     say(f'Successfully set up intention for "{gateway}" -> "{service}"')
@@ -58,5 +60,5 @@ def expose(args: Args) -> None:
 
 def _applies(intention: dict[str, Any], source: str) -> bool:
     """Whether an intention covers all calls from a source to its destination."""
-    of_instance = intention.get("SourceService") or intention.get("DestinationService")
-    return not of_instance and intention["SourceName"] in (source, "*")
+    is_instance_specific = intention.get("SourceService") or intention.get("DestinationService")
+    return not is_instance_specific and intention["SourceName"] in (source, "*")

@@ -19,30 +19,32 @@ class FormerInstances:
 
     def __init__(self) -> None:
         self._service: dict[str, str] = {}
-        self._now: dict[str, SidecarUpstream] = {}
-        self._left: dict[str, Instances] = {}
+        self._current: dict[str, SidecarUpstream] = {}
+        self._former: dict[str, Instances] = {}
 
-    def follow(self, upstreams: Iterable[SidecarUpstream]) -> None:
+    def update(self, upstreams: Iterable[SidecarUpstream]) -> None:
         """Record the current upstreams."""
-        before, self._now = self._now, {upstream.name: upstream for upstream in upstreams}
-        for name, now in self._now.items():
-            if self._service.get(name) != now.service:  # the sidecar has closed all calls to the previous service
-                self._service[name] = now.service
-                self._left[name] = {}
-            elif (last := before.get(name)) is not now:
-                left = self._left[name] | (by_key(_removed(last, now)) if last is not None else {})
-                ended = by_key(now.deregistered)
-                left = {key: item for key, item in left.items() if key not in ended}
-                if left:  # usually empty, which avoids scanning thousands of current endpoints
-                    led_to = by_key(chain(now.endpoints, *now.targets.values()))
-                    left = {key: item for key, item in left.items() if key not in led_to}
-                while len(left) > FORMER_ENDPOINTS_MAX:
-                    del left[next(iter(left))]
-                self._left[name] = left
+        previous_upstreams, self._current = self._current, {upstream.name: upstream for upstream in upstreams}
+        for name, current in self._current.items():
+            if self._service.get(name) != current.service:  # the sidecar has closed all calls to the previous service
+                self._service[name] = current.service
+                self._former[name] = {}
+            elif (last := previous_upstreams.get(name)) is not current:
+                former = self._former[name] | (by_key(_removed(last, current)) if last is not None else {})
+                deregistered = by_key(current.deregistered)
+                former = {key: item for key, item in former.items() if key not in deregistered}
+                if former:  # usually empty, which avoids scanning thousands of current endpoints
+                    in_use = by_key(chain(current.endpoints, *current.targets.values()))
+                    former = {key: item for key, item in former.items() if key not in in_use}
+                while len(former) > FORMER_ENDPOINTS_MAX:
+                    del former[next(iter(former))]
+                self._former[name] = former
 
     def by_upstream(self) -> dict[str, tuple[Endpoint, ...]]:
         """Return the former instances that a restarted agent must know, by upstream."""
-        return {name: tuple(left.values()) for name, left in self._left.items() if left and name in self._now}
+        return {
+            name: tuple(former.values()) for name, former in self._former.items() if former and name in self._current
+        }
 
 
 def _removed(before: SidecarUpstream, after: SidecarUpstream) -> Iterator[Endpoint]:
@@ -51,6 +53,6 @@ def _removed(before: SidecarUpstream, after: SidecarUpstream) -> Iterator[Endpoi
     changed = changed_items(before.targets, after.targets)
     lists += [(before.targets[id], item or ()) for id, item in changed.items() if id in before.targets]
     for old, new in lists:
-        for at, drop, put in difference(old, new):
-            stay = by_key(put)
-            yield from (item for item in old[at : at + drop] if key_of(item) not in stay)
+        for start, count, inserted in difference(old, new):
+            retained = by_key(inserted)
+            yield from (item for item in old[start : start + count] if key_of(item) not in retained)

@@ -24,13 +24,13 @@ FORWARD_PROXY_FLAGS = (
 )
 
 
-def forward_proxy_of(args: Args) -> ForwardProxy | None:
+def forward_proxy_from_args(args: Args) -> ForwardProxy | None:
     """Return the forward proxy from the flags and the environment, if there is one. Raises CliError."""
     from proxy.clusters.external.forward_proxy import parse_no_proxy, parse_url
     from proxy.clusters.external.tunnel import read_credentials
 
-    provided = args.text("forward-proxy")
-    url = provided or os.environ.get("LICTOR_FORWARD_PROXY", "")
+    flag_url = args.text("forward-proxy")
+    url = flag_url or os.environ.get("LICTOR_FORWARD_PROXY", "")
     if not url:
         args.refuse(FORWARD_PROXY_FLAGS, "set the proxy's URL with -forward-proxy")
         return None
@@ -38,9 +38,9 @@ def forward_proxy_of(args: Args) -> ForwardProxy | None:
         proxy = parse_url(url)
     except ValueError as error:
         raise UsageError(
-            f"lictor gateway: {'-forward-proxy' if provided else 'LICTOR_FORWARD_PROXY'} {error}"
+            f"lictor gateway: {'-forward-proxy' if flag_url else 'LICTOR_FORWARD_PROXY'} {error}"
         ) from None
-    if provided and proxy.credentials:
+    if flag_url and proxy.credentials:
         raise UsageError(
             "lictor gateway: -forward-proxy must not contain credentials, because every user of this host can read"
             " command lines. Use -forward-proxy-credentials FILE, or put the URL in LICTOR_FORWARD_PROXY"

@@ -10,11 +10,11 @@ from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
 from cli.output import note, say
-from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_of
+from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_from_args
 from cli.sidecar.gateway_bootstrap import read_bootstrap, render_bootstrap
-from cli.sidecar.registered import kept, registered, sidecar_of
+from cli.sidecar.registered import fetch_registration, fetch_sidecar, preserved_fields
 from cli.sidecar.serving import SERVING_FLAGS, serving_options
-from cli.sidecar.startup import RetryingApi, is_temporary, note_cached, startup_of, with_short_timeout
+from cli.sidecar.startup import RetryingApi, fetch_startup, is_temporary, note_cached, with_short_timeout
 from cli.sidecar.ttl_check import register_check
 from proxy.logs.serving_output import serving_output
 from raftstate.model.address import is_ip
@@ -64,7 +64,9 @@ def gateway(args: Args) -> int:
 
 
 def _run_from_bootstrap(args: Args) -> int:
-    args.refuse(_IDENTITY_FLAGS, "not with -bootstrap-file, which runs a gateway that is already registered")
+    args.refuse(
+        _IDENTITY_FLAGS, "cannot be used with -bootstrap-file, which runs a gateway that is already registered"
+    )
     if args.words:
         raise UsageError("lictor gateway: omit NAME, because -bootstrap-file names the gateway")
     bootstrap = read_bootstrap(args.text("bootstrap-file"))
@@ -72,20 +74,20 @@ def _run_from_bootstrap(args: Args) -> int:
     return run_gateway(bootstrap.applied_to(args), "", bootstrap.id, address, kind=bootstrap.kind, registers=False)
 
 
-def _kind_of(api: Api, name: str, last: str) -> str:
-    """Return the kind of the configuration entry with this name; an API gateway if there is none. ``last`` is the
-    kind that it last ran as, used while no server is reachable.
+def _resolve_kind(api: Api, name: str, last_kind: str) -> str:
+    """Return the kind of the configuration entry with this name; an API gateway if there is none. ``last_kind`` is
+    the kind that it last ran as, used while no server is reachable.
     """
-    requested = with_short_timeout(api) if last else api
+    client = with_short_timeout(api) if last_kind else api
     try:
         for kind in _KINDS.values():
-            if requested.get(f"/v1/config/{kind}/{quote(name)}", allow_404=True).status != 404:
+            if client.get(f"/v1/config/{kind}/{quote(name)}", allow_404=True).status != 404:
                 return kind
     except CliError as error:
-        if not (last and is_temporary(error)):
+        if not (last_kind and is_temporary(error)):
             raise
-        note_cached(f"the kind {last}")
-        return last
+        note_cached(f"the kind {last_kind}")
+        return last_kind
     return KIND_API_GATEWAY
 
 
@@ -113,35 +115,38 @@ def run_gateway(
     ``registers``, the instance must already be registered, and stays registered on exit.
     """
     from cli.sidecar.plan import SidecarPlan
-    from cli.sidecar.ports import PortChoice, ports_of
+    from cli.sidecar.ports import PortChoice, registered_ports
     from cli.sidecar.public_address import PublicAddress, public_address
     from cli.sidecar.run import run_sidecar
 
     api = RetryingApi.waiting(Api.of(args), args)
     serving = serving_options(args, "lictor gateway")
-    registration = registered(api, instance)
+    registration = fetch_registration(api, instance)
     if registration is not None and registration.get("Kind") not in ALL_GATEWAYS:
         raise CliError(f"{instance} is already registered as another service: give the gateway another -id")
     if not registers:
         if registration is None:
             raise CliError(f"the agent has no gateway {instance}: register it first, or add -register")
         name = str(registration["Service"])
-    startup = startup_of(api, name, instance)
-    kind = kind or _kind_of(api, name, startup.gateway_kind or (registration or {}).get("Kind", ""))
+    startup = fetch_startup(api, name, instance)
+    kind = kind or _resolve_kind(api, name, startup.gateway_kind or (registration or {}).get("Kind", ""))
     if kind != KIND_TERMINATING_GATEWAY:
         args.refuse(FORWARD_PROXY_FLAGS, f"only for terminating gateways, and {name} is of kind {kind}")
-    elif (forward_proxy := forward_proxy_of(args)) is not None:
+    elif (forward_proxy := forward_proxy_from_args(args)) is not None:
         serving = replace(serving, forward_proxy=forward_proxy)
         say(f"Connecting to external services through the forward proxy {forward_proxy}")
     if registers:
         definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind}
         provided = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
-        before = {
+        existing = {
             key: registration[key]
             for key in ("Address", "Port")
             if registration is not None and registration.get(key)
         }
-        api.put("/v1/agent/service/register", {**kept(registration or {}), **before, **definition, **provided})
+        api.put(
+            "/v1/agent/service/register",
+            {**preserved_fields(registration or {}), **existing, **definition, **provided},
+        )
         say(f"Registered gateway: {name} ({instance})")
     register_check(api, instance, deregister_after)
     config: dict[str, Any] = {"bind_address": address.bind_host} if address.bind_host else {}
@@ -159,7 +164,7 @@ def run_gateway(
         public=public,
         ports=PortChoice(
             startup.reserved_ports,
-            ports_of(sidecar_of(api, instance)),
+            registered_ports(fetch_sidecar(api, instance)),
             ephemeral_public=kind in GATEWAYS,
         ),
         serving=serving,
@@ -175,8 +180,8 @@ def run_gateway(
 
 _KINDS = {"api": KIND_API_GATEWAY, "ingress": KIND_INGRESS_GATEWAY, "terminating": KIND_TERMINATING_GATEWAY}
 
-_FOR_SIDECARS = ("sidecar-for", "upstreams", "protocol", "public-addr", "public-port")
-_ENVOYS = (
+_SIDECAR_ONLY_FLAGS = ("sidecar-for", "upstreams", "protocol", "public-addr", "public-port")
+_ENVOY_ONLY_FLAGS = (
     "envoy-binary", "admin-bind", "admin-access-log-path", "grpc-addr", "grpc-ca-file", "grpc-ca-path",
     "prometheus-scrape-path", "prometheus-backend-port", "prometheus-ca-file", "prometheus-ca-path",
     "prometheus-cert-file", "prometheus-key-file",
@@ -191,10 +196,10 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     provided = args.text("gateway")
     kind = kind or _KINDS.get(provided)
     if kind is None:
-        absent = "mesh gateways are not supported"
-        reason = absent if provided == "mesh" else "must be api, ingress or terminating"
+        no_mesh_gateways = "mesh gateways are not supported"
+        reason = no_mesh_gateways if provided == "mesh" else "must be api, ingress or terminating"
         raise UsageError(f"lictor connect envoy: -gateway {provided}: {reason}")
-    if other := next((name for name in _FOR_SIDECARS if args.given(name)), ""):
+    if other := next((name for name in _SIDECAR_ONLY_FLAGS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{other} applies only to sidecars, not to gateways")
     name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
     if args.on("bootstrap"):
@@ -205,7 +210,7 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
             )
         print(render_bootstrap(Api.of(args), proxy_id, kind))
         return 0
-    unused = [f"-{flag}" for flag in _ENVOYS if args.given(flag)]
+    unused = [f"-{flag}" for flag in _ENVOY_ONLY_FLAGS if args.given(flag)]
     if unused or args.rest:
         note(f"Lictor's gateway does not use Envoy; ignoring {', '.join((*unused, *args.rest))}")
     host, _, number = args.text("address").rpartition(":")
@@ -213,9 +218,9 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
         raise UsageError(
             f"lictor connect envoy: -gateway {provided} needs -register, or -proxy-id of a registered gateway"
         )
-    bound = [text.partition("=")[2].rpartition(":")[0].strip("[]") for text in args.many("bind-address")]
-    if len(set(bound)) > 1 or not all(map(is_ip, bound)):
+    bind_hosts = [text.partition("=")[2].rpartition(":")[0].strip("[]") for text in args.many("bind-address")]
+    if len(set(bind_hosts)) > 1 or not all(map(is_ip, bind_hosts)):
         raise UsageError("lictor connect envoy: -bind-address must be NAME=IP:PORT, with one IP for all listeners")
-    address = Address(host.strip("[]"), int(number or 0), next(iter(bound), ""))
-    after = args.text("deregister-after-critical")
-    return run_gateway(args, name, proxy_id or name, address, after, kind, registers=args.on("register"))
+    address = Address(host.strip("[]"), int(number or 0), next(iter(bind_hosts), ""))
+    deregister_after = args.text("deregister-after-critical")
+    return run_gateway(args, name, proxy_id or name, address, deregister_after, kind, registers=args.on("register"))

@@ -17,7 +17,7 @@ from cli.client import Api
 from cli.errors import CliError
 from cli.flags import Args
 from cli.output import note
-from cli.sidecar.registered import registered
+from cli.sidecar.registered import fetch_registration
 from raftstate.model.address import is_ip
 
 BIND_ADDRESSES = "envoy_gateway_bind_addresses"
@@ -50,7 +50,7 @@ class _File(msgspec.Struct):
 
 def render_bootstrap(api: Api, instance: str, kind: str) -> str:
     """Return the file for a registered gateway. Raises CliError."""
-    row = registered(api, instance)
+    row = fetch_registration(api, instance)
     if row is None or row.get("Kind") != kind:
         raise CliError(f"the agent has no {kind} with the id {instance}: register it first")
     config = (row.get("Proxy") or {}).get("Config") or {}

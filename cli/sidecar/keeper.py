@@ -16,7 +16,7 @@ from pathlib import Path
 
 import psutil
 
-from cli.sidecar.app_process import until_ended
+from cli.sidecar.app_process import wait_for_exit
 from node.host.service_manager import notify
 
 MESSAGE_MAX = 4096
@@ -28,7 +28,7 @@ class Keeper:
     def __init__(self) -> None:
         self.pid = 0
         """The sidecar's current process; 0 before the first replacement."""
-        self._told_to_end = False
+        self._stop_requested = False
         self._directory = Path(tempfile.mkdtemp(prefix="lictor-sidecar-"))
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self._socket.bind(str(self._directory / "notify"))
@@ -44,11 +44,11 @@ class Keeper:
         with suppress(BlockingIOError):
             while True:
                 data, descriptors, _, _ = socket.recv_fds(self._socket, MESSAGE_MAX, 1)
-                self._adopt(
+                self._handle_notification(
                     data.decode().splitlines(), [socket.socket(fileno=descriptor) for descriptor in descriptors]
                 )
 
-    def _adopt(self, lines: list[str], sockets: list[socket.socket]) -> None:
+    def _handle_notification(self, lines: list[str], sockets: list[socket.socket]) -> None:
         for line in lines:
             name, _, value = line.partition("=")
             if name == "MAINPID" and value.isdigit():
@@ -60,23 +60,23 @@ class Keeper:
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal to the sidecar."""
-        self._told_to_end |= number in (signal.SIGTERM, signal.SIGINT)
+        self._stop_requested |= number in (signal.SIGTERM, signal.SIGINT)
         with suppress(ProcessLookupError):
             os.kill(self.pid, number)
 
-    async def end(self) -> None:
+    async def stop(self) -> None:
         """Stop the sidecar and wait for it to exit."""
-        if not self._told_to_end:  # a second signal would abort its calls in flight
+        if not self._stop_requested:  # a second signal would abort its calls in flight
             self.send_signal(signal.SIGTERM)
-        await self.until_ended()
+        await self.wait()
 
-    async def until_ended(self) -> None:
+    async def wait(self) -> None:
         """Wait until the sidecar has exited without being replaced."""
-        followed = 0
-        while followed != self.pid:
-            followed = self.pid
+        waited_pid = 0
+        while waited_pid != self.pid:
+            waited_pid = self.pid
             with suppress(psutil.NoSuchProcess):
-                await until_ended([psutil.Process(followed)])
+                await wait_for_exit([psutil.Process(waited_pid)])
 
     def close(self) -> None:
         """Remove the socket."""

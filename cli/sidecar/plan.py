@@ -14,7 +14,7 @@ from raftstate.model.address import LOOPBACK
 from raftstate.model.catalog import KIND_TERMINATING_GATEWAY
 from raftstate.model.sidecar import drains_after_deregistration
 
-FIRST_OWN_PORT = 22000
+FIRST_SELF_UPSTREAM_PORT = 22000
 """First port for upstreams that may resolve to the app itself. It leaves 21000 free for the sidecar of a client on
 the same host, where the walkthrough expects it.
 """
@@ -76,7 +76,7 @@ class SidecarPlan:
     def _bind_port(self, spec: UpstreamSpec) -> int:
         if spec.bind_port or spec.service or not spec.port or spec.port != self.app_port:
             return spec.bind_port
-        ports = self.ports.candidates(UPSTREAM, spec.name, FIRST_OWN_PORT)
+        ports = self.ports.candidates(UPSTREAM, spec.name, FIRST_SELF_UPSTREAM_PORT)
         return next((port for port in ports if is_free(spec.bind_address, port)), 0)
 
     def definition(self, ports: BoundPorts) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from proxy.listeners.socket_store import SocketStore
 
 PUBLIC, UPSTREAM = "public", "upstream"
 """Kinds of sockets, as the proxy names them."""
-RANGE = 1000
+PORT_RANGE = 1000
 
 
 @dataclass(frozen=True)
@@ -26,35 +26,35 @@ class PortChoice:
     previous: Mapping[tuple[str, str], int] = field(default_factory=dict)
     """By kind and name: the ports in the sidecar's own registration. Its app may still be using them."""
     ephemeral_public: bool = False
-    """Whether nobody connects to the mesh port, as with an ingress gateway."""
+    """Whether the kernel may choose the mesh port because nothing connects to it, as on an ingress gateway."""
 
     def candidates(self, kind: str, name: str, first: int) -> Iterator[int]:
         """Yield the ports to try, in order; 0 lets the kernel choose."""
         if kind == PUBLIC and self.ephemeral_public:
             yield 0
             return
-        if (own := self.previous.get((kind, name))) and own not in self.reserved:
-            yield own
+        if (previous_port := self.previous.get((kind, name))) and previous_port not in self.reserved:
+            yield previous_port
         avoided = self.reserved | set(self.previous.values())
-        yield from (port for port in range(first, first + RANGE) if port not in avoided)
+        yield from (port for port in range(first, first + PORT_RANGE) if port not in avoided)
 
 
-def ports_of(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int]:
+def registered_ports(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int]:
     """Return the ports in a sidecar's registration, for :attr:`PortChoice.previous`."""
     if row is None:
         return {}
-    found = {(PUBLIC, ""): int(row.get("Port") or 0)}
+    ports = {(PUBLIC, ""): int(row.get("Port") or 0)}
     for item in (row.get("Proxy") or {}).get("Upstreams") or ():
-        found[UPSTREAM, item.get("UpstreamName") or item.get("DestinationName")] = int(item.get("LocalBindPort") or 0)
-    return found
+        ports[UPSTREAM, item.get("UpstreamName") or item.get("DestinationName")] = int(item.get("LocalBindPort") or 0)
+    return ports
 
 
 class ChosenSockets(SocketStore):
     """Listening sockets whose automatic ports follow a :class:`PortChoice`."""
 
-    def __init__(self, found: Mapping[str, socket.socket], choice: PortChoice) -> None:
-        """``found`` holds the sockets inherited from the previous process."""
-        super().__init__(found, keep_socket, forget_socket)
+    def __init__(self, inherited_sockets: Mapping[str, socket.socket], choice: PortChoice) -> None:
+        """``inherited_sockets`` holds the sockets inherited from the previous process."""
+        super().__init__(inherited_sockets, keep_socket, forget_socket)
         self._choice = choice
 
     def bind(
@@ -71,7 +71,7 @@ class ChosenSockets(SocketStore):
             except PortUnavailable as error:
                 if not _is_in_use(error):
                     raise
-        raise PortUnavailable(f"no free port from {first} to {first + RANGE - 1} on {host}")
+        raise PortUnavailable(f"no free port from {first} to {first + PORT_RANGE - 1} on {host}")
 
 
 def _is_in_use(error: PortUnavailable) -> bool:

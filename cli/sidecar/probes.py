@@ -20,12 +20,12 @@ class Prober:
         self.on_outcome: Callable[[], None] = lambda: None
         """Called when a result is ready for the agent."""
 
-    def make(self, trials: Sequence[ProbeRequest]) -> None:
+    def start(self, requests: Sequence[ProbeRequest]) -> None:
         """Send probes in the background."""
-        for request in trials:
-            self._tasks.spawn(self._make(request))
+        for request in requests:
+            self._tasks.spawn(self._probe(request))
 
-    async def _make(self, request: ProbeRequest) -> None:
+    async def _probe(self, request: ProbeRequest) -> None:
         config = self._config
         if config.leaf is None:
             results = (ProbeResult("certificate", "the caller's sidecar has no certificate yet"),) * len(
@@ -38,9 +38,9 @@ class Prober:
 
     def outcomes(self) -> tuple[ProbeReport, ...]:
         """Return and clear the queued results."""
-        found = tuple(self._outcomes)
+        reports = tuple(self._outcomes)
         self._outcomes.clear()
-        return found
+        return reports
 
     async def close(self) -> None:
         """Cancel the probes in flight."""

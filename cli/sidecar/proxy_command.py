@@ -11,12 +11,12 @@ from typing import Any
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, port
-from cli.sidecar.registered import registered
+from cli.sidecar.registered import fetch_registration
 from cli.sidecar.startup import RetryingApi
 from raftstate.model.address import LOOPBACK
 
 
-def entry_of(args: Args) -> dict[str, Any]:
+def entry_from_flags(args: Args) -> dict[str, Any]:
     """Return the entry of a ``proxy.json`` that the flags describe. Raises :class:`UsageError`."""
     entry: dict[str, Any] = {"name": args.text("service")}
     if args.given("service-addr"):
@@ -50,19 +50,19 @@ def _upstream(text: str) -> dict[str, Any]:
 
 def proxy(connect: Callable[[Args], int], args: Args) -> int:
     """Run the sidecar of a service. If the service is not registered, register it while the sidecar runs."""
-    own = ("service", "service-addr", "listen", "upstream")
+    proxy_flags = ("service", "service-addr", "listen", "upstream")
     shared = {flag.name: args.value(flag.name) for flag in API_FLAGS if args.given(flag.name)}
     if args.given("sidecar-for"):
-        if clash := [flag for flag in own if args.given(flag)]:
+        if conflicting := [flag for flag in proxy_flags if args.given(flag)]:
             raise UsageError(
-                f"lictor connect proxy: -{clash[0]} cannot be used with -sidecar-for, which reads it from the "
+                f"lictor connect proxy: -{conflicting[0]} cannot be used with -sidecar-for, which reads it from the "
                 "registration"
             )
         return connect(Args({**shared, "sidecar-for": args.text("sidecar-for")}, [], []))
     if not args.given("service"):
         raise UsageError("lictor connect proxy: give -service NAME or -sidecar-for ID")
-    api, entry = Api.of(args), entry_of(args)
-    registration = registered(RetryingApi.waiting(api, args), entry["name"])
+    api, entry = Api.of(args), entry_from_flags(args)
+    registration = fetch_registration(RetryingApi.waiting(api, args), entry["name"])
     if registration is not None:
         entry.setdefault("port", registration["Port"])
     with tempfile.NamedTemporaryFile("w", prefix="lictor-proxy-", suffix=".json") as file:

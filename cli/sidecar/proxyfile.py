@@ -14,7 +14,7 @@ import json
 from dataclasses import dataclass, field
 from typing import Any
 
-from cli.commands.files import JSON, parsed
+from cli.commands.files import JSON, parse_text
 from cli.errors import UsageError
 from cli.flags import suggest
 from cli.sidecar.upstreams import UpstreamSpec, parse_upstream
@@ -73,18 +73,18 @@ class _Reader:
                 self.fail(f"{path}.{key}" if path else key, f"unknown key.{hint}")
         return value
 
-    def text(self, path: str, value: Any, *, needed: bool = False) -> str:
-        if value is None and not needed:
+    def text(self, path: str, value: Any, *, required: bool = False) -> str:
+        if value is None and not required:
             return ""
         if not isinstance(value, str) or not value:
             self.fail(path, "is missing" if value is None else "must be a non-empty string")
             return ""
         return value
 
-    def number(self, path: str, value: Any, what: str, least: int, most: int) -> int:
-        if isinstance(value, bool) or not isinstance(value, int) or not least <= value <= most:
-            self.fail(path, f"must be a {what} from {least} to {most}, not {json.dumps(value)}")
-            return least
+    def number(self, path: str, value: Any, what: str, minimum: int, maximum: int) -> int:
+        if isinstance(value, bool) or not isinstance(value, int) or not minimum <= value <= maximum:
+            self.fail(path, f"must be a {what} from {minimum} to {maximum}, not {json.dumps(value)}")
+            return minimum
         return value
 
     def port(self, path: str, entry: dict[str, Any], key: str) -> int:
@@ -108,8 +108,8 @@ class _Reader:
         if value:
             from proxy.clusters.settings import ignored_settings
 
-            for wrong in ignored_settings(value):
-                self.fail(path, wrong)
+            for problem in ignored_settings(value):
+                self.fail(path, problem)
         return value
 
     def upstream(self, path: str, value: Any) -> UpstreamSpec | None:
@@ -120,7 +120,7 @@ class _Reader:
                 self.fail(path, str(error))
                 return None
         entry = self.keys(path, value, _UPSTREAM_KEYS)
-        name = self.text(f"{path}.name", entry.get("name"), needed=True)
+        name = self.text(f"{path}.name", entry.get("name"), required=True)
         service = self.text(f"{path}.service", entry.get("service"))
         port, bind_port = self.port(path, entry, "port"), self.port(path, entry, "bind_port")
         bind_address = self.address(f"{path}.bind_address", entry.get("bind_address"))
@@ -145,23 +145,23 @@ class _Reader:
         if not isinstance(upstreams, list):
             self.fail(f"{path}.upstreams", "must be a list")
             upstreams = []
-        bound: dict[str, Any] = {}
+        bind_config: dict[str, Any] = {}
         if address := self.address(f"{path}.bind_address", entry.get("bind_address")):
-            bound["bind_address"] = address
+            bind_config["bind_address"] = address
         if bind_port := self.port(path, entry, "bind_port"):
-            bound["bind_port"] = bind_port
+            bind_config["bind_port"] = bind_port
         found = [
             self.upstream(f"{path}.upstreams[{position}]", upstream) for position, upstream in enumerate(upstreams)
         ]
         return ProxyService(
-            name=self.text(f"{path}.name", entry.get("name"), needed=True),
+            name=self.text(f"{path}.name", entry.get("name"), required=True),
             port=self.number(f"{path}.port", entry.get("port", 0), "port", 0, 65535),
             id=self.text(f"{path}.id", entry.get("id")),
             protocol=protocol,
             public_port=self.port(path, entry, "public_port"),
             app_address=self.address(f"{path}.app_address", entry.get("app_address")) or LOOPBACK,
             public_address=self.text(f"{path}.public_address", entry.get("public_address")),
-            config=bound,
+            config=bind_config,
             upstreams=tuple(item for item in found if item is not None),
             workers=self.number(f"{path}.workers", entry.get("workers", 1), "number", 1, MAX_WORKERS),
         )
@@ -169,7 +169,7 @@ class _Reader:
 
 def parse_proxy_file(text: str, path: str) -> tuple[ProxyService, ...]:
     """Parse the text of a proxy file. Raises :class:`UsageError` with all errors, by their path in the file."""
-    value = parsed(text, JSON, path)
+    value = parse_text(text, JSON, path)
     reader = _Reader()
     entries = reader.keys("", value, ("services",)).get("services")
     services: list[ProxyService] = []
@@ -197,7 +197,7 @@ def read_proxy_file(path: str) -> tuple[ProxyService, ...]:
     return parse_proxy_file(text, path)
 
 
-def choose(services: tuple[ProxyService, ...], name: str, instance: str, path: str) -> ProxyService:
+def select_service(services: tuple[ProxyService, ...], name: str, instance: str, path: str) -> ProxyService:
     """Return the entry that the flags select. Raises :class:`UsageError` if they conflict with the file."""
     matching = [
         service
@@ -207,12 +207,12 @@ def choose(services: tuple[ProxyService, ...], name: str, instance: str, path: s
     if len(matching) == 1:
         return matching[0]
     available = ", ".join(f"{service.name}{f' ({service.id})' if service.id else ''}" for service in services)
-    wanted = " ".join([*([f"-name {name}"] if name else []), *([f"-service-id {instance}"] if instance else [])])
+    selectors = " ".join([*([f"-name {name}"] if name else []), *([f"-service-id {instance}"] if instance else [])])
     if matching:
         raise UsageError(
-            f"{path} has several services that match {wanted or 'the flags'}: {available}. Give -name or an id"
+            f"{path} has several services that match {selectors or 'the flags'}: {available}. Give -name or an id"
         )
     raise UsageError(
-        f"{path} conflicts with the flags: it describes {available}, but the flags specify {wanted}. Use this "
+        f"{path} conflicts with the flags: it describes {available}, but the flags specify {selectors}. Use this "
         "service's file, or omit -proxy"
     )

@@ -40,7 +40,7 @@ def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> 
     )
 
 
-def kept(row: Mapping[str, Any]) -> dict[str, Any]:
+def preserved_fields(row: Mapping[str, Any]) -> dict[str, Any]:
     """Return the fields that the sidecar's own registration keeps."""
     return {key: row[key] for key in PRESERVED_FIELDS if row.get(key)}
 
@@ -64,13 +64,13 @@ def _upstream(where: str, row: Mapping[str, Any]) -> UpstreamSpec:
     )
 
 
-def registered(api: Api, instance: str) -> dict[str, Any] | None:
+def fetch_registration(api: Api, instance: str) -> dict[str, Any] | None:
     """Return the agent's registration of a service, None when there is none."""
     response = api.get(f"/v1/agent/service/{quote(instance)}", allow_404=True)
     return None if response.status == 404 else response.json()
 
 
-def sidecar_of(api: Api, instance: str) -> dict[str, Any] | None:
+def fetch_sidecar(api: Api, instance: str) -> dict[str, Any] | None:
     """Return the registration of an instance's sidecar; None when there is none that the token may read."""
     sidecar_id = instance + SIDECAR_SUFFIX
     row: dict[str, Any] | None = api.get("/v1/agent/services").json().get(sidecar_id)

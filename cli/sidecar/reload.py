@@ -18,12 +18,12 @@ from pathlib import Path
 
 from cli.errors import CliError
 from cli.output import note
-from cli.sidecar.successor import READY_WITHIN_S
+from cli.sidecar.successor import READY_TIMEOUT_S
 
 SUCCEEDED = "ok"
-STARTED_WITHIN_S = 60.0
+START_TIMEOUT_S = 60.0
 """How long the new process may take to connect."""
-RESULT_MAX = 4096
+RESULT_BYTES_MAX = 4096
 
 
 def _address() -> str:
@@ -36,16 +36,16 @@ class ReloadReport:
     """A proxy's connection to the command that waits for its reload. It does nothing if no command is waiting."""
 
     def __init__(self) -> None:
-        self._link = socket.socket(socket.AF_UNIX)
-        self._link.setblocking(False)
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.setblocking(False)
         with suppress(OSError):
             if address := _address():
-                self._link.connect(address)
+                self._socket.connect(address)
 
     def finish(self, result: str) -> None:
         """Send `SUCCEEDED`, or why the reload failed. Only the first call has an effect."""
-        with self._link, suppress(OSError):
-            self._link.send(result.encode()[:RESULT_MAX])
+        with self._socket, suppress(OSError):
+            self._socket.send(result.encode()[:RESULT_BYTES_MAX])
 
 
 def reload(pid: int) -> None:
@@ -74,12 +74,14 @@ def _handles_reload(pid: int) -> bool:
 
 
 def _result(listener: socket.socket) -> str:
-    listener.settimeout(STARTED_WITHIN_S)
+    listener.settimeout(START_TIMEOUT_S)
     try:
-        link, _ = listener.accept()
-        with link:
-            link.settimeout(READY_WITHIN_S)
-            return link.recv(RESULT_MAX).decode(errors="replace") or "the new process exited; see its output"
+        connection, _ = listener.accept()
+        with connection:
+            connection.settimeout(READY_TIMEOUT_S)
+            return (
+                connection.recv(RESULT_BYTES_MAX).decode(errors="replace") or "the new process exited; see its output"
+            )
     except TimeoutError:
         return "no new process took over in time; see the unit's log"
 

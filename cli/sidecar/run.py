@@ -20,13 +20,13 @@ from cli.errors import CliError, Rejected
 from cli.output import say
 from cli.ready_line import READY
 from cli.sidecar.config_stream import UpdateStream
-from cli.sidecar.handover import own_reload
+from cli.sidecar.handover import reload_report
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import ChosenSockets
 from cli.sidecar.probes import Prober
 from cli.sidecar.reload import SUCCEEDED, ReloadReport
-from cli.sidecar.successor import Predecessor, predecessor, start_successor
-from cli.sidecar.takeover import CONFIGURED_WITHIN_S, unusable_files
+from cli.sidecar.successor import Predecessor, get_predecessor, start_successor
+from cli.sidecar.takeover import CONFIGURATION_TIMEOUT_S, unusable_files
 from cli.sidecar.traffic_reports import TrafficReports
 from cli.sidecar.ttl_check import keep_passing
 from cli.sidecar.upstreams import UpstreamSpec, address_for_app, environment
@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from cli.sidecar.keeper import Keeper
 
 DEREGISTER_WAIT_S = 3.0
-ANNOUNCE_S = 0.5
+DRAIN_ANNOUNCE_S = 0.5
 """How long a stopping sidecar still accepts new calls, while callers learn to use other instances."""
 REPLACED_DRAIN_S = 600.0
 """How long a replaced process may drain. This is Envoy's default for a hot restart."""
@@ -63,20 +63,20 @@ class Runner:
         plan: SidecarPlan,
         api: Api,
         *,
-        files: int = 0,
-        before: Predecessor | None = None,
+        open_files: int = 0,
+        predecessor: Predecessor | None = None,
         backlog: LogBacklog | None = None,
     ) -> None:
-        """``files`` is the child's open file limit (0 to inherit ours). ``before`` is the process that this one
-        replaces. The lines in ``backlog`` are forwarded to the agent.
+        """``open_files`` is the child's open file limit (0 to inherit ours). ``predecessor`` is the process that this
+        one replaces. The lines in ``backlog`` are forwarded to the agent.
         """
         self.plan = plan
         self.api = api
         self._backlog = backlog or LogBacklog()
         options = plan.options()
         try:
-            found = before.sockets if before is not None else inherited_sockets()
-            sockets = ChosenSockets(found, plan.ports)
+            inherited = predecessor.sockets if predecessor is not None else inherited_sockets()
+            sockets = ChosenSockets(inherited, plan.ports)
             self.sidecar = (
                 Proxy(options, sockets) if plan.workers == 1 else WorkerGroup(options, plan.workers, sockets)
             )
@@ -91,19 +91,19 @@ class Runner:
         self._registered = True
         self._token_error = ""
         self._child: asyncio.subprocess.Process | None = None
-        self._files = files
-        self._ending: asyncio.Task[None] | None = None
+        self._open_files = open_files
+        self._stop_child_task: asyncio.Task[None] | None = None
         """Stops the child after SIGTERM, once callers have moved to other instances."""
         self._stream: UpdateStream | None = None
         self._announced = False
         self._signals: list[signal.Signals] = []
         """Signals received before there was a child process."""
-        self._before = before
+        self._predecessor = predecessor
         self._takeover_error = ""
         """Why this process cannot take over from the previous one."""
-        self._beginning: asyncio.Task[None] | None = None
+        self._takeover_task: asyncio.Task[None] | None = None
         self._ttl_refresher: asyncio.Task[None] | None = None
-        self._replacing: asyncio.Task[None] | None = None
+        self._reload_task: asyncio.Task[None] | None = None
         self._replaced = False
         """Whether another process has taken over as the sidecar."""
         self._keeper: Keeper | None = None
@@ -121,9 +121,9 @@ class Runner:
             self.plan.definition(self.ports),
             TrafficReports(self.sidecar, time.time(), self._backlog),
             Prober(self.sidecar.config),
-            say=_say,
-            applied=self._applied,
-            replaces=self._before.pid if self._before is not None else "",
+            log=_log_status,
+            on_applied=self._on_applied,
+            replaces=self._predecessor.pid if self._predecessor is not None else "",
             deregistration_delay_s=self.plan.deregistration_delay_s,
         )
         self.sidecar.on_unknown_key(stream.schedule_ack)
@@ -134,20 +134,20 @@ class Runner:
             self._ttl_refresher = asyncio.ensure_future(keep_passing(self.api, self.plan.service_id))
         try:
             if not await self._open(stream):
-                return self._signalled()
-            updates = stream.updates() if self._before is None else self._checked(stream.updates())
+                return self._signal_exit_code()
+            updates = stream.updates() if self._predecessor is None else self._checked_for_takeover(stream.updates())
             running = asyncio.ensure_future(self.sidecar.run(updates))
-            code = await self._until_end(running)
+            code = await self._wait_for_exit(running)
             if self._takeover_error:
-                raise CliError(f"the reload is abandoned, and the running process continues: {self._takeover_error}")
+                raise CliError(f"the reload was aborted, and the running process continues: {self._takeover_error}")
             return code
         finally:
             if self._ttl_refresher is not None:
                 self._ttl_refresher.cancel()
-            if self._replacing is not None:
-                self._replacing.cancel()
-                await asyncio.gather(self._replacing, return_exceptions=True)
-            if running is not None and not running.done() and self._before is None:
+            if self._reload_task is not None:
+                self._reload_task.cancel()
+                await asyncio.gather(self._reload_task, return_exceptions=True)
+            if running is not None and not running.done() and self._predecessor is None:
                 await self._drain(stream)
             await self.sidecar.close()
             if running is not None:
@@ -155,56 +155,60 @@ class Runner:
                     await running
             await stream.close()
             if self._keeper is not None:
-                await self._follow(self._keeper)
-            elif running is not None and self.plan.registered is None and not (self._replaced or self._before):
+                await self._wait_for_replacement(self._keeper)
+            elif running is not None and self.plan.registered is None and not (self._replaced or self._predecessor):
                 await asyncio.to_thread(self._deregister)
 
-    async def _checked(self, updates: AsyncGenerator[SidecarUpdate, None]) -> AsyncGenerator[SidecarUpdate, None]:
+    async def _checked_for_takeover(
+        self, updates: AsyncGenerator[SidecarUpdate, None]
+    ) -> AsyncGenerator[SidecarUpdate, None]:
         """Yield updates during a hot restart, and abort the takeover if this process cannot serve with them."""
-        late = f"the agent has no complete configuration after {CONFIGURED_WITHIN_S:g} s; can it reach a server?"
-        timer = asyncio.get_running_loop().call_later(CONFIGURED_WITHIN_S, self._give_up, late)
+        timeout_error = (
+            f"the agent has no complete configuration after {CONFIGURATION_TIMEOUT_S:g} s; can it reach a server?"
+        )
+        timer = asyncio.get_running_loop().call_later(CONFIGURATION_TIMEOUT_S, self._abort_takeover, timeout_error)
         try:
             async with aclosing(updates):
                 async for update in updates:
-                    if self._beginning is None and (errors := "; ".join(unusable_files(update))):
-                        self._give_up(errors)
+                    if self._takeover_task is None and (errors := "; ".join(unusable_files(update))):
+                        self._abort_takeover(errors)
                     if not self._takeover_error:
                         yield update
         finally:
             timer.cancel()
 
-    def _give_up(self, error: str) -> None:
-        if self._beginning is None:
+    def _abort_takeover(self, error: str) -> None:
+        if self._takeover_task is None:
             self._takeover_error = error
-            own_reload().finish(error)
+            reload_report().finish(error)
             self.stopping.set()
 
-    async def _begin(self) -> None:
+    async def _take_over(self) -> None:
         """Take over from the previous process, and notify the service manager."""
-        if self._before is not None and not await self._before.take_over():
+        if self._predecessor is not None and not await self._predecessor.take_over():
             self.stopping.set()
             return
-        replaces, self._before = self._before, None  # this process owns the registration from here on
+        replaces, self._predecessor = self._predecessor, None  # this process owns the registration from here on
         self.sidecar.sockets.begin()
         notify_ready()
         if replaces is not None:
-            own_reload().finish(SUCCEEDED)
+            reload_report().finish(SUCCEEDED)
 
     async def _replace(self, stream: UpdateStream) -> None:
         """Start a new process, and hand over the sockets and the configuration stream."""
         if not self.ready.is_set() or self.sidecar.draining:
-            _say("Cannot reload this sidecar: it is not ready, or is shutting down")
+            _log_status("Cannot reload this sidecar: it is not ready, or is shutting down")
             ReloadReport().finish("it is not ready, or is shutting down")
             return
         from cli.sidecar.keeper import Keeper  # psutil is slow to import
 
         stays_alive = bool(self.plan.command) or not os.environ.get("NOTIFY_SOCKET")
         keeper = Keeper() if stays_alive else None
-        stream.ours.clear()
+        stream.owned.clear()
         try:
             successor = await start_successor(self.sidecar.sockets.all(), keeper.environment if keeper else {})
         except CliError as error:
-            _say(f"Reload failed, and this process keeps serving: {error}")
+            _log_status(f"Reload failed, and this process keeps serving: {error}")
             ReloadReport().finish(str(error))  # the new process may not have got far enough to report
             if keeper is not None:
                 keeper.close()
@@ -212,20 +216,22 @@ class Runner:
         else:
             self._replaced = stream.replaced = True
         finally:
-            stream.ours.set()
+            stream.owned.set()
         if keeper is not None:
             keeper.pid, self._keeper = successor.pid, keeper
         else:
             notify(f"MAINPID={successor.pid}")
-        successor.go()
+        successor.confirm()
         if self._ttl_refresher is not None:
             self._ttl_refresher.cancel()
-        _say(f"Process {successor.pid} is the sidecar now. Process {os.getpid()} is draining its calls in flight")
+        _log_status(
+            f"Process {successor.pid} is the sidecar now. Process {os.getpid()} is draining its calls in flight"
+        )
         self.sidecar.start_drain(REPLACED_DRAIN_S, replaced=True)
 
-    async def _follow(self, keeper: Keeper) -> None:
+    async def _wait_for_replacement(self, keeper: Keeper) -> None:
         """Wait for the replacement process to exit, stopping it if its app has exited."""
-        await (keeper.end() if self.plan.command else keeper.until_ended())
+        await (keeper.stop() if self.plan.command else keeper.wait())
         keeper.close()
 
     async def _open(self, stream: UpdateStream) -> bool:
@@ -241,11 +247,11 @@ class Runner:
             opening.cancel()
             stopped.cancel()
 
-    def _signalled(self) -> int:
+    def _signal_exit_code(self) -> int:
         """Return the exit code after a signal that came before the app was started."""
         return 128 + self._signals[0] if self.plan.command else 0
 
-    async def _until_end(self, running: asyncio.Task[None]) -> int:
+    async def _wait_for_exit(self, running: asyncio.Task[None]) -> int:
         stopped = asyncio.ensure_future(self.stopping.wait())
         ready = asyncio.ensure_future(self.ready.wait())
         futures: set[asyncio.Future[Any]] = {running, stopped, ready}
@@ -255,7 +261,7 @@ class Runner:
                 await running
                 return 0  # drained through the admin endpoint
             if stopped.done() and not ready.done():
-                return self._signalled()
+                return self._signal_exit_code()
             if not self.plan.command:
                 await asyncio.wait({running, stopped}, return_when=asyncio.FIRST_COMPLETED)
                 return 0
@@ -275,9 +281,9 @@ class Runner:
         await self._announce(stream)
         # A service manager stops the app at the same time, and the app may still make calls until it exits. In a
         # terminal, only the sidecar is stopped.
-        app_runs = bool(self.ports.upstreams) and not self.plan.command and self._signals == [signal.SIGTERM]
-        watching = asyncio.ensure_future(self._watch_app()) if app_runs else None
-        await self.sidecar.drain(self.plan.drain_s, app_runs=app_runs)
+        app_running = bool(self.ports.upstreams) and not self.plan.command and self._signals == [signal.SIGTERM]
+        watching = asyncio.ensure_future(self._watch_app()) if app_running else None
+        await self.sidecar.drain(self.plan.drain_s, app_runs=app_running)
         if watching is not None:
             watching.cancel()
 
@@ -286,13 +292,13 @@ class Runner:
         if self.sidecar.report().mesh_connections and not self._announced:
             self._announced = True
             stream.announce_drain()
-            await asyncio.sleep(ANNOUNCE_S)
+            await asyncio.sleep(DRAIN_ANNOUNCE_S)
 
     async def _watch_app(self) -> None:
         """Detect that the app has exited or is not shutting down, if its processes are visible."""
-        from cli.sidecar.app_process import until_no_more_calls  # psutil is slow to import
+        from cli.sidecar.app_process import wait_for_app_exit  # psutil is slow to import
 
-        if self.plan.app_port and await until_no_more_calls(self.plan.app_port, self.sidecar.live_calls):
+        if self.plan.app_port and await wait_for_app_exit(self.plan.app_port, self.sidecar.live_calls):
             self.sidecar.app_ended()
 
     async def _run_child(self, running: asyncio.Task[None]) -> int:
@@ -300,7 +306,9 @@ class Runner:
         command = self.plan.command
         try:
             self._child = await asyncio.create_subprocess_exec(
-                *command, env=variables, preexec_fn=partial(lower_limit, self._files) if self._files else None
+                *command,
+                env=variables,
+                preexec_fn=partial(lower_limit, self._open_files) if self._open_files else None,
             )
         except OSError as error:
             raise CliError(f"cannot run {command[0]}: {error.strerror}") from None
@@ -324,8 +332,8 @@ class Runner:
     def _on_replace(self) -> None:
         if self._keeper is not None:
             self._keeper.send_signal(signal.SIGUSR2)
-        elif self._stream is not None and (self._replacing is None or self._replacing.done()):
-            self._replacing = asyncio.get_running_loop().create_task(self._replace(self._stream))
+        elif self._stream is not None and (self._reload_task is None or self._reload_task.done()):
+            self._reload_task = asyncio.get_running_loop().create_task(self._replace(self._stream))
 
     def _on_signal(self, number: signal.Signals) -> None:
         if self._keeper is not None:
@@ -335,8 +343,8 @@ class Runner:
             if self._child is None:
                 return
         if self._child is not None:
-            if number == signal.SIGTERM and self._ending is None:
-                self._ending = asyncio.get_running_loop().create_task(self._end_child())
+            if number == signal.SIGTERM and self._stop_child_task is None:
+                self._stop_child_task = asyncio.get_running_loop().create_task(self._stop_child())
             # Ctrl-C at a terminal reaches the whole foreground group, including the child; it needs no second signal.
             elif number != signal.SIGINT or not sys.stdin.isatty():
                 self._signal_child(number)
@@ -346,9 +354,9 @@ class Runner:
         if len(self._signals) == 2:
             self.sidecar.start_drain(0.0)
 
-    async def _end_child(self) -> None:
+    async def _stop_child(self) -> None:
         if self._keeper is not None:
-            await asyncio.sleep(ANNOUNCE_S)  # the replacement process announces the drain
+            await asyncio.sleep(DRAIN_ANNOUNCE_S)  # the replacement process announces the drain
         elif self._stream is not None:
             await self._announce(self._stream)
         self._signal_child(signal.SIGTERM)
@@ -358,24 +366,28 @@ class Runner:
             with suppress(ProcessLookupError):
                 self._child.send_signal(number)
 
-    def _applied(self) -> None:
+    def _on_applied(self) -> None:
         """Print what an applied update has changed."""
         config = self.sidecar.config
         if not self.ready.is_set() and self.sidecar.ready:
             self._print_ready()
             self.ready.set()
-        if self._beginning is None and self.ready.is_set() and config.upstreams_known:
-            self._beginning = asyncio.get_running_loop().create_task(self._begin())
+        if self._takeover_task is None and self.ready.is_set() and config.upstreams_known:
+            self._takeover_task = asyncio.get_running_loop().create_task(self._take_over())
         token_error = self._stream.token_error if self._stream is not None else ""
         if token_error != self._token_error:
             self._token_error, self._registered = token_error, config.registered
-            _say(_token_line(self.plan, token_error) if token_error else "The ACL token is accepted again")
+            _log_status(_token_line(self.plan, token_error) if token_error else "The ACL token is accepted again")
         elif config.registered != self._registered:
             self._registered = config.registered
-            gone = (
+            deregistered = (
                 f"{self.plan.service_id} was deregistered: its inbound calls were closed, and new ones are rejected"
             )
-            _say(gone if not config.registered else f"{self.plan.service_id} is registered again, and accepts calls")
+            _log_status(
+                deregistered
+                if not config.registered
+                else f"{self.plan.service_id} is registered again, and accepts calls"
+            )
         if config.outside is not None:
             for _, _, changed in difference(self._printed_external, config.outside):
                 for service in changed:
@@ -407,46 +419,46 @@ class Runner:
         """Print a line about an upstream, unless it is unchanged."""
         if self._upstream_lines.get(upstream) != line:
             self._upstream_lines[upstream] = line
-            _say(line)
+            _log_status(line)
 
     def _print_ready(self) -> None:
         leaf = self.sidecar.config.leaf
         plan = self.plan
         workers = f", {plan.workers} workers" if plan.workers > 1 else ""
         what = "Gateway" if plan.gateway else "Sidecar of"
-        _say(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
-        _say(f"  identity  {leaf.service_uri if leaf else '?'}")
+        _log_status(f"{what} {plan.service} ({plan.service_id}) {READY}, pid {os.getpid()}{workers}")
+        _log_status(f"  identity  {leaf.service_uri if leaf else '?'}")
         if plan.gateway:
             self._print_admin()
             return
-        taken = (
+        description = (
             f"for the app at {host_port(plan.app_address, plan.app_port)}"
             if plan.app_port
             else "accepts no calls: the app has no port"
         )
-        _say(f"  public    {host_port(plan.public.host, self.ports.public_port)}  {taken}")
+        _log_status(f"  public    {host_port(plan.public.host, self.ports.public_port)}  {description}")
         for name, address in self._upstream_addresses().items():
-            _say(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
+            _log_status(f"  upstream  {name} -> {address}  ({UpstreamSpec(name).variable}_ADDR)")
         self._print_admin()
 
     def _print_admin(self) -> None:
         if self.ports.admin_port:
-            _say(f"  admin     http://{LOOPBACK}:{self.ports.admin_port}/stats")
+            _log_status(f"  admin     http://{LOOPBACK}:{self.ports.admin_port}/stats")
 
     def _deregister(self) -> None:
         # Deregistering an instance also deregisters its sidecar.
-        gone = self.plan.service_id if self.plan.deregister_app else self.plan.sidecar_id
+        service_id = self.plan.service_id if self.plan.deregister_app else self.plan.sidecar_id
         try:
             replace(self.api, wait_s=DEREGISTER_WAIT_S).put(
-                f"/v1/agent/service/deregister/{quote(gone)}", params={"holder": str(os.getpid())}
+                f"/v1/agent/service/deregister/{quote(service_id)}", params={"holder": str(os.getpid())}
             )
         except CliError as error:
             if isinstance(error, Rejected) and error.status in (404, 409):
                 return  # already deregistered, perhaps with its service, or taken over by another process
-            _say(f"cannot deregister {gone}, which stays registered as critical: {error}")
+            _log_status(f"cannot deregister {service_id}, which stays registered as critical: {error}")
 
 
-def _say(line: str) -> None:
+def _log_status(line: str) -> None:
     """Print a status line, and keep it for ``lictor logs``."""
     say(line)
     printed.info("%s", line.strip())
@@ -491,13 +503,13 @@ def run_sidecar(plan: SidecarPlan, api: Api, *, verbose: bool = False) -> int:
     logging.basicConfig(level=level, format="%(asctime)s %(levelname)s %(message)s", handlers=[log_handler()])
     backlog = LogBacklog()
     backlog.install()
-    files = raise_limit()
-    before = predecessor()
-    if before is not None:
+    open_files = raise_limit()
+    predecessor = get_predecessor()
+    if predecessor is not None:
         plan = replace(plan, command=())  # the app is already running
 
     async def main() -> int:
-        return await Runner(plan, api, files=files, before=before, backlog=backlog).run()
+        return await Runner(plan, api, open_files=open_files, predecessor=predecessor, backlog=backlog).run()
 
     with asyncio.Runner(loop_factory=SidecarLoop) as runner:
         return runner.run(main())

@@ -48,11 +48,11 @@ def serving_options(args: Args, command: str) -> SidecarOptions:
     from proxy.roles.options import OFF, SidecarOptions
     from proxy.telemetry.otlp_headers import endpoint_of, headers_of, resource_of, traces_url
 
-    provided, share = args.text("otlp-endpoint"), args.share("otlp-sample")
-    endpoint = traces_url(provided) if provided else endpoint_of(os.environ)
-    if share and not endpoint:
+    flag_endpoint, sample_ratio = args.text("otlp-endpoint"), args.share("otlp-sample")
+    endpoint = traces_url(flag_endpoint) if flag_endpoint else endpoint_of(os.environ)
+    if sample_ratio and not endpoint:
         raise UsageError(f"{command}: -otlp-sample needs -otlp-endpoint, the collector that receives the spans")
-    if endpoint and not _is_address(endpoint):
+    if endpoint and not _is_plain_http_url(endpoint):
         raise UsageError(
             f"{command}: -otlp-endpoint must be http:// or https:// with a host, such as http://127.0.0.1:4318, "
             "without credentials, query or fragment"
@@ -67,15 +67,15 @@ def serving_options(args: Args, command: str) -> SidecarOptions:
         otlp_endpoint=endpoint,
         otlp_headers=headers,
         otlp_resource=resource,
-        otlp_sample=share,
+        otlp_sample=sample_ratio,
     )
 
 
-def _is_address(url: str) -> bool:
+def _is_plain_http_url(url: str) -> bool:
     """Whether a URL is a plain HTTP(S) endpoint, without credentials, query or fragment."""
     try:
         parts = urlsplit(url)
-        known = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
+        is_http = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
     except ValueError:  # an invalid port or unbalanced brackets
         return False
-    return known and not (parts.username or parts.password or parts.query or parts.fragment)
+    return is_http and not (parts.username or parts.password or parts.query or parts.fragment)

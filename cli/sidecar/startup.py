@@ -16,8 +16,8 @@ from cli.output import note, say
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.wire import Wire
 
-FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.1, 2.0
-ATTEMPT_S = 10.0
+BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 2.0
+ATTEMPT_TIMEOUT_S = 10.0
 SHORT_TIMEOUT_S = 1.0
 """The timeout for requests to the servers that can fall back to the agent's cache."""
 
@@ -40,26 +40,26 @@ class RetryingApi(Api):
         """Return a client like ``api`` that waits for the ``-wait`` time, by default indefinitely."""
         retry_for_s = args.seconds("wait", math.inf)
         settings = {field.name: getattr(api, field.name) for field in fields(Api)}
-        return cls(**settings | {"wait_s": min(retry_for_s, ATTEMPT_S)}, retry_for_s=retry_for_s)
+        return cls(**settings | {"wait_s": min(retry_for_s, ATTEMPT_TIMEOUT_S)}, retry_for_s=retry_for_s)
 
     def _request_with_retries(
-        self, request: Request, accepted: tuple[int, ...], *, once: bool = False, held_s: float = 0.0
+        self, request: Request, accepted: tuple[int, ...], *, once: bool = False, blocking_wait_s: float = 0.0
     ) -> Response:
-        deadline, pause_s, reported = time.monotonic() + self.retry_for_s, FIRST_PAUSE_S, set[type]()
+        deadline, backoff_s, reported = time.monotonic() + self.retry_for_s, BACKOFF_MIN_S, set[type]()
         while True:
             try:
-                return super()._request_with_retries(request, accepted, once=once, held_s=held_s)
+                return super()._request_with_retries(request, accepted, once=once, blocking_wait_s=blocking_wait_s)
             except CliError as error:
-                if not is_temporary(error) or time.monotonic() + pause_s > deadline:
+                if not is_temporary(error) or time.monotonic() + backoff_s > deadline:
                     raise
                 if type(error) not in reported:
                     reported.add(type(error))
-                    say(waiting_text(error))
-            time.sleep(pause_s)
-            pause_s = min(pause_s * 1.6, LONGEST_PAUSE_S)
+                    say(waiting_message(error))
+            time.sleep(backoff_s)
+            backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
 
 
-def waiting_text(error: CliError) -> str:
+def waiting_message(error: CliError) -> str:
     """Return what is printed when a temporary error delays the start."""
     if isinstance(error, Rejected):
         return "No server is reachable to verify the ACL token. Waiting for one (-wait TIME sets a timeout)"
@@ -79,7 +79,7 @@ class Startup(Wire, frozen=True):
     """The last known ``Config`` of ``proxy-defaults``."""
 
 
-def startup_of(api: Api, service: str, instance: str) -> Startup:
+def fetch_startup(api: Api, service: str, instance: str) -> Startup:
     """Fetch the startup data from the agent. Raises :class:`CliError`."""
     response = api.get(f"/v1/agent/connect/startup/{quote(service)}", {"instance": instance}, allow_404=True)
     return msgspec.convert(response.json(), Startup) if response.status == 200 else Startup()
@@ -87,8 +87,8 @@ def startup_of(api: Api, service: str, instance: str) -> Startup:
 
 def with_short_timeout(api: Api) -> Api:
     """Return a client with a short timeout and no retries."""
-    brief = replace(api, wait_s=min(api.wait_s, SHORT_TIMEOUT_S))
-    return replace(brief, retry_for_s=0.0) if isinstance(brief, RetryingApi) else brief
+    client = replace(api, wait_s=min(api.wait_s, SHORT_TIMEOUT_S))
+    return replace(client, retry_for_s=0.0) if isinstance(client, RetryingApi) else client
 
 
 def note_cached(what: str) -> None:

@@ -3,8 +3,8 @@ one drains.
 
 The old process starts the new one with its own command line, so that an upgrade runs the new version. They
 communicate over a socketpair. The old process sends the sockets by name, then an empty line. The new one sends its
-PID when it starts, and ``ready`` once it is serving. The old one replies ``go`` once the new one is the service's
-main process.
+PID when it starts, and ``ready`` once it is serving. The old one replies ``confirm`` once the new one is the
+service's main process.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from functools import cache
 
 from cli.errors import CliError
 
-VARIABLE = "LICTOR_PREDECESSOR"
+PREDECESSOR_VARIABLE = "LICTOR_PREDECESSOR"
 """The environment variable with the old process's PID and the new one's file descriptor for the socketpair."""
-READY_WITHIN_S = 300.0
+READY_TIMEOUT_S = 300.0
 """How long the new process may take. It may wait for its agent; the old one serves meanwhile."""
-IN_BACKGROUND = ("/bin/sh", "-c", '"$@" &', "sh")
+BACKGROUND_PREFIX = ("/bin/sh", "-c", '"$@" &', "sh")
 """Starts a command in the background from a shell that then exits, so that the command outlives this process and the
 service manager sees it exit.
 """
@@ -59,20 +59,20 @@ class Predecessor:
             await loop.sock_sendall(self._link, b"ready\n")
             response = await loop.sock_recv(self._link, 16)
         self._link.close()
-        return bool(response) or not _runs(int(self.pid))  # if the old process has died, this one must serve
+        return bool(response) or not _is_running(int(self.pid))  # if the old process has died, this one must serve
 
 
 @cache
-def predecessor() -> Predecessor | None:
+def get_predecessor() -> Predecessor | None:
     """Return the process that started this one as its replacement, if any. Raises :class:`CliError`."""
-    pid, _, descriptor = os.environ.pop(VARIABLE, "").partition(" ")
+    pid, _, descriptor = os.environ.pop(PREDECESSOR_VARIABLE, "").partition(" ")
     if not descriptor:
         return None
     os.set_inheritable(int(descriptor), False)
     try:
         return Predecessor(pid, socket.socket(fileno=int(descriptor)))
     except ConnectionError:
-        raise CliError(f"the reload is abandoned: process {pid} has stopped waiting for it") from None
+        raise CliError(f"the reload was aborted: process {pid} has stopped waiting for it") from None
 
 
 class Successor:
@@ -82,7 +82,7 @@ class Successor:
         self.pid = pid
         self._link = link
 
-    def go(self) -> None:
+    def confirm(self) -> None:
         """Tell the new process that it is now the service's main process."""
         self._link.write(b"go\n")
         self._link.close()
@@ -91,8 +91,8 @@ class Successor:
 async def start_successor(sockets: Mapping[str, socket.socket], environment: Mapping[str, str]) -> Successor:
     """Start a new process, and return once it serves on these sockets. Raises CliError."""
     ours, theirs = socket.socketpair()
-    variables = {**os.environ, **environment, VARIABLE: f"{os.getpid()} {theirs.fileno()}"}
-    command = (*IN_BACKGROUND, sys.executable, *sys.orig_argv[1:])
+    variables = {**os.environ, **environment, PREDECESSOR_VARIABLE: f"{os.getpid()} {theirs.fileno()}"}
+    command = (*BACKGROUND_PREFIX, sys.executable, *sys.orig_argv[1:])
     try:
         shell = subprocess.Popen(  # noqa: ASYNC220 - the fork takes only milliseconds
             command, stdin=subprocess.DEVNULL, pass_fds=(theirs.fileno(),), env=variables
@@ -103,30 +103,30 @@ async def start_successor(sockets: Mapping[str, socket.socket], environment: Map
         raise CliError(f"cannot start {command[0]}: {error.strerror}") from None
     finally:
         theirs.close()
-    pid, serves = 0, False
+    pid, is_ready = 0, False
     writer: asyncio.StreamWriter | None = None
     try:
-        async with asyncio.timeout(READY_WITHIN_S):
-            await asyncio.to_thread(_send, ours, sockets)
+        async with asyncio.timeout(READY_TIMEOUT_S):
+            await asyncio.to_thread(_send_sockets, ours, sockets)
             reader, writer = await asyncio.open_connection(sock=ours)
             pid = int(await reader.readline() or 0)
-            serves = await reader.readline() == b"ready\n"
+            is_ready = await reader.readline() == b"ready\n"
     except TimeoutError:
-        raise CliError(f"the new process was not ready within {READY_WITHIN_S:g} s") from None
+        raise CliError(f"the new process was not ready within {READY_TIMEOUT_S:g} s") from None
     except (OSError, ValueError) as error:
         raise CliError(str(error)) from None
     finally:
-        if not serves:
+        if not is_ready:
             (writer or ours).close()
             if pid:
                 with suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGTERM)
-    if not serves or writer is None:
+    if not is_ready or writer is None:
         raise CliError("the new process exited; see its output")
     return Successor(pid, writer)
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except ProcessLookupError:
@@ -134,8 +134,8 @@ def _runs(pid: int) -> bool:
     return True
 
 
-def _send(link: socket.socket, sockets: Mapping[str, socket.socket]) -> None:
-    link.settimeout(READY_WITHIN_S)  # the new process reads them before doing anything else
+def _send_sockets(link: socket.socket, sockets: Mapping[str, socket.socket]) -> None:
+    link.settimeout(READY_TIMEOUT_S)  # the new process reads them before doing anything else
     for name, sock in sockets.items():
         socket.send_fds(link, [f"{name}\n".encode()], [sock.fileno()])
     link.sendall(b"\n")

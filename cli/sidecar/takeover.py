@@ -11,7 +11,7 @@ from collections.abc import Iterator
 
 from raftstate.model.sidecar import SidecarUpdate
 
-CONFIGURED_WITHIN_S = 20.0
+CONFIGURATION_TIMEOUT_S = 20.0
 """How long the new process waits for its configuration once it has the stream; the old one gets none meanwhile."""
 
 

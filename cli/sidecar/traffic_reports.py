@@ -36,7 +36,7 @@ class TrafficReports:
         self._backlog = backlog or LogBacklog()
         self._sidecar, self._since = sidecar, since
         self._watch: Watch | None = None
-        self._taken: dict[tuple[str, str], CallerCounts] = {}
+        self._reported: dict[tuple[str, str], CallerCounts] = {}
         """The counts that the agent already has, by caller and destination."""
         self._sent_routes: dict[tuple[str, str], RouteCounts] = {}
         """Likewise, by listener and route."""
@@ -47,12 +47,12 @@ class TrafficReports:
         self.on_call: Callable[[], None] = lambda: None
         """Called when a tapped call is queued."""
 
-    def begin(self) -> None:
+    def reset(self) -> None:
         """Reset for a new agent process, which has no state and may not accept reports."""
         if self._watch is not None:
             self._tap(())
         self._watch = None
-        self._taken.clear()
+        self._reported.clear()
         self._sent_routes.clear()
         self._calls.clear()
         self._due_at = 0.0
@@ -90,22 +90,22 @@ class TrafficReports:
         """Whether someone is watching the traffic."""
         return self._watch is not None and self._watch.every_s <= WATCHED_INTERVAL_S_MAX
 
-    def begins_to_fail(self) -> bool:
+    def failures_started(self) -> bool:
         """Whether calls have started to fail or be denied since the last report. If so, the next report is due at
         once.
         """
-        begins = not self._is_failing and _failed(self._sidecar.report().traffic) > self._failed
-        if begins:
+        started = not self._is_failing and _failed(self._sidecar.report().traffic) > self._failed
+        if started:
             self._due_at = 0.0
-        return begins
+        return started
 
     def due(self, now: float) -> SidecarTraffic | None:
         """Return the next report if it is due. ``now`` is in seconds, from any clock."""
         if self._watch is None or now < self._due_at:
             return None
         report = self._sidecar.report()
-        known = [_accepted(counts, self._watch) for counts in report.traffic]
-        changed = [counts for counts in known if self._taken.get(_key(counts)) != counts]
+        all_counts = [_compatible(counts, self._watch) for counts in report.traffic]
+        changed = [counts for counts in all_counts if self._reported.get(_key(counts)) != counts]
         return SidecarTraffic(
             self._since,
             tuple(counts for counts in changed if not counts.destination),
@@ -127,17 +127,17 @@ class TrafficReports:
         sizes = accumulate(len(to_json(counts)) for counts in changed)
         return tuple(counts for counts, size in zip(changed, sizes, strict=True) if size <= ROUTE_BYTES_MAX)
 
-    def taken(self, report: SidecarTraffic, now: float) -> None:
+    def mark_reported(self, report: SidecarTraffic, now: float) -> None:
         """Record that the agent has accepted a report."""
         if self._watch is not None:
             # Reports are sent with acknowledgements, whose timing varies slightly.
             self._due_at = now + self._watch.every_s * 0.9
-        self._taken.update({_key(counts): counts for counts in (*report.callers, *report.refused)})
+        self._reported.update({_key(counts): counts for counts in (*report.callers, *report.refused)})
         self._sent_routes.update({(counts.listener, counts.route): counts for counts in report.routes})
-        before, self._failed = self._failed, _failed(self._taken.values())
+        before, self._failed = self._failed, _failed(self._reported.values())
         self._is_failing = self._failed > before
 
-    def answer(self, now: float, version: int) -> SidecarAck:
+    def next_ack(self, now: float, version: int) -> SidecarAck:
         """Return the next acknowledgement. ``now`` is as for `due`; ``version`` is the last applied version."""
         sidecar = self._sidecar
         ack = SidecarAck(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
@@ -152,40 +152,40 @@ class TrafficReports:
             demands=sidecar.take_demands(),
             mirrored=report.mirrored,
             log=self._backlog.drain() if is_current else (),
-            outside=_shown(report.external) if is_current else report.external,
+            outside=_truncate_states(report.external) if is_current else report.external,
         )
 
     def calls(self) -> tuple[TappedCall, ...]:
         """Return and clear the queued calls."""
-        found = tuple(self._calls)
+        queued = tuple(self._calls)
         self._calls.clear()
-        return found
+        return queued
 
 
-def _shown(states: tuple[ExternalState, ...]) -> tuple[ExternalState, ...]:
-    """Return at most `STATES_MAX` states, the most that the agent shows. Failing services take priority."""
+def _truncate_states(states: tuple[ExternalState, ...]) -> tuple[ExternalState, ...]:
+    """Return at most `STATES_MAX` states, which is the agent's limit. Failing services take priority."""
     if len(states) <= STATES_MAX:
         return states
     failing = islice(filter(attrgetter("error"), states), STATES_MAX)
     return (*failing, *filterfalse(attrgetter("error"), states[:STATES_MAX]))[:STATES_MAX]
 
 
-def _failed(known: Iterable[CallerCounts]) -> int:
-    return sum(item.errors + item.refusals + item.audited for item in known)
+def _failed(all_counts: Iterable[CallerCounts]) -> int:
+    return sum(item.errors + item.refusals + item.audited for item in all_counts)
 
 
-def _accepted(counts: CallerCounts, watch: Watch) -> CallerCounts:
+def _compatible(counts: CallerCounts, watch: Watch) -> CallerCounts:
     """Return the counts without the fields that the agent would reject because it runs an older release."""
     if not watch.reason_codes:
         counts = msgspec.structs.replace(
-            counts, failure_reason=_NOTHING.failure_reason, refusal_cause=_NOTHING.refusal_cause
+            counts, failure_reason=_DEFAULTS.failure_reason, refusal_cause=_DEFAULTS.refusal_cause
         )
     if not watch.details:
-        counts = msgspec.structs.replace(counts, last_error=_NOTHING.last_error, failed_by=_NOTHING.failed_by)
+        counts = msgspec.structs.replace(counts, last_error=_DEFAULTS.last_error, failed_by=_DEFAULTS.failed_by)
     return counts
 
 
-_NOTHING = CallerCounts("")
+_DEFAULTS = CallerCounts("")
 """Holds the default objects themselves: fields are omitted by identity, so equal copies would be sent."""
 
 

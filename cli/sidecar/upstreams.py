@@ -56,16 +56,16 @@ def parse_upstreams(text: str) -> tuple[UpstreamSpec, ...]:
 
 def parse_upstream(text: str) -> UpstreamSpec:
     """Parse one ``NAME[=SERVICE][:PORT]``."""
-    found = _SPEC.fullmatch(text)
-    if not found:
+    match = _SPEC.fullmatch(text)
+    if not match:
         raise UsageError(f"upstream {text!r}: expected NAME, NAME:PORT, NAME=SERVICE or NAME=SERVICE:PORT")
-    for part in (found["name"], found["service"]):
+    for part in (match["name"], match["service"]):
         if part is not None and not _NAME.fullmatch(part):
             raise UsageError(f"upstream {text!r}: {part!r} is not a valid name (letters, digits, and - _ . inside)")
-    port = found["port"]
+    port = match["port"]
     if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65535):
         raise UsageError(f"upstream {text!r}: {port!r} is not a port from 1 to 65535")
-    return UpstreamSpec(found["name"], found["service"] or "", int(port or 0))
+    return UpstreamSpec(match["name"], match["service"] or "", int(port or 0))
 
 
 def merge(*groups: tuple[UpstreamSpec, ...]) -> tuple[UpstreamSpec, ...]:

@@ -152,7 +152,7 @@ class Witness:
 
 def acknowledged(witness: Witness) -> list[Operation]:
     """Return the writes that were acknowledged."""
-    return [op for op in witness.operations if op.kind in (WRITE, CAS) and op.known]
+    return [op for op in witness.operations if op.kind in (WRITE, CAS) and op.completed]
 
 
 def kill_and_restart_all(supervisor: Supervisor, on_killed: Callable[[], None] = lambda: None) -> None:

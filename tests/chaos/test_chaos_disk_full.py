@@ -41,7 +41,7 @@ def _cluster(directory: Path, *, mounts: bool) -> Iterator[tuple[Supervisor, Sma
     def prepare(supervisor: Supervisor) -> None:
         made.append(SmallDisks(supervisor, DISK_BYTES))
         if mounts:
-            made[0].make(supervisor.names)
+            made[0].mount(supervisor.names)
 
     try:
         with server_processes(directory, prepare=prepare) as supervisor:

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from cli.chaos.linearizability import check, session_violations
-from cli.chaos.system_faults import skewed
+from cli.chaos.system_faults import clock_skew_prefix
 from cli.chaos.workload import Client, Recorder
 from cli.cluster.supervisor import Supervisor
 from cli.errors import CliError
@@ -63,7 +63,7 @@ def _transfer(cluster: Supervisor, successor: str) -> None:
 
 def _prefixes() -> dict[str, tuple[str, ...]]:
     try:
-        return {name: skewed(skew_s) for name, skew_s in SKEWS_S.items()}
+        return {name: clock_skew_prefix(skew_s) for name, skew_s in SKEWS_S.items()}
     except CliError as error:
         if os.environ.get("CI"):
             pytest.fail(f"CI must have it, see .ci/run: {error}")

@@ -23,7 +23,7 @@ def lictor(cluster: Mesh) -> Iterator[Mesh]:
     """The module's cluster; what a test stood up on it is ended after the test."""
     yield cluster
     for one in reversed(cluster.backgrounds):
-        one.end()
+        one.stop()
     cluster.backgrounds.clear()
     cluster.revive()
 

@@ -137,7 +137,7 @@ class Mesh(DemoRunner):
     def end_background(self, name: str) -> None:
         """End one of the processes that the test started."""
         for one in [one for one in self.backgrounds if one.name == name]:
-            one.end()
+            one.stop()
             self.backgrounds.remove(one)
 
 
@@ -156,7 +156,7 @@ def mesh(directory: Path, servers: int = 3) -> Iterator[Mesh]:
             print(f"--- {one.name} said\n{one.text()[-3000:]}")
         raise
     finally:
-        stage.clear()
+        stage.clean_up()
 
 
 @contextmanager
@@ -164,7 +164,7 @@ def cleaned(lictor: Mesh) -> Iterator[Mesh]:
     """Give a mesh from which what a test, even one that failed, has written is gone afterwards."""
     yield lictor
     for one in reversed(lictor.backgrounds):
-        one.end()
+        one.stop()
     lictor.backgrounds.clear()
     lictor.revive()
     for host in (0, 1):

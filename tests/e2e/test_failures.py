@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.demo.stage import Client, app, calls, is_listening, wait_until
+from cli.demo.stage import Client, app, is_listening, parse_calls, wait_until
 from tests.e2e.support_e2e import Mesh, Writer, a_free_port, running
 from tests.support.promises import PATIENCE_S
 
@@ -36,7 +36,7 @@ def echo(lictor: Mesh) -> Iterator[str]:
 
 def _no_call_broke(load: Client, holding: Client) -> None:
     """Every call was answered, and the one that was held through it all still goes on."""
-    found = calls(load.finish())
+    found = parse_calls(load.finish())
     assert len(found) > 20
     assert [call for call in found if call.failed] == []
     assert not any(line.startswith("ended") for line in holding.lines)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from cli.commands.tap import format_call
-from cli.commands.top import view_of
+from cli.commands.top import build_view
 from node.diagnosis import failures
 from node.diagnosis.evidence import proxies_of
 from node.mesh.why import CAUSES
@@ -153,7 +153,7 @@ async def test_tap_and_top_cover_a_terminating_gateway(mesh: SmallMesh) -> None:
     assert await tapped(mesh, "egress") == "cron (cron-1) -> billing (via egress-1) GET /cart 200"
 
     async def rows() -> dict[str, Any]:
-        return {row["Service"]: row for row in view_of(await mesh.node.get("/v1/mesh/traffic"), "").services}
+        return {row["Service"]: row for row in build_view(await mesh.node.get("/v1/mesh/traffic"), "").services}
 
     found = await poll(rows, lambda found: found["egress"]["CallsPerSecond"])
     assert (found["egress"]["CallsPerSecond"], found["egress"]["Callers"]) == (found["billing"]["CallsPerSecond"], 1)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 import grpc
 import pytest
 
-from cli.commands.hcl_entry import entry_of
+from cli.commands.hcl_entry import hcl_to_dict
 from cli.demo.stage import wait_until
 from cli.errors import CliError
 from cli.sidecar.envoy import find_binary
@@ -116,7 +116,7 @@ def test_a_splitters_change_and_a_methods_withdrawal_are_in_force_at_once(
         assert {who for _, who in caller.calls} == {b"one"}
         delays = []
         for share, old in ((0, b"one"), (100, b"two"), (0, b"one"), (100, b"two"), (0, b"one"), (100, b"two")):
-            lictor.api().put("/v1/config", json.dumps(entry_of(splitter(share))).encode())
+            lictor.api().put("/v1/config", json.dumps(hcl_to_dict(splitter(share))).encode())
             acknowledged = Since()
             done = acknowledged.at + IN_FORCE_S
             assert wait_until(lambda done=done: bool(caller.calls) and caller.calls[-1][0] > done, PATIENCE_S)

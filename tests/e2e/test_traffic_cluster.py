@@ -9,7 +9,7 @@ from collections import Counter
 from contextlib import AbstractContextManager, ExitStack
 from typing import Any
 
-from cli.commands.hcl_entry import entry_of
+from cli.commands.hcl_entry import hcl_to_dict
 from cli.demo.stage import wait_until
 from tests.e2e.support_e2e import Mesh
 from tests.support.apps import QuietHandler, serving_http
@@ -86,7 +86,7 @@ def test_a_canary_from_its_first_entry_to_its_end(lictor: Mesh) -> None:
 
     def write(entry: str | dict[str, Any], *, refused: str = "") -> None:
         if not refused:
-            lictor.api().put("/v1/config", entry if isinstance(entry, dict) else entry_of(entry))
+            lictor.api().put("/v1/config", entry if isinstance(entry, dict) else hcl_to_dict(entry))
             return
         (lictor.directory / "entry").write_text(entry if isinstance(entry, str) else json.dumps(entry))
         done = config("write", "entry", may_fail=True)

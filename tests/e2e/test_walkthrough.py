@@ -203,7 +203,7 @@ def test_a_second_sidecar_is_refused_and_names_the_first(shell: Shell) -> None:
     assert second.returncode == 1
     assert f"pid {first.process.pid}" in second.stderr
     assert first.process.poll() is None
-    first.end()
+    first.stop()
     mesh.backgrounds.clear()
     mesh.stand("echo-client", "echo-client-1")
 

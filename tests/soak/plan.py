@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from cli.chaos.system_faults import skewed
+from cli.chaos.system_faults import clock_skew_prefix
 
 HARMS = (
     "intentions flapped", "instances killed", "sidecars stopped", "servers restarted", "CA rotated", "clock jumps",
@@ -57,7 +57,7 @@ class Clock:
         """``path`` is that of a new file. Raises :class:`~cli.errors.CliError` without libfaketime."""
         self._path = path
         self.ahead_s = 0.0
-        fixed = [part for part in skewed(1.0) if not part.startswith("FAKETIME=")]
+        fixed = [part for part in clock_skew_prefix(1.0) if not part.startswith("FAKETIME=")]
         self.prefix = (*fixed, f"FAKETIME_TIMESTAMP_FILE={path}", "FAKETIME_CACHE_DURATION=1")
         self.jump(0.0)
 

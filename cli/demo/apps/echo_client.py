@@ -63,12 +63,12 @@ def load(address: str) -> int:
 
     threading.Thread(target=watch, daemon=True).start()
     while not done.is_set():
-        began = time.monotonic()
+        started = time.monotonic()
         try:
             response = call(address)
         except (OSError, http.client.HTTPException) as error:
             response = f"!{type(error).__name__}: {error}"
-        print(f"{began:.3f} {(time.monotonic() - began) * 1000:.1f} {response}", flush=True)
+        print(f"{started:.3f} {(time.monotonic() - started) * 1000:.1f} {response}", flush=True)
         done.wait(LOAD_PAUSE_S)
     return 0
 

@@ -8,7 +8,19 @@ import sys
 import pytest
 
 from cli.errors import UsageError
-from cli.flags import Args, Command, Flag, HelpRequested, duration, parse, port, ratio, usage, whole_number, words_of
+from cli.flags import (
+    Args,
+    Command,
+    Flag,
+    HelpRequested,
+    argument_count_range,
+    duration,
+    parse,
+    port,
+    ratio,
+    usage,
+    whole_number,
+)
 from cli.main import ALIASES, FAMILIES, find, load, main
 from raftstate.model.input_warnings import WarningsTo
 
@@ -208,7 +220,7 @@ def test_words_lead_to_commands() -> None:
     ],
 )
 def test_a_synopsis_says_how_many_words_there_are(synopsis: str, least: int, most: int | None) -> None:
-    assert words_of(synopsis) == (least, most)
+    assert argument_count_range(synopsis) == (least, most)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cli.commands.apply_formats import read_documents
-from cli.commands.apply_rows import rows_of
+from cli.commands.apply_rows import parse_rows
 from cli.commands.files import read_object
 from cli.errors import CliError
 from cli.main import main
@@ -179,7 +179,7 @@ def by_bootstrap(file: Path) -> Any:
 
 
 def by_apply(file: Path) -> Any:
-    (row,) = [row for document in read_documents(str(file)) for row in rows_of(document, str(file)).rows]
+    (row,) = [row for document in read_documents(str(file)) for row in parse_rows(document, str(file)).rows]
     return row.kind, row.name, row.fields
 
 

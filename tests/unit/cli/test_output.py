@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cli import output
-from cli.output import Styled, note, one_line, print_json, print_table, print_value, say, several_lines
+from cli.output import Styled, escape_controls, note, one_line, print_json, print_table, print_value, say
 
 EVIL = "\x1b]0;title\x07\x1b[2J\rroot\u202etxt.exe\x9b31m\ud800"
 
@@ -27,12 +27,12 @@ class Terminal(io.StringIO):
 @given(st.text())
 def test_no_text_brings_a_control_character_to_the_terminal(text: str) -> None:
     assert not set(one_line(text)) & set(map(chr, (*range(32), *range(127, 160))))
-    assert not set(several_lines(text)) & (set(map(chr, (*range(32), *range(127, 160)))) - {"\n", "\t"})
+    assert not set(escape_controls(text)) & (set(map(chr, (*range(32), *range(127, 160)))) - {"\n", "\t"})
 
 
 def test_text_in_other_scripts_stays_as_it_is() -> None:
     text = "Überprüfung – проверка – 検査 – 👩‍🔧"
-    assert one_line(text) == several_lines(text) == text
+    assert one_line(text) == escape_controls(text) == text
 
 
 def test_every_way_to_print_escapes(capsys: pytest.CaptureFixture[str]) -> None:

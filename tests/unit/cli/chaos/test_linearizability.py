@@ -91,8 +91,8 @@ def test_session_violations_find_invented_values_and_older_answers() -> None:
 
 def brute_force(ops: list[Operation]) -> bool:
     """The definition itself: some order, compatible with time, explains every known answer."""
-    unknown = [o for o in ops if not o.known and o.kind != READ]
-    known = [o for o in ops if o.known]
+    unknown = [o for o in ops if not o.completed and o.kind != READ]
+    known = [o for o in ops if o.completed]
     for mask in range(1 << len(unknown)):
         chosen = known + [o for bit, o in enumerate(unknown) if mask >> bit & 1]
         for order in permutations(chosen):

@@ -10,7 +10,7 @@ import pytest
 
 from cli.check import cluster
 from cli.check.finding import FAILED, OK, WARNING, Finding
-from cli.output import named
+from cli.output import name_list
 
 NOW = datetime.datetime(2026, 6, 1, tzinfo=datetime.UTC)
 CLOCK = "the clock of b is 900 s behind the servers': other hosts refuse it"
@@ -104,12 +104,12 @@ THREE = [_server("a", leader=True), _server("b"), _server("c")]
 )
 def test_a_finding_names_what_is_wrong(found: Iterable[Finding], status: str, words: str) -> None:
     rows = list(found)
-    named = [one for one in rows if words in one.text]
-    assert [one.status for one in named] == [status], rows
+    name_list = [one for one in rows if words in one.text]
+    assert [one.status for one in name_list] == [status], rows
     assert all(one.hint for one in rows if one.status == FAILED)
     worse = {OK: {OK}, WARNING: {OK, WARNING}, FAILED: {OK, WARNING, FAILED}}[status]
     assert {one.status for one in rows} <= worse
 
 
 def test_long_lists_are_cut() -> None:
-    assert named([str(number) for number in range(7)]) == "0, 1, 2, 3, 4 and 2 more"
+    assert name_list([str(number) for number in range(7)]) == "0, 1, 2, 3, 4 and 2 more"

@@ -42,14 +42,14 @@ def test_the_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     class Usage(NamedTuple):
         free: int
 
-    monkeypatch.setattr(host, "SYNC_MS_GOOD", float("inf"))
+    monkeypatch.setattr(host, "FSYNC_WARNING_MS", float("inf"))
     found = []
     for free in (100 << 20, 1 << 30, 9 << 30):
         monkeypatch.setattr(shutil, "disk_usage", lambda _, free=free: Usage(free))
         found.append(host.disk(tmp_path / "not" / "there", is_server=True))
     assert [one.status for one in found] == [FAILED, WARNING, OK]
     assert "fsync takes" in found[-1].text
-    monkeypatch.setattr(host, "SYNC_MS_GOOD", 0.0)
+    monkeypatch.setattr(host, "FSYNC_WARNING_MS", 0.0)
     assert "every Raft write waits" in host.disk(tmp_path, is_server=True).text
 
 

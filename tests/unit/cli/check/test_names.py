@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from dnslib import RR, DNSRecord
 
-from cli.check.command import names
+from cli.check.command import check_dns
 from cli.check.finding import FAILED, OK, WARNING
 from tests.support.ports import free_ports
 
@@ -37,6 +37,6 @@ def _dns(address: str) -> Iterator[int]:
 def test_the_agents_dns() -> None:
     for address, status in (("10.0.0.1", OK), ("", WARNING)):
         with _dns(address) as port:
-            assert names(port, "127.0.0.1").status == status
+            assert check_dns(port, "127.0.0.1").status == status
     (closed,) = free_ports(1)
-    assert names(closed, "127.0.0.1").status == FAILED
+    assert check_dns(closed, "127.0.0.1").status == FAILED

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from cli.client import Api
-from cli.commands.acl_rows import changed_links, links, only_match
-from cli.commands.files import text_of
+from cli.commands.acl_rows import changed_links, links, resolve_id_prefix
+from cli.commands.files import resolve_text_argument
 from cli.errors import CliError, UsageError
 from cli.flags import Args
 
@@ -120,15 +120,15 @@ def test_an_update_replaces_what_is_given_adds_what_is_appended_and_keeps_the_re
 def test_rules_come_as_text_or_from_a_file(tmp_path: Path) -> None:
     file = tmp_path / "rules.hcl"
     file.write_text('operator = "read"')
-    assert text_of('acl = "read"') == 'acl = "read"'
-    assert text_of(f"@{file}") == 'operator = "read"'
+    assert resolve_text_argument('acl = "read"') == 'acl = "read"'
+    assert resolve_text_argument(f"@{file}") == 'operator = "read"'
     with pytest.raises(CliError, match=r"cannot read"):
-        text_of(f"@{tmp_path}/nowhere")
+        resolve_text_argument(f"@{tmp_path}/nowhere")
 
 
 def test_the_beginning_of_an_id_must_fit_one_token_only() -> None:
-    assert only_match(["abc"], "token", "a") == "abc"
+    assert resolve_id_prefix(["abc"], "token", "a") == "abc"
     with pytest.raises(CliError, match="2 ids begin with 'a': use a longer prefix"):
-        only_match(["ab", "ac"], "token", "a")
+        resolve_id_prefix(["ab", "ac"], "token", "a")
     with pytest.raises(CliError, match="no token has an id"):
-        only_match(["b"], "token", "a")
+        resolve_id_prefix(["b"], "token", "a")

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from cli.commands.agent import FLAGS, run
-from cli.commands.agent_consul import SUFFIXES, configuration, unread_files
+from cli.commands.agent_consul import SUFFIXES, configuration, ignored_files
 from cli.commands.files import files_in
 from cli.flags import Args, Command, parse
 from cli.main import main
@@ -86,5 +86,5 @@ def test_a_file_of_another_ending_is_told_by_its_content(tmp_path: Path, capsys:
 def test_what_stands_beside_the_configuration_is_named(tmp_path: Path) -> None:
     for name in ("a.json", "b.json.off", "README"):
         (tmp_path / name).write_text("{}")
-    assert [file.name for file in unread_files(typed("-config-dir", str(tmp_path)))] == ["README", "b.json.off"]
-    assert not unread_files(typed("-config-dir", str(tmp_path), "-config-format", "json"))
+    assert [file.name for file in ignored_files(typed("-config-dir", str(tmp_path)))] == ["README", "b.json.off"]
+    assert not ignored_files(typed("-config-dir", str(tmp_path), "-config-format", "json"))

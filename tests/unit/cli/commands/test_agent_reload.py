@@ -8,26 +8,26 @@ from pathlib import Path
 
 import pytest
 
-from cli.commands.agent_reload import Changes, reloading, signal_reload, state_of
+from cli.commands.agent_reload import ChangeDetector, auto_reload, fingerprint, signal_reload
 from tests.support.promises import PATIENCE_S
 
 
 def test_a_change_is_read_once_when_it_is_whole(tmp_path: Path) -> None:
     file = tmp_path / "a.hcl"
     file.write_text("")
-    changes = Changes(state_of([file]))
-    assert not changes.due(state_of([file]))
+    changes = ChangeDetector(fingerprint([file]))
+    assert not changes.due(fingerprint([file]))
     file.write_text("server")
-    assert not changes.due(state_of([file])), "it may still be written"
+    assert not changes.due(fingerprint([file])), "it may still be written"
     file.write_text("server = true")
-    assert not changes.due(state_of([file]))
-    assert changes.due(state_of([file]))
-    assert changes.due(state_of([file])), "until it was read"
+    assert not changes.due(fingerprint([file]))
+    assert changes.due(fingerprint([file]))
+    assert changes.due(fingerprint([file])), "until it was read"
     changes.done()
-    assert not changes.due(state_of([file]))
+    assert not changes.due(fingerprint([file]))
     file.unlink()
-    assert not changes.due(state_of([file]))
-    assert changes.due(state_of([file]))
+    assert not changes.due(fingerprint([file]))
+    assert changes.due(fingerprint([file]))
 
 
 def test_a_process_that_would_end_by_it_gets_no_signal() -> None:
@@ -39,11 +39,11 @@ def test_a_process_that_would_end_by_it_gets_no_signal() -> None:
 
 
 def test_a_new_file_reloads_the_agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("cli.commands.agent_reload.PERIOD_S", 0.01)
+    monkeypatch.setattr("cli.commands.agent_reload.POLL_INTERVAL_S", 0.01)
     asked = threading.Event()
     before = signal.signal(signal.SIGHUP, lambda *_: asked.set())
     try:
-        with reloading(tmp_path.iterdir, wanted=True):
+        with auto_reload(tmp_path.iterdir, enabled=True):
             (tmp_path / "new.hcl").write_text('node_name = "a"')
             assert asked.wait(PATIENCE_S)
     finally:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from cli.commands.agent_watches import Watchers, watches_of
+from cli.commands.agent_watches import Watchers, parse_watches
 from cli.demo.stage import wait_until
 from node.consul_config.merge import merge
 from node.consul_config.translate import DEV, Host, translate
@@ -24,18 +24,18 @@ def of(*watches: Any) -> Any:
 
 
 def test_a_watch_is_what_the_command_watches() -> None:
-    service, key = watches_of(of(
+    service, key = parse_watches(of(
         {"type": "service", "service": "web", "tag": "v1", "passingonly": True, "args": ["/bin/update", "-x"]},
         {"Type": "key", "key": "a/b", "handler": "cat >> log", "token": "own"},
     ))  # fmt: skip
     assert service.query == ("/v1/health/service/web", [("tag", "v1"), ("passing", "1")])
-    assert (service.command, service.token, service.one) == (("/bin/update", "-x"), "abc", False)
-    assert (key.command, key.token, key.one) == (("/bin/sh", "-c", "cat >> log"), "own", True)
+    assert (service.command, service.token, service.single) == (("/bin/update", "-x"), "abc", False)
+    assert (key.command, key.token, key.single) == (("/bin/sh", "-c", "cat >> log"), "own", True)
 
 
 def test_every_wrong_watch_is_named() -> None:
     with pytest.raises(ConfigErrors) as caught:
-        watches_of(of(
+        parse_watches(of(
             {"type": "key", "args": ["x"]},
             {"type": "connect_leaf", "args": ["x"]},
             {"type": "nodes"},
@@ -58,7 +58,7 @@ def test_a_program_gets_the_state_after_each_change(tmp_path: Path) -> None:
     log = tmp_path / "log"
     with agent(script) as fake:
         watchers = Watchers(fake.address)
-        watchers.replace(watches_of(of({"type": "nodes", "handler": f"cat >> {log}; exit 1"})))
+        watchers.replace(parse_watches(of({"type": "nodes", "handler": f"cat >> {log}; exit 1"})))
         assert wait_until(lambda: log.exists() and log.read_text().count("\n") == 2, PATIENCE_S)
         watchers.replace([])
     assert [json.loads(line) for line in log.read_text().splitlines()] == [[{"Node": "n1"}], [{"Node": "n2"}]]
@@ -71,7 +71,7 @@ def test_a_url_gets_the_state_after_each_change() -> None:
     with agent(nodes) as fake, agent(lambda number, path: (500 if number == 1 else 200, b"")) as told:
         config = {"path": f"http://{told.address}/changed?a=b", "method": "PUT", "header": {"X-Two": ["1", "2"]}}
         watchers = Watchers(fake.address)
-        watchers.replace(watches_of(of({"type": "nodes", "handler_type": "http", "http_handler_config": config})))
+        watchers.replace(parse_watches(of({"type": "nodes", "handler_type": "http", "http_handler_config": config})))
         assert wait_until(lambda: len(told.bodies) == 2, PATIENCE_S)
         watchers.replace([])
     assert [json.loads(body) for body in told.bodies] == [[{"Node": "n1"}], [{"Node": "n2"}]]

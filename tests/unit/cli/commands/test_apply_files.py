@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from cli.commands.apply_formats import read_documents, write_document
-from cli.commands.apply_plan import PART_ROWS, Change, body, joined, lines_of, parts_of, plan
-from cli.commands.apply_rows import DesiredState, Row, document_of, entry_of, rows_of
+from cli.commands.apply_plan import BATCH_ROWS_MAX, Change, batch_body, diff_lines, merge_states, plan, split_batches
+from cli.commands.apply_rows import DesiredState, Row, entry_from_api, parse_rows, to_document
 from cli.errors import UsageError
 from tests.support.fake_agent import agent
 
@@ -60,20 +60,20 @@ def test_the_key_of_a_certificate_is_no_difference_and_is_not_printed() -> None:
     given = DesiredState([row("a", PrivateKey="-----BEGIN PRIVATE KEY-----\nMHcC")])
     assert plan(given, [row("a")]) == []
     (change,) = plan(given, [row("b")])
-    assert body([change])[0]["ConfigEntry"]["PrivateKey"]
+    assert batch_body([change])[0]["ConfigEntry"]["PrivateKey"]
     for one in (change, Change(None, given.rows[0])):
-        assert "MHcC" not in "".join(lines_of(one))
+        assert "MHcC" not in "".join(diff_lines(one))
 
 
 def test_the_status_that_servers_show_is_no_difference() -> None:
     shown = {"Kind": "api-gateway", "Name": "edge", "ModifyIndex": 7, "Status": {"Conditions": []}}
-    assert entry_of({**shown, "Listeners": []}).fields == {"Listeners": []}
+    assert entry_from_api({**shown, "Listeners": []}).fields == {"Listeners": []}
 
 
 def _rows(text: str, suffix: str, directory: Path) -> list[Row]:
     file = directory / f"mesh{suffix}"
     file.write_text(text)
-    return [row for document in read_documents(str(file)) for row in rows_of(document, str(file)).rows]
+    return [row for document in read_documents(str(file)) for row in parse_rows(document, str(file)).rows]
 
 
 def test_the_formats_mean_the_same_and_survive_being_written(tmp_path: Path) -> None:
@@ -81,7 +81,7 @@ def test_the_formats_mean_the_same_and_survive_being_written(tmp_path: Path) -> 
     assert len(rows) == 7
     assert _rows(YAML, ".yaml", tmp_path) == rows
     for kind in ("hcl", "yaml", "json"):
-        assert _rows(write_document(document_of(rows), kind), f".{kind}", tmp_path) == rows, kind
+        assert _rows(write_document(to_document(rows), kind), f".{kind}", tmp_path) == rows, kind
 
 
 def test_a_file_may_have_the_name_of_another_format(tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ def test_texts_that_look_like_something_else_stay_texts(tmp_path: Path) -> None:
     ]
     rows = [Row("key", f"k/{number}", {"Value": text} if text else {}) for number, text in enumerate(texts)]
     for kind in ("hcl", "yaml", "json"):
-        assert _rows(write_document(document_of(rows), kind), f".{kind}", tmp_path) == rows, kind
+        assert _rows(write_document(to_document(rows), kind), f".{kind}", tmp_path) == rows, kind
 
 
 @pytest.mark.parametrize(
@@ -148,7 +148,7 @@ def _held(kind: str, name: str, fields: dict[str, Any], index: int = 7) -> Row:
 
 
 def test_the_plan_has_what_is_different_and_nothing_else() -> None:
-    wanted = rows_of(
+    wanted = parse_rows(
         {
             "Intentions": [
                 {"Source": "web", "Destination": "api", "Action": "allow"},
@@ -167,28 +167,28 @@ def test_the_plan_has_what_is_different_and_nothing_else() -> None:
         _held("role", "dev", {}),
     ]
     changes = plan(wanted, held)
-    assert [next(lines_of(one)) for one in changes] == ["~ intention web => db", "+ key app/new"]
-    assert list(lines_of(changes[0]))[1:] == ['    Action: "allow" -> "deny"']
-    sent = body(changes)
+    assert [next(diff_lines(one)) for one in changes] == ["~ intention web => db", "+ key app/new"]
+    assert list(diff_lines(changes[0]))[1:] == ['    Action: "allow" -> "deny"']
+    sent = batch_body(changes)
     assert sent[0]["Intention"] == {
         "ID": "id-web => db", "SourceName": "web", "DestinationName": "db", "Action": "deny",
     }  # fmt: skip
     assert [one["Index"] for one in sent] == [7, 0]
-    pruned = [next(lines_of(one)) for one in plan(wanted, held, prune=True)][2:]
+    pruned = [next(diff_lines(one)) for one in plan(wanted, held, prune=True)][2:]
     assert pruned == ["- intention old => db", "- key app/old"], "of the files' kinds, and keys of their folders"
 
 
 def test_an_entry_of_service_intentions_names_all_of_its_service() -> None:
     entry = {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "web", "Action": "allow"}]}
     held = [_held("intention", f"old => {name}", {"Action": "allow"}) for name in ("db", "api")]
-    changes = plan(rows_of(entry, "db.hcl"), held)
-    assert [next(lines_of(one)) for one in changes] == ["+ intention web => db", "- intention old => db"]
+    changes = plan(parse_rows(entry, "db.hcl"), held)
+    assert [next(diff_lines(one)) for one in changes] == ["+ intention web => db", "- intention old => db"]
 
 
 def test_a_row_in_two_files_is_refused() -> None:
-    one = rows_of({"KV": {"a": "1"}}, "a.hcl")
+    one = parse_rows({"KV": {"a": "1"}}, "a.hcl")
     with pytest.raises(UsageError, match=r"key a is given twice: in a\.hcl and in b\.hcl"):
-        joined([("a.hcl", one), ("b.hcl", one)])
+        merge_states([("a.hcl", one), ("b.hcl", one)])
 
 
 def _intention(name: str, action: str) -> Row:
@@ -197,18 +197,20 @@ def _intention(name: str, action: str) -> Row:
 
 def test_few_changes_are_one_write() -> None:
     changes = [Change(None, _intention(f"a{number} => b", "allow")) for number in range(100)]
-    assert parts_of(changes) == [changes]
-    assert parts_of([]) == []
+    assert split_batches(changes) == [changes]
+    assert split_batches([]) == []
 
 
 def test_many_changes_are_written_in_parts_that_never_allow_what_the_files_deny() -> None:
-    adds = [Change(None, _intention(f"a{n} => b", "deny" if n % 2 else "allow")) for n in range(PART_ROWS * 3)]
+    adds = [Change(None, _intention(f"a{n} => b", "deny" if n % 2 else "allow")) for n in range(BATCH_ROWS_MAX * 3)]
     ends = [Change(_intention(f"c{n} => b", "deny" if n % 2 else "allow"), None) for n in range(20)]
-    entries = [Change(None, Row("service-defaults", f"s{n}", {"Protocol": "http"})) for n in range(PART_ROWS * 2)]
-    parts = parts_of([*adds, *entries, *ends])
+    entries = [
+        Change(None, Row("service-defaults", f"s{n}", {"Protocol": "http"})) for n in range(BATCH_ROWS_MAX * 2)
+    ]
+    parts = split_batches([*adds, *entries, *ends])
     assert sorted(map(id, (one for part in parts for one in part))) == sorted(map(id, [*adds, *entries, *ends]))
     together = next(part for part in parts if part[0].row.kind == "service-defaults")
     assert len(together) == len(entries), "entries refer to each other"
     order = [(one.sign, one.row.fields["Action"]) for part in parts for one in part if one.row.kind == "intention"]
     assert list(dict.fromkeys(order)) == [("+", "deny"), ("+", "allow"), ("-", "allow"), ("-", "deny")]
-    assert max(len(part) for part in parts if part is not together) <= PART_ROWS
+    assert max(len(part) for part in parts if part is not together) <= BATCH_ROWS_MAX

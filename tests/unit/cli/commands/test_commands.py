@@ -15,7 +15,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from cli.commands.debug import HIDDEN, redacted, redacted_text
+from cli.commands.debug import REDACTED, redacted, redacted_text
 from cli.main import main
 from tests.support.fake_agent import FakeAgent, Reply, agent
 from tests.ui import meshes
@@ -399,7 +399,7 @@ def test_debug_collects_without_secrets(tmp_path: Path, capsys: pytest.CaptureFi
     assert archive.stat().st_mode & 0o777 == 0o600
     with tarfile.open(archive) as tar:
         content = {name: tar.extractfile(name).read().decode() for name in tar.getnames()}  # type: ignore[union-attr]
-    assert json.loads(content["found/agent.json"])["Config"] == {"Encrypt": HIDDEN, "Node": "n1"}
+    assert json.loads(content["found/agent.json"])["Config"] == {"Encrypt": REDACTED, "Node": "n1"}
     assert content["found/metrics-000.prom"] == "up 1\n"
     assert "raft" in json.loads(content["found/index.json"])["Missing"]
     assert not any(secret in text or "k3y" in text for text in content.values())

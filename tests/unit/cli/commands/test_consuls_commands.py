@@ -13,7 +13,7 @@ from cli.commands.snapshot import prune
 from cli.errors import UsageError
 from cli.flags import Args, parse
 from cli.main import FAMILIES, load, main
-from cli.sidecar.proxy_command import entry_of
+from cli.sidecar.proxy_command import entry_from_flags
 from cli.unsupported import COMMANDS
 from tests.support.fake_agent import agent
 
@@ -114,7 +114,7 @@ def typed(*argv: str) -> Args:
 def test_the_flags_of_consuls_proxy_describe_a_sidecar() -> None:
     args = typed("-service", "web", "-service-addr", "localhost:8080", "-listen", ":20000", "-upstream", "db:5432",
                  "-upstream", "cache:127.0.0.2:6379")  # fmt: skip
-    assert entry_of(args) == {
+    assert entry_from_flags(args) == {
         "name": "web",
         "app_address": "127.0.0.1",
         "port": 8080,
@@ -125,4 +125,4 @@ def test_the_flags_of_consuls_proxy_describe_a_sidecar() -> None:
         ],
     }
     with pytest.raises(UsageError, match="-upstream must be"):
-        entry_of(typed("-service", "web", "-upstream", "db"))
+        entry_from_flags(typed("-service", "web", "-upstream", "db"))

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cli.commands.hcl_entry import entry_of
+from cli.commands.hcl_entry import hcl_to_dict
 from raftstate.acl.hcl import BadSyntax
 from raftstate.chain import check_new_entry
 
@@ -73,13 +73,13 @@ UpstreamConfig {
 
 @pytest.mark.parametrize("text", [ROUTER, SPLITTER, RESOLVER, DEFAULTS])
 def test_entries_of_consuls_kinds_are_read(text: str) -> None:
-    entry = entry_of(text)
+    entry = hcl_to_dict(text)
     kind, name = entry.pop("Kind", "") or entry.pop("kind"), entry.pop("Name", "") or entry.pop("name")
     check_new_entry(kind, name, entry)
 
 
 def test_the_parts_are_where_they_belong() -> None:
-    first, second = entry_of(ROUTER)["Routes"]
+    first, second = hcl_to_dict(ROUTER)["Routes"]
     assert first["Match"] == {
         "HTTP": {
             "PathPrefix": "/admin", "Methods": ["GET", "POST"], "Header": [{"Name": "x-debug", "Exact": "1"}],
@@ -88,11 +88,11 @@ def test_the_parts_are_where_they_belong() -> None:
     assert first["Destination"]["NumRetries"] == 3
     assert first["Destination"]["RetryOnConnectFailure"] is True
     assert second == {"Match": {"HTTP": {"PathExact": "/grpc.Health/Check"}}}
-    assert [split["weight"] for split in entry_of(SPLITTER)["splits"]] == [99.5, 0.5]
-    assert entry_of('Subsets "v1" { OnlyPassing = true }\nSubsets "v2" {}') == {
+    assert [split["weight"] for split in hcl_to_dict(SPLITTER)["splits"]] == [99.5, 0.5]
+    assert hcl_to_dict('Subsets "v1" { OnlyPassing = true }\nSubsets "v2" {}') == {
         "Subsets": {"v1": {"OnlyPassing": True}, "v2": {}}
     }
-    assert entry_of("Splits { Weight = 90 }\nSplits { Weight = 10 }\nA { }") == {
+    assert hcl_to_dict("Splits { Weight = 90 }\nSplits { Weight = 10 }\nA { }") == {
         "Splits": [{"Weight": 90}, {"Weight": 10}], "A": {},
     }  # fmt: skip
 
@@ -110,7 +110,7 @@ def test_the_parts_are_where_they_belong() -> None:
 )
 def test_what_cannot_be_read_is_named(text: str, says: str) -> None:
     with pytest.raises(BadSyntax) as refused:
-        entry_of(text)
+        hcl_to_dict(text)
     assert says in str(refused.value)
 
 
@@ -132,7 +132,7 @@ def hcl(value: Any) -> str:
 
 @given(st.dictionaries(names, values, max_size=5))
 def test_what_is_written_is_read(entry: dict[str, Any]) -> None:
-    assert entry_of("\n".join(f"{key} = {hcl(value)}" for key, value in entry.items())) == entry
+    assert hcl_to_dict("\n".join(f"{key} = {hcl(value)}" for key, value in entry.items())) == entry
 
 
 @pytest.mark.parametrize(
@@ -145,4 +145,4 @@ def test_what_is_written_is_read(entry: dict[str, Any]) -> None:
     ],
 )
 def test_heredocs(text: str, value: str) -> None:
-    assert entry_of(text) == {"a": value, "b": 1}
+    assert hcl_to_dict(text) == {"a": value, "b": 1}

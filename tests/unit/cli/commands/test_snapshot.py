@@ -121,6 +121,6 @@ def test_a_saved_file_is_durable_under_its_name(tmp_path: Path, monkeypatch: pyt
 
     monkeypatch.setattr(os, "fsync", synced)
     monkeypatch.setattr(Path, "replace", renamed)
-    snapshot._write_whole(tmp_path / "backup.snap", [_snapshot()])
+    snapshot._write_atomically(tmp_path / "backup.snap", [_snapshot()])
     assert steps == ["file", "name", "directory"]
     assert [path.name for path in tmp_path.iterdir()] == ["backup.snap"]

@@ -7,7 +7,7 @@ from typing import Any
 
 from rich.console import Console
 
-from cli.commands.top import cells, denial_line, picture, view_of
+from cli.commands.top import build_view, cells, denial_line, render
 
 REFUSED_BY = {"Reason": "denied", "IntentionID": "", "Text": "No intention covers it."}
 
@@ -36,11 +36,11 @@ TRAFFIC = {
 
 
 def test_services_add_up_their_callers_and_the_busiest_stands_first() -> None:
-    view = view_of(TRAFFIC, "server-1")
+    view = build_view(TRAFFIC, "server-1")
     assert [service["Service"] for service in view.services] == ["db", "api", "[red]web"]
     assert cells(view.services[1]) == ("api", "1/2", 2, "3.0", "0.5", "0.0", "2.0", "9.0", 2)
     assert (cells(view.services[0])[4], *cells(view.services[0])[6:8]) == ("-", "-", "-"), "of TCP none is measured"
-    assert [denial_line(each) for each in view.refused] == ["10:20:30  No intention covers it. Denied 7 times."]
+    assert [denial_line(each) for each in view.denied] == ["10:20:30  No intention covers it. Denied 7 times."]
 
 
 def test_what_audit_mode_lets_through_is_told_apart() -> None:
@@ -49,11 +49,11 @@ def test_what_audit_mode_lets_through_is_told_apart() -> None:
 
 
 def test_the_picture_fits_the_terminal_and_takes_no_markup_from_names() -> None:
-    view = view_of(TRAFFIC, "server-1")
+    view = build_view(TRAFFIC, "server-1")
     console = Console(width=100, height=10, record=True, file=io.StringIO())
-    console.print(picture(view, 10))
+    console.print(render(view, 10))
     text = console.export_text()
     assert "3 services   12.0 calls/s" in text
     assert "… and 2 more, 1 of them with problems" in text
-    console.print(picture(view, 40))
+    console.print(render(view, 40))
     assert "[red]web" in console.export_text()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from cli.commands import upgrade
-from cli.commands.upgrade import Member, in_order
+from cli.commands.upgrade import Member, upgrade_order
 from cli.main import main
 from tests.support.fake_agent import FakeAgent, agent
 
@@ -67,7 +67,7 @@ def run(fake: FakeAgent, *words: str) -> int:
 
 def test_servers_come_first_and_the_leader_last_of_them() -> None:
     members = [Member(name, "", role, "", name == "server-1") for name, role in NODES.items()]
-    assert [one.name for one in in_order(members)] == ["server-2", "server-3", "server-1", "web"]
+    assert [one.name for one in upgrade_order(members)] == ["server-2", "server-3", "server-1", "web"]
 
 
 def test_each_node_gets_the_command_and_a_dry_run_only_shows_it(

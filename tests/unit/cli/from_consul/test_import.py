@@ -18,7 +18,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from cli.client import Api
 from cli.commands.apply_rows import Row
-from cli.from_consul.command import Follower, compare
+from cli.from_consul.command import ContinuousImporter, compare
 from cli.from_consul.rows import NODE, Content
 from cli.main import main
 from tests.support.acl import ROOT, ask, guarded
@@ -162,7 +162,7 @@ async def test_a_follower_carries_changes_and_deletions_over(tmp_path: Path) -> 
     async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
         await _fill(old)
         await ask(new, "PUT", "/v1/kv/own", ROOT, data="stays")
-        follower = Follower(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
+        follower = ContinuousImporter(Api(old.url, token=ROOT), Api(new.url, token=ROOT), prune=False)
 
         async def carried() -> set[str]:
             changes, skipped = await asyncio.to_thread(follower.step)

@@ -47,8 +47,8 @@ def _stream(address: str, said: list[str] | None = None) -> UpdateStream:
         "web-1/x",
         {"ID": "web-1/x"},
         *unused_parts(),
-        say=(said if said is not None else []).append,
-        applied=lambda: None,
+        log=(said if said is not None else []).append,
+        on_applied=lambda: None,
     )
 
 

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cli.errors import UsageError
-from cli.sidecar.proxyfile import ProxyService, choose, parse_proxy_file, read_proxy_file
+from cli.sidecar.proxyfile import ProxyService, parse_proxy_file, read_proxy_file, select_service
 from cli.sidecar.run import SidecarPlan
 from cli.sidecar.upstreams import UpstreamSpec, environment, merge, parse_upstreams, shell_exports
 from proxy.roles.options import BoundPorts
@@ -186,9 +186,9 @@ def test_any_json_is_services_or_a_usage_error(value: Any) -> None:
 
 def test_choose_by_name_and_id() -> None:
     web, api = ProxyService("web", 80), ProxyService("api", 81, id="api-1")
-    assert choose((web, api), "api", "", "p") is api
-    assert choose((web,), "", "web-1", "p") is web
+    assert select_service((web, api), "api", "", "p") is api
+    assert select_service((web,), "", "web-1", "p") is web
     with pytest.raises(UsageError, match="conflicts with the flags"):
-        choose((web,), "echo-server", "", "p")
+        select_service((web,), "echo-server", "", "p")
     with pytest.raises(UsageError, match="several services"):
-        choose((web, ProxyService("web", 90)), "web", "", "p")
+        select_service((web, ProxyService("web", 90)), "web", "", "p")

@@ -9,7 +9,7 @@ import pytest
 from cli.errors import CliError
 from cli.flags import Args
 from cli.main import main
-from cli.sidecar.forward_proxy import forward_proxy_of
+from cli.sidecar.forward_proxy import forward_proxy_from_args
 from proxy.clusters.external.forward_proxy import ForwardProxy
 
 GATEWAY = ["connect", "envoy", "-gateway"]
@@ -31,7 +31,7 @@ def test_flags_without_a_use_are_named(typed: list[str], said: str, capsys: pyte
 
 
 def forward_proxy(**flags: str) -> ForwardProxy | None:
-    return forward_proxy_of(Args({name.replace("_", "-"): text for name, text in flags.items()}, (), ()))
+    return forward_proxy_from_args(Args({name.replace("_", "-"): text for name, text in flags.items()}, (), ()))
 
 
 def test_the_forward_proxy_is_used_only_if_it_is_set_for_lictor(monkeypatch: pytest.MonkeyPatch) -> None:

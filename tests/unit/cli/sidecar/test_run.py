@@ -20,7 +20,7 @@ from cli.client import Api
 from cli.cluster.ports import free_ports
 from cli.errors import CliError, Rejected
 from cli.sidecar import run
-from cli.sidecar.plan import FIRST_OWN_PORT, SidecarPlan
+from cli.sidecar.plan import FIRST_SELF_UPSTREAM_PORT, SidecarPlan
 from cli.sidecar.public_address import PublicAddress, public_address
 from cli.sidecar.run import Runner
 from cli.sidecar.upstreams import UpstreamSpec, environment, parse_upstreams
@@ -209,7 +209,7 @@ async def test_other_instances_are_used_before_the_app_gets_the_signal_to_end(tm
 
 async def test_a_second_signal_reaches_the_app_at_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Proxy, "report", lambda self: ProxyReport(mesh_connections=1))
-    monkeypatch.setattr(run, "ANNOUNCE_S", 2 * PATIENCE_S)
+    monkeypatch.setattr(run, "DRAIN_ANNOUNCE_S", 2 * PATIENCE_S)
     started = tmp_path / "started"
     async with scripted() as agent:
         running = asyncio.ensure_future(
@@ -318,7 +318,7 @@ def test_the_registration_says_what_is_listened_on() -> None:
 def test_an_upstream_on_the_apps_own_port_keeps_out_of_the_clients_way() -> None:
     plan = SidecarPlan("web", "web-1", 8080, upstreams=parse_upstreams("backend:8080,api=api:8080,other:9090"))
     ports = {name: port for name, _, port in plan.options().upstreams}
-    assert ports["backend"] >= FIRST_OWN_PORT
+    assert ports["backend"] >= FIRST_SELF_UPSTREAM_PORT
     assert (ports["api"], ports["other"]) == (0, 0)
     fixed = SidecarPlan("web", "web-1", 8080, upstreams=(UpstreamSpec("backend", port=8080, bind_port=23456),))
     assert fixed.options().upstreams == (("backend", "127.0.0.1", 23456),)

@@ -17,7 +17,7 @@ from cli.main import main
 from cli.sidecar import run
 from cli.sidecar.plan import SidecarPlan
 from cli.sidecar.ports import PUBLIC, UPSTREAM, ChosenSockets, PortChoice
-from cli.sidecar.startup import RetryingApi, Startup, startup_of
+from cli.sidecar.startup import RetryingApi, Startup, fetch_startup
 from cli.sidecar.successor import Predecessor
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls, SidecarUpdate, SidecarUpstream
 from tests.support import fake_agent
@@ -53,7 +53,7 @@ def test_a_wrong_token_is_not() -> None:
 
 def test_an_older_agent_has_nothing_to_add() -> None:
     with fake_agent.agent(lambda *_: (404, b"Invalid URL path")) as agent:
-        assert startup_of(Api(agent.address), "web", "web") == Startup()
+        assert fetch_startup(Api(agent.address), "web", "web") == Startup()
 
 
 def test_automatic_ports_leave_those_of_others_and_return_to_their_own() -> None:
@@ -129,9 +129,9 @@ async def test_a_process_that_cannot_serve_does_not_take_over(lacks: str, monkey
         async with scripted() as agent:
             agent.listeners = (listener,)
             if lacks == "configuration":
-                monkeypatch.setattr(run, "CONFIGURED_WITHIN_S", 0.1)
+                monkeypatch.setattr(run, "CONFIGURATION_TIMEOUT_S", 0.1)
                 monkeypatch.setattr(agent, "update", lambda: SidecarUpdate(version=1))
-            runner = run.Runner(plan, Api(agent.address), before=Predecessor(str(os.getpid()), new))
+            runner = run.Runner(plan, Api(agent.address), predecessor=Predecessor(str(os.getpid()), new))
             with pytest.raises(CliError, match=r"site\.pem" if lacks == "file" else "no complete configuration"):
                 await runner.run()
             assert not agent.deregistered

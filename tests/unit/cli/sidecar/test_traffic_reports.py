@@ -42,7 +42,7 @@ def test_nothing_is_reported_to_an_agent_that_has_not_asked() -> None:
     assert reports.due(100.0) is None
     reports.watch(Watch(10.0))
     assert reports.due(100.0) is not None
-    reports.begin()
+    reports.reset()
     assert reports.due(200.0) is None, "the next agent may be an older one"
     assert to_json(SidecarAck(draining=True)) == b'{"Draining":true}', "which refuses fields that it does not know"
 
@@ -78,22 +78,22 @@ def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
     def report() -> None:
         nonlocal now
         now += 2.0
-        reports.taken(reports.due(now) or SidecarTraffic(5.0), now)
+        reports.mark_reported(reports.due(now) or SidecarTraffic(5.0), now)
 
     reports.watch(Watch(2.0))
     report()
     assert reports.is_watched
-    assert not reports.begins_to_fail()
+    assert not reports.failures_started()
     errors = 1
-    assert reports.begins_to_fail()
+    assert reports.failures_started()
     assert reports.due(now) is not None
     report()
     errors = 2
-    assert not reports.begins_to_fail(), "they failed before"
+    assert not reports.failures_started(), "they failed before"
     report()
     report()
     errors = 3
-    assert reports.begins_to_fail(), "there was a report without errors"
+    assert reports.failures_started(), "there was a report without errors"
     reports.watch(Watch(15.0))
     assert not reports.is_watched
 
@@ -105,7 +105,7 @@ def test_only_what_has_changed_is_sent_and_again_until_it_is_taken() -> None:
     first = reports.due(0.0)
     assert first == SidecarTraffic(5.0, (CallerCounts("web", calls=1), CallerCounts("cart", calls=1)))
     assert reports.due(1.0) == first
-    reports.taken(first, 1.0)
+    reports.mark_reported(first, 1.0)
     assert reports.due(5.0) is None
     sidecar.calls["web"] = 2
     assert reports.due(11.0) == SidecarTraffic(5.0, (CallerCounts("web", calls=2),))
@@ -127,7 +127,7 @@ def test_calls_are_observed_only_while_somebody_looks() -> None:
     assert told == [1], "one answer takes both"
     assert reports.calls() == (call, call)
     assert reports.calls() == ()
-    reports.begin()
+    reports.reset()
     assert sidecar.taps == [1, 0]
 
 
@@ -142,7 +142,7 @@ def test_calls_of_the_own_app_that_were_refused_are_told_apart() -> None:
     reports.watch(Watch(10.0))
     first = reports.due(0.0)
     assert first == SidecarTraffic(5.0, (CallerCounts("web", calls=1),), refused=(own,))
-    reports.taken(first, 0.0)
+    reports.mark_reported(first, 0.0)
     assert reports.due(10.0) == SidecarTraffic(5.0)
 
 
@@ -157,9 +157,9 @@ def test_an_acknowledgement_has_a_bounded_number_of_states_with_failures_first()
 
     reports = TrafficReports(Gateway(), 5.0)
     reports.watch(Watch(10.0, details=True, reason_codes=True))
-    assert reports.answer(0.0, 1).outside == (states[700], *states[: STATES_MAX - 1])
+    assert reports.next_ack(0.0, 1).outside == (states[700], *states[: STATES_MAX - 1])
     reports.watch(Watch(10.0, details=True))
-    assert reports.answer(0.0, 1).outside == states, "an older agent selects taps by these names"
+    assert reports.next_ack(0.0, 1).outside == states, "an older agent selects taps by these names"
 
 
 def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
@@ -177,6 +177,6 @@ def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
     for now in (10.0, 20.0, 30.0):
         report = reports.due(now) or SidecarTraffic(0.0)
         assert len(to_json(report)) < 200 * 1024
-        reports.taken(report, now)
+        reports.mark_reported(report, now)
         sent += report.routes
     assert sent == list(routes[:0:-1])

@@ -242,7 +242,7 @@ async def test_a_sidecar_that_takes_changes_gets_only_those(tmp_path: Path) -> N
         url = f"{node.url}/v1/agent/connect/proxy/echo-client-1-sidecar-proxy/stream"
         seen: dict[bool, list[list[int]]] = {}
         for takes in (False, True):
-            sidecar = UpdateStream(Api(), "", {}, Mock(), Mock(), say=print, applied=lambda: None)
+            sidecar = UpdateStream(Api(), "", {}, Mock(), Mock(), log=print, on_applied=lambda: None)
             ports: list[list[int]] = []
             sizes = []
 
@@ -305,7 +305,7 @@ def test_a_deregistration_during_a_restart_of_the_agent_is_noticed(
             departures.update(by_key(everyone[n] for n in led_to), {"web": by_key(everyone[n] for n in there)})
             endpoints = tuple(everyone[n] for n in led_to)
             spec = SidecarUpstream("web", "web", "", 0, endpoints=endpoints, deregistered=departures.deregistered)
-            left.follow([spec])
+            left.update([spec])
             told = {one.port for one in departures.deregistered}
             assert not told & there
             alive = (alive | led_to) - told
