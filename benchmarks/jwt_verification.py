@@ -25,7 +25,7 @@ import msgspec
 from benchmarks import data_plane_lictor as sidecars
 from benchmarks.data_plane import HTTP, HTTP2, Target, caption, running, wait_for
 from raftstate.model.intention import Intention, with_jwt
-from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderUse, SidecarJwtProvider
+from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, SidecarJwtProvider
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
 from tests.support.certs import TestCA
 from tests.support.ports import free_ports
@@ -64,7 +64,7 @@ def called(directory: Path, ca: TestCA, app_port: int, *, signer: Signer, name: 
         key_set=json.dumps({"keys": [signer.jwk()]}),
     )
     if name.startswith("checked"):
-        intention = with_jwt(intention, JwtRequirement((ProviderUse("login"),)))
+        intention = with_jwt(intention, JwtRequirement((ProviderRef("login"),)))
     update = sidecars.first_update(ca, intention, protocol, "backend", public, app_port, ())
     endpoint = Endpoint("n", "127.0.0.1", public, "backend", "backend-1")
     specs = [sidecars.Spec(public, (), msgspec.structs.replace(update, jwt_providers=(provider,)))]

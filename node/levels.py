@@ -8,7 +8,7 @@ from functools import cache
 import msgspec
 
 from node.errors import Refused
-from raftstate.model.levels import NOTHING, Needed
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.state.commands import Command
 from raftstate.state.levels import needed_by
 
@@ -20,15 +20,15 @@ def _commands() -> msgspec.msgpack.Decoder[Command]:
     return msgspec.msgpack.Decoder(any_command())
 
 
-def needed_by_encoded(command: bytes | msgspec.Raw) -> Needed:
+def needed_by_encoded(command: bytes | msgspec.Raw) -> RequiredLevel:
     """Like `needed_by`, for a MessagePack-encoded command."""
     try:
         return needed_by(_commands().decode(command))
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
-        return NOTHING  # the state machine reports the error
+        return NO_LEVEL  # the state machine reports the error
 
 
-def check_leader(needed: Needed, leader_level: int | None) -> None:
+def check_leader(needed: RequiredLevel, leader_level: int | None) -> None:
     """Raise Refused if the leader is too old. ``leader_level`` is its response to `node.verbs.RaiseFeatureLevel`.
 
     A leader checks only the other servers. Release 0.3.0 supports level 1, and responds with None.

@@ -63,11 +63,11 @@ class Timing:
     @contextmanager
     def measure(self) -> Iterator[None]:
         """Record the duration of the block, even if it raises."""
-        began = time.monotonic()
+        started_at = time.monotonic()
         try:
             yield
         finally:
-            self.observe(time.monotonic() - began)
+            self.observe(time.monotonic() - started_at)
 
     def recent(self) -> list[float]:
         """Return up to `RECENT_MAX` durations from the last `RECENT_S` seconds, in ascending order."""
@@ -75,9 +75,9 @@ class Timing:
         return sorted(seconds for at, seconds in tuple(self._recent) if at >= since)
 
 
-def quantile(ascending: list[float], share: float) -> float:
+def quantile(ascending: list[float], fraction: float) -> float:
     """Return a quantile of sorted values, or NaN if there are none."""
-    return ascending[min(int(share * len(ascending)), len(ascending) - 1)] if ascending else math.nan
+    return ascending[min(int(fraction * len(ascending)), len(ascending) - 1)] if ascending else math.nan
 
 
 Series = TypeVar("Series", bound=Counter | Timing)
@@ -118,15 +118,15 @@ TIMINGS: dict[str, Metric[Timing]] = {}
 
 def counter(name: str, help: str, *labels: str, consul: str | Mapping[str, str] = "") -> Metric[Counter]:
     """Declare a counter. One without labels is exported from the start, at zero."""
-    return _declared(COUNTERS, Metric(Counter, name, help, labels, consul))
+    return _register(COUNTERS, Metric(Counter, name, help, labels, consul))
 
 
 def timing(name: str, help: str, *labels: str, consul: str | Mapping[str, str] = "") -> Metric[Timing]:
     """Declare a timing. The Consul equivalent is reported in milliseconds."""
-    return _declared(TIMINGS, Metric(Timing, name, help, labels, consul))
+    return _register(TIMINGS, Metric(Timing, name, help, labels, consul))
 
 
-def _declared(metrics: dict[str, Metric[Series]], metric: Metric[Series]) -> Metric[Series]:
+def _register(metrics: dict[str, Metric[Series]], metric: Metric[Series]) -> Metric[Series]:
     if metric.name in COUNTERS or metric.name in TIMINGS:
         raise ValueError(f"the metric {metric.name} is declared twice")
     metrics[metric.name] = metric

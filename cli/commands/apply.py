@@ -159,7 +159,7 @@ def _json(change: Change) -> dict[str, Any]:
 
 def _reject_conflicts(changes: list[Change], existing: list[Row]) -> None:
     """Reject conflicting entries. This runs on the client, so that it covers dry runs with read-only tokens."""
-    from raftstate.chain import problem_together, stored_kinds
+    from raftstate.chain import combined_problem, stored_kinds
     from raftstate.chain.plan_limits import size_problem
 
     after: dict[tuple[str, str], Mapping[str, Any] | None] = {
@@ -169,7 +169,7 @@ def _reject_conflicts(changes: list[Change], existing: list[Row]) -> None:
     }
     if after:
         before = {(row.kind, row.name): row.fields for row in existing if row.kind in stored_kinds()}
-        if problem := size_problem(after, before, "dc1") or problem_together(after, before, "dc1"):
+        if problem := size_problem(after, before, "dc1") or combined_problem(after, before, "dc1"):
             raise CliError(problem)
 
 

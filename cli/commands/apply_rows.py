@@ -17,7 +17,7 @@ from cli.commands.apply_durations import with_units
 from cli.errors import UsageError
 from node.input.given_entries import stored_entry
 from raftstate.chain import INTENTIONS, KINDS, stored_kinds
-from raftstate.chain.form import converted, shape_of
+from raftstate.chain.form import convert_entry, shape_of
 from raftstate.chain.given import normalized_entry
 from raftstate.chain.key_material import without_secrets
 from raftstate.chain.kinds import unknown_kind
@@ -139,7 +139,7 @@ class _InvalidRow(ValueError):
 
 def _convert(value: Mapping[str, Any], kind: type[Any], name: str) -> Any:
     """Convert a mapping with case-insensitive keys to a struct. Raises BadEntry, which names the field."""
-    return converted(normalized_entry(value, shape_of(kind), name, name), kind, name, name)
+    return convert_entry(normalized_entry(value, shape_of(kind), name, name), kind, name, name)
 
 
 def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStored) -> DesiredState:
@@ -247,7 +247,7 @@ def _literal_entry(entry: Mapping[str, Any]) -> Row | None:
 
 
 def _entry_fields(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
-    shown_empty = KINDS[kind].always_shown
+    shown_empty = KINDS[kind].always_included
     return {
         name: value
         for name, value in entry.items()

@@ -37,7 +37,7 @@ from cli.from_consul.rows import (
     token_row,
 )
 from raftstate.chain import stored_kinds
-from raftstate.chain.kinds import ABSENT
+from raftstate.chain.kinds import UNSUPPORTED_KINDS
 
 _UNSUPPORTED_STATUSES = (400, 404, 405, 500, 501)
 """The statuses that a cluster returns for an unknown endpoint or entry kind."""
@@ -66,7 +66,7 @@ def read_unsupported(source: Source) -> list[Skipped]:
     reader = _Reader(source, Content())
     skipped = [
         Skipped(kind, name_of(row), reason)
-        for kind, reason in ABSENT.items()
+        for kind, reason in UNSUPPORTED_KINDS.items()
         if reason
         for row in reader.rows(kind, f"/v1/config/{kind}") or ()
     ]

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from raftstate.model.address import EVERY_ADDRESS, LOOPBACK, listen_address
+from raftstate.model.address import LOOPBACK, WILDCARD_ADDRESSES, listen_address
 
 
 @dataclass(frozen=True)
@@ -32,6 +32,6 @@ def public_address(config: Mapping[str, Any], host: str, port: int, node_address
     return PublicAddress(
         host=listen_address(config, host, node_address),
         port=bind_port or port,
-        registered_host="" if host in EVERY_ADDRESS else host,
+        registered_host="" if host in WILDCARD_ADDRESSES else host,
         registered_port=port if bind_port else 0,
     )

@@ -21,7 +21,7 @@ from node.mesh.reports import TRY
 from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.chain import BadEntry, compile_plan
 from raftstate.model.catalog import Node
-from raftstate.model.kv import grouped
+from raftstate.model.kv import group_keys
 from raftstate.model.plan import Plan
 
 SLICE_ROWS = 1024
@@ -149,7 +149,7 @@ class FilteredBackend:
                 name, others, (await self._backend.query(name, others, mode=mode)).raw
             )
         if separator := params.get("separator"):
-            value = grouped(value, str(params.get("prefix", "")), str(separator))
+            value = group_keys(value, str(params.get("prefix", "")), str(separator))
         if node_meta := params.get("node_meta"):
             value = await self._with_meta(name, value, node_meta, mode)
         return result.with_value(value, filtered=filtered)

@@ -29,8 +29,8 @@ from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE, DNS_01, Acm
 from raftstate.chain.kinds.acme_dns import DnsSettings
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.errors import RaftError
-from raftstate.model.acme import AcmeAccount, AcmeCertificate, AcmeChallenge, issued_name
-from raftstate.model.times import time_of
+from raftstate.model.acme import AcmeAccount, AcmeCertificate, AcmeChallenge, certificate_key_name
+from raftstate.model.times import format_time
 from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
 from raftstate.state.commands import Command, DeleteAcmeCertificate, SetAcmeAccount, SetAcmeCertificate
 from raftstate.state.setting_tables import ConfigEntry
@@ -171,7 +171,7 @@ class CertificateOrders:
         index, usable = self._usable.get(row.name, (None, False))
         if index != row.modify_index:
             try:
-                key = self._secrets.decrypt(issued_name(row.name), row.sealed_key)
+                key = self._secrets.decrypt(certificate_key_name(row.name), row.sealed_key)
             except ValueError:
                 key = ""
             usable = not await asyncio.to_thread(key_problem, row.certificate, key)
@@ -217,7 +217,7 @@ class CertificateOrders:
             log.warning("acme: no certificate for %s: %s", name, error)
             failures = self._row(name).failures + 1
             row, problem = await self._without_failed_hosts(name, spec, error)
-            retry_at = time_of(time.time() + schedule.backoff_s(error, failures, random.random()))
+            retry_at = format_time(time.time() + schedule.backoff_s(error, failures, random.random()))
             return replace(row, challenges=(), problem=problem, failures=failures, retry_at=retry_at)
 
     async def _without_failed_hosts(
@@ -274,10 +274,10 @@ class CertificateOrders:
         return AcmeCertificate(
             name,
             chain,
-            self._secrets.seal(issued_name(name), key),
+            self._secrets.seal(certificate_key_name(name), key),
             ordered=schedule.order_parameters(spec),
-            expires_at=time_of(expires_s),
-            renew_at=time_of(renew_s),
+            expires_at=format_time(expires_s),
+            renew_at=format_time(renew_s),
         )
 
     async def _publish_records(
@@ -323,8 +323,8 @@ class CertificateOrders:
             and requested_s < schedule.parse_timestamp(row.renew_at)
             and self._row(name) == row
         ):
-            log.info("acme: the CA suggests renewing %s at %s", name, time_of(requested_s))
-            await self._try_write(SetAcmeCertificate(replace(row, renew_at=time_of(requested_s))))
+            log.info("acme: the CA suggests renewing %s at %s", name, format_time(requested_s))
+            await self._try_write(SetAcmeCertificate(replace(row, renew_at=format_time(requested_s))))
 
     async def _account_key(self, spec: AcmeEntry) -> str:
         """Return the account key. A new key is stored before its first use."""

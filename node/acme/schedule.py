@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from node.errors import NodeError
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeCertificate
-from raftstate.model.times import time_of
+from raftstate.model.times import format_time
 from raftstate.model.wire import to_json
 
 RENEWAL_FRACTION, RENEWAL_JITTER = 2 / 3, 0.05
@@ -106,7 +106,7 @@ def mark_due(spec: AcmeEntry, index: int, row: AcmeCertificate, now: float) -> A
     renew the certificate of the other hosts, and count against the CA's duplicate certificate limit.
     """
     row = replace(row, retry_at="", problem="")
-    return row if due_s(spec, index, row) <= now else replace(row, renew_at=time_of(now))
+    return row if due_s(spec, index, row) <= now else replace(row, renew_at=format_time(now))
 
 
 def renewal_and_expiry(chain: str, jitter: float) -> tuple[float, float]:

@@ -168,7 +168,7 @@ def service_of(
         name=link.service,
         protocol=protocol,
         endpoints=endpoints,
-        by_name=destination is not None and tls is None and protocol == "tcp" and destination.has_choice,
+        by_name=destination is not None and tls is None and protocol == "tcp" and destination.has_multiple_hosts,
         tls=tls,
         keeps_host=link.disable_auto_host_rewrite,
         intentions=by_precedence(intentions),

@@ -11,7 +11,7 @@ from node.agent.gateway_challenges import GatewayChallenges
 from node.agent.options import AgentOptions
 from node.agent.upstream_feed import UpstreamFeed
 from node.agent.views import View, ViewSet
-from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certified_hosts, ingress_names, listeners_of
+from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names, listeners_of
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.listener_name import listener_service
 from raftstate.model.acme import AcmeChallenge
@@ -110,7 +110,7 @@ class GatewayListeners:
     def _ingress_gateway_listeners(self) -> tuple[GatewayEntry, frozenset[str]]:
         """Return the listeners of the ``ingress-gateway``, and the hosts that its leaf certificate must cover."""
         spec = msgspec.convert(listeners_of(self._source.service, self._ingress_entry.row), GatewayEntry)
-        hosts = certified_hosts(self._ingress_entry.row)
+        hosts = certificate_hosts(self._ingress_entry.row)
         wildcard, _ = ingress_names(CONSUL_DOMAIN, self._options.datacenter)
         return spec, frozenset() if hosts is None else frozenset((*hosts, wildcard))
 

@@ -15,7 +15,7 @@ from cryptography.x509.oid import NameOID
 from node.errors import NodeError
 from raftstate.model.certificates import Leaf
 from raftstate.model.identity import SpiffeId
-from raftstate.model.times import time_of
+from raftstate.model.times import format_time
 
 
 def create_csr(spiffe_id: SpiffeId, instance: str) -> tuple[str, str]:
@@ -51,8 +51,8 @@ def build_leaf(service: str, chain_pem: str, key_pem: str, index: int, create_in
         private_key_pem=key_pem,
         service=service,
         service_uri=uri,
-        valid_after=time_of(certificate.not_valid_before_utc.timestamp()),
-        valid_before=time_of(certificate.not_valid_after_utc.timestamp()),
+        valid_after=format_time(certificate.not_valid_before_utc.timestamp()),
+        valid_before=format_time(certificate.not_valid_after_utc.timestamp()),
         create_index=create_index,
         modify_index=index,
     )

@@ -22,7 +22,7 @@ from node.ca.sealing import seal, unseal
 from node.ca.signing import Signer, create_root, cross_sign, new_key, rfc3339, sign_leaf
 from node.errors import NoLeader, Refused
 from node.host.x509_parts import key_pem
-from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certified_hosts, ingress_names
+from raftstate.chain.ingress import CONSUL_DOMAIN, INGRESS, certificate_hosts, ingress_names
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.clock import utc_now
 from raftstate.metrics import counter
@@ -223,7 +223,7 @@ class MeshCa:
             self._run_query("config.get", {"kind": kind, "name": gateway}).value
             for kind in (API_GATEWAY.name, INGRESS)
         )
-        hosts = certified_hosts(ingress_gateway) if ingress_gateway is not None and api_gateway is None else None
+        hosts = certificate_hosts(ingress_gateway) if ingress_gateway is not None and api_gateway is None else None
         if hosts is None:
             return ()
         wildcards = (name for domain in self._domains for name in ingress_names(domain, self._datacenter))

@@ -59,7 +59,7 @@ from node.verbs import (
     call_verb,
     decode_verb,
 )
-from raftstate.model.levels import Needed
+from raftstate.model.levels import RequiredLevel
 from raftstate.model.wire import to_msgpack
 from raftstate.state.levels import needed_by
 
@@ -145,7 +145,7 @@ class RpcBackend:
         self._seen_index = max(self._seen_index, applied.index)
         return applied
 
-    async def _require_level(self, needed: Needed) -> None:
+    async def _require_level(self, needed: RequiredLevel) -> None:
         """Return once the cluster has reached the required feature level. Raises Refused.
 
         Checked here, because a server of an older release would replicate the command without checking.

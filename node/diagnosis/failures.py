@@ -52,7 +52,7 @@ def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
     for proxy in proxies:
         for item in proxy.observations.failures if proxy.observations is not None else ():
             key = item.key
-            found[key] = item.joined(found[key]) if key in found else item
+            found[key] = item.merge(found[key]) if key in found else item
     kept = (
         item for item in found.values() if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
     )

@@ -15,10 +15,10 @@ from node.mesh.merge import quantile_ms
 from node.mesh.reports import RouteTraffic
 from node.mesh.route_traffic import summed_traffic
 from raftstate.chain.certificate_status import CertificateStatus, status_field
-from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
+from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.chain.gateway_rules import compiled_rule
 from raftstate.chain.gateway_status import Entries
-from raftstate.chain.ingress import INGRESS, translated
+from raftstate.chain.ingress import INGRESS, translate_ingress
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.kinds.http_route import HttpRouteEntry
@@ -163,12 +163,12 @@ class GatewayViews:
     def _with_listeners(self, gateway: GatewayView) -> GatewayView:
         entries, name = self.entries, gateway.name
         if gateway.kind == INGRESS:
-            entries = translated(
+            entries = translate_ingress(
                 name, entries[INGRESS, name], lambda *key: self.entries.get(key), lambda: self.services
             )
         attached = AttachedRoutes(name, listing_of(entries))
         declared = msgspec.convert(entries[API_GATEWAY.name, name], GatewayEntry).listeners
-        listeners = tuple(self._listener(gateway, listener, attached.at(listener)) for listener in declared)
+        listeners = tuple(self._listener(gateway, listener, attached.for_listener(listener)) for listener in declared)
         refs = {(ref.kind, ref.name) for item in declared if item.tls for ref in item.tls.certificates}
         return msgspec.structs.replace(
             gateway,
@@ -191,7 +191,7 @@ class GatewayViews:
         health = self._health(LISTENER, gateway.name, label)
         routes = []
         for name, entry in attached:
-            if hosts := hosts_of(listener.hostname, getattr(entry, "hostnames", ())):
+            if hosts := common_hosts(listener.hostname, getattr(entry, "hostnames", ())):
                 route = self._route(ROUTES[listener.protocol].name, name, entry, hosts if is_http else ())
                 if gateway.kind == INGRESS:
                     service = route.rules[0].services[0]

@@ -17,9 +17,9 @@ from node.mesh.older import Entries
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id
 from node.mesh.problems import DEGRADED, INFO, STOPPED, named
 from raftstate.chain.flat_plan import UPGRADE
-from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
+from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.chain.gateway_status import KINDS_WITH_STATUS, status
-from raftstate.chain.ingress import INGRESS, translated
+from raftstate.chain.ingress import INGRESS, translate_ingress
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.references import providers_of
@@ -93,7 +93,7 @@ class Gateways:
         entries: Entries = self._evidence.entries
         if gateway.kind == INGRESS:
             services = self._evidence.services
-            own = translated(
+            own = translate_ingress(
                 gateway.name, entries[INGRESS, gateway.name], lambda *key: entries.get(key), lambda: services
             )
         else:
@@ -106,8 +106,8 @@ class Gateways:
         for listener in listeners:
             attached = {
                 (ROUTES[listener.protocol].name, name): hosts
-                for name, route in routes.at(listener)
-                if (hosts := hosts_of(listener.hostname, getattr(route, "hostnames", ())))
+                for name, route in routes.for_listener(listener)
+                if (hosts := common_hosts(listener.hostname, getattr(route, "hostnames", ())))
             }
             item = self._listener(gateway, listener)
             what = f"listener {item.name} of the gateway {gateway.name}"

@@ -12,7 +12,7 @@ from typing import Any
 from proxy.authz import check_permission
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_intentions, check_new_entry
 from raftstate.chain.entry_limits import too_costly_to_compile
-from raftstate.chain.kinds.request_tests import REQUEST_TESTS, with_end
+from raftstate.chain.kinds.request_tests import REQUEST_TESTS, with_absolute_until
 
 _INDEXES = ("CreateIndex", "ModifyIndex")
 
@@ -37,7 +37,7 @@ def stored_entry(body: Mapping[str, Any]) -> tuple[str, str, dict[str, Any]]:
     if kind not in KINDS:
         return kind, name, entry
     checked = check_new_entry(kind, name, entry)
-    return kind, name, with_end(checked, time.time()) if kind == REQUEST_TESTS.name else checked
+    return kind, name, with_absolute_until(checked, time.time()) if kind == REQUEST_TESTS.name else checked
 
 
 def _string_field(body: Mapping[str, Any], field: str) -> str:

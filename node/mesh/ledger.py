@@ -18,11 +18,11 @@ from raftstate.model.traffic import (
     NO_CAUSE,
     UNRECORDED,
     CallerCounts,
+    ObservedRequest,
     Refusal,
     RefusalCause,
-    SeenRequest,
     SidecarTraffic,
-    joined_requests,
+    merge_requests,
 )  # fmt: skip
 from raftstate.model.wire import from_fields_of
 
@@ -125,7 +125,7 @@ class _Pair(msgspec.Struct):
     audited: int = 0
     last_audited: float = 0.0
     audited_by: Refusal = Refusal()
-    requests: tuple[SeenRequest, ...] = ()
+    requests: tuple[ObservedRequest, ...] = ()
     minutes: _Minutes = msgspec.field(default_factory=_Minutes)
     last_error: float = 0.0
     failed_by: str = ""
@@ -199,7 +199,7 @@ class Ledger:
         if counts.last_audited > pair.last_audited:
             pair.last_audited, pair.audited_by = counts.last_audited, counts.audited_by
         if counts.requests and counts.requests != before.requests:
-            pair.requests = joined_requests((pair.requests, counts.requests))
+            pair.requests = merge_requests((pair.requests, counts.requests))
 
     def _make_room(self) -> None:
         """Drop the 10% of pairs that have been idle longest."""
@@ -230,7 +230,7 @@ class Ledger:
         for key, pair in self._pairs.items():
             requests = pair.requests
             if len(requests) > max(room, 1):
-                requests = (SeenRequest(*UNRECORDED, max(request.last for request in requests)),)
+                requests = (ObservedRequest(*UNRECORDED, max(request.last for request in requests)),)
             room -= len(requests)
             rows.append(_row(key, pair, live.get(key, ()), requests, pair.minutes.total(self._now)))
         return tuple(rows)
@@ -240,7 +240,7 @@ def _row(
     key: tuple[str, str],
     pair: _Pair,
     parts: Sequence[_Part],
-    requests: tuple[SeenRequest, ...],
+    requests: tuple[ObservedRequest, ...],
     recent: tuple[int, int],
 ) -> PairTraffic:
     rates = [part.rates() for part in parts]

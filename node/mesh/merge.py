@@ -11,7 +11,7 @@ import msgspec
 from node.mesh.pairs import errors_per_s, refusals_per_s
 from node.mesh.reports import AgentTraffic, PairTraffic
 from raftstate.model.external import ExternalState
-from raftstate.model.traffic import LATENCY_BOUNDS_S, joined_requests
+from raftstate.model.traffic import LATENCY_BOUNDS_S, merge_requests
 
 
 def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) -> dict[str, Any]:
@@ -84,7 +84,7 @@ def seen_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) 
 def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
     whole = _pair(rows)
     names = ("Source", "Destination", "Protocol", "Calls", "Refusals", "Audited", "Active")
-    requests = sorted(joined_requests(row.requests for row in rows), key=lambda item: (item.path, item.method))
+    requests = sorted(merge_requests(row.requests for row in rows), key=lambda item: (item.path, item.method))
     return {name: whole[name] for name in (*names, "LastCall", "LastRefusal", "LastAudited")} | {
         "Requests": [
             {"Method": request.method, "Path": request.path, "LastSeen": time_text(request.last)}

@@ -12,7 +12,7 @@ from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import Dependencies, ProxyObservations
 from raftstate.model.request_tests import MirrorCounts
 from raftstate.model.sidecar import ProbeResult
-from raftstate.model.traffic import NO_CAUSE, EjectedInstance, Refusal, RefusalCause, SeenRequest, Tap, TappedCall
+from raftstate.model.traffic import NO_CAUSE, EjectedInstance, ObservedRequest, Refusal, RefusalCause, Tap, TappedCall
 
 REPORT = "mesh.report"
 """The RPC verb for an agent's report. The reply is a :class:`Wanted`, sent when the next report is due."""
@@ -70,7 +70,7 @@ class PairTraffic(_Row, frozen=True):
     """Calls that only audit mode allowed. They are also counted in ``calls``."""
     last_audited: float = 0.0
     audited_by: Refusal = Refusal()
-    requests: tuple[SeenRequest, ...] = ()
+    requests: tuple[ObservedRequest, ...] = ()
     recent_calls: int = 0
     """Calls in the last few minutes."""
     recent_errors: int = 0

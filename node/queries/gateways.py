@@ -8,7 +8,7 @@ from typing import Any
 from node.backend import ReadMode, Reads
 from raftstate.chain.certificate_status import CertificateStatus, certificate_statuses
 from raftstate.chain.gateway_status import Entries, services_behind
-from raftstate.chain.ingress import INGRESS, ports_to_all
+from raftstate.chain.ingress import INGRESS, wildcard_ports
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.listener_name import is_listener, listener_service
 from raftstate.model.acme import AcmeCertificate
@@ -49,7 +49,7 @@ async def wildcard_destinations(backend: Reads, datacenter: str, gateway: str, e
     """Return the services that a gateway routes to through ``*``, according to its plans."""
     entry = entries.get((INGRESS, gateway))
     found: set[str] = set()
-    for port in ports_to_all(entry) if entry is not None else ():
+    for port in wildcard_ports(entry) if entry is not None else ():
         params = {"service": listener_service(gateway, str(port)), "datacenter": datacenter}
         plan = (await backend.query("discovery.chain", params)).decode(Plan)
         found |= {target.service for target in plan.targets.values() if not is_listener(target.service)}

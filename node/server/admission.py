@@ -16,7 +16,7 @@ import msgspec
 from node.protocol import command_name
 from node.server.key_admission import KeyAdmission
 from raftstate.chain import INTENTIONS, KINDS, BadEntry, check_entry
-from raftstate.chain.checks import own_fields
+from raftstate.chain.checks import body_fields
 from raftstate.chain.entry_limits import intention_entry, limit_problem
 from raftstate.chain.plan_limits import size_problem
 from raftstate.model.wire import to_msgpack
@@ -106,4 +106,4 @@ def _entry_changes(changes: list[Any]) -> Iterator[tuple[tuple[str, str], dict[s
         if isinstance(change, c.DeleteConfigEntry):
             yield (change.kind, change.name), None
         elif isinstance(change, c.SetConfigEntry) and change.kind in KINDS and KINDS[change.kind].stored:
-            yield (change.kind, change.name), check_entry(change.kind, change.name, own_fields(change.entry))
+            yield (change.kind, change.name), check_entry(change.kind, change.name, body_fields(change.entry))

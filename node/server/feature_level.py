@@ -19,7 +19,7 @@ from node.protocol import OPERATOR, OperatorRequest, encode
 from node.server.peers import PeerConnections
 from node.verbs import GetFeatureLevel, RaiseFeatureLevel
 from raftstate.errors import RaftError
-from raftstate.model.levels import LEVEL, Needed
+from raftstate.model.levels import LEVEL, RequiredLevel
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command, KVCas
 from raftstate.state.levels import KEY, level_of, needed_by
@@ -57,7 +57,7 @@ class FeatureLevel:
 
     # -- writes ----------------------------------------------------------------------------------------------------
 
-    def missing_level(self, command: Command | msgspec.Raw) -> Needed | None:
+    def missing_level(self, command: Command | msgspec.Raw) -> RequiredLevel | None:
         """Return the level that a command needs, if the cluster has not reached it."""
         if self._at_own_level:
             return None
@@ -66,7 +66,7 @@ class FeatureLevel:
         needed = needed_by_encoded(command) if isinstance(command, msgspec.Raw) else needed_by(command)
         return needed if needed.level > reached else None
 
-    async def require(self, needed: Needed) -> None:
+    async def require(self, needed: RequiredLevel) -> None:
         """Return once the cluster has reached a level. Raises Refused, naming the servers that do not support it."""
         try:
             check_leader(

@@ -17,7 +17,7 @@ from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, CertificateRef, GatewayEntry
 from raftstate.chain.kinds.certificates import CERTIFICATE_FIELD, INLINE_CERTIFICATE, KEY_FIELD, SEALED
 from raftstate.model import pem
-from raftstate.model.acme import issued_name
+from raftstate.model.acme import certificate_key_name
 from raftstate.model.catalog import GATEWAYS
 from raftstate.state.acme_certificates import AcmeCertificates
 from raftstate.state.store import Store
@@ -107,7 +107,7 @@ def _stored_keys(store: Store, ref: CertificateRef) -> Iterator[tuple[str, str, 
     if ref.kind == ACME_CERTIFICATE.name:
         issued = store.of(AcmeCertificates).rows.get(ref.name)
         if issued is not None and issued.certificate:
-            yield issued_name(ref.name), issued.certificate, issued.sealed_key
+            yield certificate_key_name(ref.name), issued.certificate, issued.sealed_key
     row = store.config_entries.rows.get((ref.kind, ref.name))
     if row is not None and ref.kind == INLINE_CERTIFICATE.name:
         entry = store.config_entries.readable(row)

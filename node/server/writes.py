@@ -31,7 +31,7 @@ from raftstate.state.refusal import Refused
 if TYPE_CHECKING:
     from node.rpc.client import ClientConnection
     from node.server.feature_level import FeatureLevel
-    from raftstate.model.levels import Needed
+    from raftstate.model.levels import RequiredLevel
     from raftstate.replica.replica import Replica
     from raftstate.state.commands import Command
 
@@ -80,6 +80,11 @@ def _copy_outcome(reply: ApplyReply) -> Applied:
     return as_applied(reply if isinstance(reply.value, _IMMUTABLE_TYPES) else decode(encode(reply), ApplyReply))
 
 
+async def _forward(request: ApplyRequest, leader: ClientConnection, remaining_s: float) -> bytes:
+    body = encode(ApplyRequest(request.request_id, request.command, True))
+    return await leader.call(protocol.APPLY, body, remaining_s)
+
+
 class ServerWrites:
     """The writes that a server makes for itself and for others. Each is applied once, however often it is retried."""
 
@@ -119,7 +124,7 @@ class ServerWrites:
             return _copy_outcome(await self._apply_locally(request, remaining_s))
 
         async def forward(leader: ClientConnection, remaining_s: float) -> Applied:
-            return as_applied(decode(await self._forward(request, leader, remaining_s), ApplyReply))
+            return as_applied(decode(await _forward(request, leader, remaining_s), ApplyReply))
 
         applied = await self._route.run(run_locally, forward, timeout_s=timeout_s, write=True, maybe_sent=maybe_sent)
         self._record_index(command, applied.index)
@@ -131,7 +136,7 @@ class ServerWrites:
         if type(command) not in _NON_ACL_COMMANDS:
             self.newest_grant_index = max(self.newest_grant_index, index)
 
-    def _missing_level(self, command: Command | msgspec.Raw) -> Needed | None:
+    def _missing_level(self, command: Command | msgspec.Raw) -> RequiredLevel | None:
         return None if self.level is None else self.level.missing_level(command)
 
     async def _require_level(self, command: Command | msgspec.Raw) -> None:
@@ -242,7 +247,7 @@ class ServerWrites:
             return encode(await self._apply_locally(request, remaining_s))
 
         async def forward(leader: ClientConnection, remaining_s: float) -> bytes:
-            return await self._forward(request, leader, remaining_s)
+            return await _forward(request, leader, remaining_s)
 
         return await self._route.run(
             run_locally, forward, timeout_s=timeout_s, write=True, forwarded=request.forwarded, maybe_sent=maybe_sent
@@ -277,11 +282,6 @@ class ServerWrites:
         if name == "SessionRenew":
             self.on_session_renewed(applied.value)
         return ApplyReply(applied.index, applied.value)
-
-    @staticmethod
-    async def _forward(request: ApplyRequest, leader: ClientConnection, remaining_s: float) -> bytes:
-        body = encode(ApplyRequest(request.request_id, request.command, True))
-        return await leader.call(protocol.APPLY, body, remaining_s)
 
     def _now(self) -> str:
         """Return the time in RFC 3339 format, cached for each tick of the loop's clock (1 ms with uvloop)."""

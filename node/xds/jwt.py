@@ -13,7 +13,7 @@ from typing import Any
 
 from node.xds.types import DENIED, JWT_AUTHN_TYPE, Rule, all_of, any_of, in_metadata, metadata_matcher, negated
 from proxy.authz.claims import SPACED
-from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider, VerifyClaim
+from raftstate.model.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider, VerifyClaim
 
 FILTER = "envoy.filters.http.jwt_authn"
 FAILURE = ("failure", "message")
@@ -113,7 +113,7 @@ def has_valid_jwt(required: JwtRequirement) -> Rule:
     return any_of(found)
 
 
-def _claim_rules(use: ProviderUse) -> Iterator[Rule]:
+def _claim_rules(use: ProviderRef) -> Iterator[Rule]:
     for claim in use.verify_claims:
         values = _values(claim)
         in_list = [{"list_match": {"one_of": value}} for value in values]

@@ -30,7 +30,7 @@ from raftstate.model.traffic import (
     CallerCounts,
     Refusal,
     RefusalCause,
-    joined_requests,
+    merge_requests,
 )
 
 REQUEST_TEXT_MAX = 200
@@ -276,7 +276,7 @@ def _sum(one: CallerCounts, other: CallerCounts) -> CallerCounts:
         audited=one.audited + other.audited,
         last_audited=audited.last_audited,
         audited_by=audited.audited_by,
-        requests=joined_requests((one.requests, other.requests)),
+        requests=merge_requests((one.requests, other.requests)),
         last_error=failed.last_error,
         failed_by=failed.failed_by,
         failure_reason=failed.failure_reason,

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from proxy.authz import Request
-from raftstate.model.traffic import CALLERS_MAX, REQUESTS_MAX, UNRECORDED, SeenRequest
+from raftstate.model.traffic import CALLERS_MAX, REQUESTS_MAX, UNRECORDED, ObservedRequest
 
 PATH_MAX: Final = 512
 
@@ -40,6 +40,6 @@ class SeenRequests:
             seen = self._seen[source] = {}
         seen[key if key in seen or len(seen) < REQUESTS_MAX else UNRECORDED] = now
 
-    def of(self, source: str) -> tuple[SeenRequest, ...]:
+    def of(self, source: str) -> tuple[ObservedRequest, ...]:
         """Return the requests of one service."""
-        return tuple(SeenRequest(*key, last) for key, last in self._seen.get(source, {}).items())
+        return tuple(ObservedRequest(*key, last) for key, last in self._seen.get(source, {}).items())

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from raftstate.model.jwt import ProviderUse, VerifyClaim
+from raftstate.model.jwt import ProviderRef, VerifyClaim
 
 SPACED: Final = ("scope", "scp")
 """Claims whose value is a space-separated list (RFC 8693, section 4.2)."""
@@ -44,7 +44,7 @@ def as_header(value: Any) -> bytes:
     return b"" if any(character < " " or character == "\x7f" for character in text) else text.strip().encode()
 
 
-def unmet(use: ProviderUse, claims: dict[str, Any]) -> str:
+def unmet(use: ProviderRef, claims: dict[str, Any]) -> str:
     """Return why the claims do not meet the conditions; empty if they do."""
     for condition in use.verify_claims:
         if not _holds(condition, claims):

@@ -20,7 +20,7 @@ from proxy.authz.key_refresh import KeyRefreshes, KeyWait, UnknownKey
 from proxy.authz.request import Request
 from proxy.message.headers import Field, HeaderNames, Headers, folded, headers_of
 from proxy.message.local_reply import JWT_MISSING, JWT_REJECTED, LocalReply
-from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider
+from raftstate.model.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider
 from raftstate.model.observations import REGRESSION_S
 
 UNAUTHORIZED: Final = 401
@@ -336,7 +336,7 @@ class JwtVerifier:
             if self.on_unknown_key is not None:
                 self.on_unknown_key()
 
-    def _verify_with(self, request: Request, use: ProviderUse, edit: HeadEdit) -> _Verified:
+    def _verify_with(self, request: Request, use: ProviderRef, edit: HeadEdit) -> _Verified:
         provider = self._providers.get(use.name)
         if provider is None:
             raise JwtRejected(f"the JWT provider {use.name!r} is not known yet", _UNSIGNED, UNAVAILABLE)

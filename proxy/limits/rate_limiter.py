@@ -97,7 +97,7 @@ class _Limit:
         self.per_second: float = limit.requests_per_second
         self.burst: float = limit.burst
         self.conditions = Conditions(limit.match)
-        self.by_values = limit.match.by_values
+        self.by_values = limit.match.uses_headers_or_query
         self.by_method = bool(limit.match.methods)
         self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
         """The message of a rejection. Agents before 0.4.0 parse the entry's name from the end of it."""
@@ -171,7 +171,7 @@ def _words(limit: RequestLimit, shared: bool) -> str:
         scope = f"for each value of {limit.header}"
     elif limit.per == CLAIM:
         scope = f"for each value of the claim {'.'.join(limit.claim)}"
-    return f"{limit.requests_per_second:g} requests a second {scope}{limit.match.to_path}"
+    return f"{limit.requests_per_second:g} requests a second {scope}{limit.match.path_phrase}"
 
 
 def _matching(limits: list[_Limit], interpretations: list[Interpretation] | None, first_only: bool) -> list[_Limit]:

@@ -125,7 +125,9 @@ class PlanNodes:
             targets = (node.target, *node.failover)
             if missing := [target for target in targets if target not in self._balancers]:
                 raise ValueError(f"the plan has no target {missing[0]!r}")
-            named = ", ".join(self._plan.targets[target].named for target in targets if target in self._plan.targets)
+            named = ", ".join(
+                self._plan.targets[target].description for target in targets if target in self._plan.targets
+            )
             balancers = tuple(self._balancers[target] for target in targets)
             first = self._plan.targets.get(node.target)
             service, protocol = (first.service, first.protocol) if first is not None else ("", "")

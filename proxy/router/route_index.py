@@ -230,7 +230,7 @@ class RouteIndex:
             self._with_jwt.add(name)
         if any(rule.filters is not None and rule.filters.cors is not None for rule in route.rules):
             self._with_cors.add(name)
-        if any(item.match.by_values for item in matches):
+        if any(item.match.uses_headers_or_query for item in matches):
             self._by_values.add(name)
         if any(item.match.methods for item in matches):
             self._by_method.add(name)

@@ -206,7 +206,7 @@ class Routing:
         self.requires_jwt = self._index.requires_jwt or any(route.jwt is not None for route in routes)
         self.guarded = self.requires_jwt or self._index.has_guards
         self.by_method = self._index.by_method or (self.requires_jwt and any(route.match.methods for route in routes))
-        self.by_values = self._index.by_values or any(route.match.by_values for route in routes)
+        self.by_values = self._index.by_values or any(route.match.uses_headers_or_query for route in routes)
         self._only = self._only_route()
 
     def _only_route(self) -> PlanRoute | None:

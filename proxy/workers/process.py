@@ -18,7 +18,7 @@ from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Snapshot
 from proxy.telemetry.tap import OnCall
 from proxy.workers.ipc import Applied, Begin, FromWorker, Link, Logged, Observed, Report, Started, UnknownKeys
-from raftstate.model.request_limits import Demand, joined_demands
+from raftstate.model.request_limits import Demand, merge_demands
 
 log = logging.getLogger("lictor.proxy")
 
@@ -102,7 +102,7 @@ class WorkerProcess:
             self.on_unknown_keys(message.providers)
             return
         self.report = message
-        self.demands = joined_demands(self.demands, message.demands)
+        self.demands = merge_demands(self.demands, message.demands)
         waiter = self.reports.pop(message.number, None)
         if waiter is not None and not waiter.done():
             waiter.set_result(message)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.chain.affected import problem_together
+from raftstate.chain.affected import combined_problem
 from raftstate.chain.checks import INTENTIONS, check_entry, check_intentions, check_new_entry
 from raftstate.chain.compiler import Lookup, compile_plan
 from raftstate.chain.exposed import exposed_by
@@ -17,8 +17,8 @@ __all__ = [
     "check_entry",
     "check_intentions",
     "check_new_entry",
+    "combined_problem",
     "compile_plan",
     "exposed_by",
-    "problem_together",
     "stored_kinds",
 ]

@@ -17,46 +17,47 @@ from raftstate.model.keyed_changes import with_items
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
 Changes = Mapping[tuple[str, str], Mapping[str, Any] | None]
-_CHAIN = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
+_CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
 """The kinds that route calls to the service with the entry's name."""
 
 
-def changed_by(changes: Changes, entries: Entries) -> dict[tuple[str, str], Mapping[str, Any]]:
+def apply_changes(changes: Changes, entries: Entries) -> dict[tuple[str, str], Mapping[str, Any]]:
     """Return the entries as they are after the changes."""
     return with_items(dict(entries), changes)
 
 
 def affected_by(changes: Changes, entries: Entries) -> list[str]:
     """Return the sorted services whose plans the changes may affect. A value of None deletes the entry."""
-    changed = changed_by(changes, entries)
+    changed = apply_changes(changes, entries)
     if any(kind == PROXY_DEFAULTS.name for kind, _ in changes):
-        return sorted({of for of_kind, of in changed if of_kind in _CHAIN})
-    found = {name for kind, name in changes if kind in (*_CHAIN, SERVICE_DEFAULTS.name)}
-    if not found:
+        return sorted({entry_name for entry_kind, entry_name in changed if entry_kind in _CHAIN_KINDS})
+    affected = {name for kind, name in changes if kind in (*_CHAIN_KINDS, SERVICE_DEFAULTS.name)}
+    if not affected:
         return []
     referrers: dict[str, set[str]] = {}
-    for (of_kind, of), item in changed.items():
-        if of_kind in _CHAIN:
-            for service in KINDS[of_kind].references(item):
-                referrers.setdefault(service, set()).add(of)
-    waiting = list(found)
-    while waiting:
-        for service in referrers.get(waiting.pop(), ()):
-            if service not in found:
-                found.add(service)
-                waiting.append(service)
-    return sorted(found)
+    for (entry_kind, entry_name), item in changed.items():
+        if entry_kind in _CHAIN_KINDS:
+            for service in KINDS[entry_kind].references(item):
+                referrers.setdefault(service, set()).add(entry_name)
+    pending = list(affected)
+    while pending:
+        for service in referrers.get(pending.pop(), ()):
+            if service not in affected:
+                affected.add(service)
+                pending.append(service)
+    return sorted(affected)
 
 
-def problem_together(changes: Changes, entries: Entries, datacenter: str) -> str:
+def combined_problem(changes: Changes, entries: Entries, datacenter: str) -> str:
     """Return why the changes, applied together, would break a plan that compiles now; empty if they would not.
 
     In ``changes``, None deletes an entry. A plan that is already broken may stay broken, so that it can be fixed in
     several steps.
     """
-    after = changed_by(changes, entries)
+    after = apply_changes(changes, entries)
     for service in affected_by(changes, entries):
         if (problem := _problem(service, after, datacenter)) and not _problem(service, entries, datacenter):
+            # Stored by the state machine, so the wording is fixed: see `raftstate.state.refusal`.
             return f"{problem} (this would leave {service!r} without a way)"
     return ""
 

@@ -48,64 +48,66 @@ def certificate_statuses(
 ) -> Iterator[CertificateStatus]:
     """Yield the status of each ``acme-certificate``. ``now``: seconds since the epoch."""
     existing = {row.name: row for row in rows}
-    named = set(named_by_listeners(entries))
+    referenced = set(referenced_certificates(entries))
     for kind, name in entries:
         if kind == ACME_CERTIFICATE.name:
             row = existing.get(name, AcmeCertificate(name))
             entry = entries[kind, name]
-            status = _for_hosts(_status(row, now, named=name in named), row, entry.get("Hosts") or ())
+            status = _with_missing_hosts(
+                _status(row, now, referenced=name in referenced), row, entry.get("Hosts") or ()
+            )
             yield msgspec.structs.replace(status, remedy=remedy_for(entry))
 
 
-def _for_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:
+def _with_missing_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:
     """Add to a served certificate's status any of the entry's hosts that it does not cover."""
     if not status.is_served or not row.hosts:
         return status
     missing = tuple(host for host in hosts if host.lower() not in row.hosts)
-    text, listed = status.text, ", ".join(missing)
+    text, listing = status.text, ", ".join(missing)
     if missing:
-        text = f"it does not cover {listed}: {text}" if status.problem else f"it is being ordered for {listed}"
+        text = f"it does not cover {listing}: {text}" if status.problem else f"it is being ordered for {listing}"
     expires = datetime.fromisoformat(row.expires_at).timestamp()
     return msgspec.structs.replace(status, text=text, missing_hosts=missing, expires=expires)
 
 
-def _status(row: AcmeCertificate, now: float, *, named: bool) -> CertificateStatus:
+def _status(row: AcmeCertificate, now: float, *, referenced: bool) -> CertificateStatus:
     is_served = bool(row.certificate) and datetime.fromisoformat(row.expires_at).timestamp() > now
-    if row.problem and named:
-        again = (
-            f"the next attempt is at {_minute(row.retry_at)}"
+    if row.problem and referenced:
+        next_attempt = (
+            f"the next attempt is at {_format_time(row.retry_at)}"
             if row.retry_at
             else "the order waits up to two minutes for this to change"
         )
-        until = f"; the current certificate expires on {_minute(row.expires_at)}" if is_served else ""
-        return CertificateStatus(row.name, is_served, row.problem, f"{row.problem}; {again}{until}")
+        until = f"; the current certificate expires on {_format_time(row.expires_at)}" if is_served else ""
+        return CertificateStatus(row.name, is_served, row.problem, f"{row.problem}; {next_attempt}{until}")
     if is_served:
-        is_due = named and datetime.fromisoformat(row.renew_at).timestamp() <= now
-        renewal = "is being renewed" if is_due else f"will be renewed around {_minute(row.renew_at)}"
-        text = f"it expires on {_minute(row.expires_at)} and {renewal}"
+        is_due = referenced and datetime.fromisoformat(row.renew_at).timestamp() <= now
+        renewal = "is being renewed" if is_due else f"will be renewed around {_format_time(row.renew_at)}"
+        text = f"it expires on {_format_time(row.expires_at)} and {renewal}"
         return CertificateStatus(row.name, is_served, text=text)
     return CertificateStatus(
         row.name,
         is_served,
-        text="it is being ordered" if named else "it will be ordered once a listener refers to it",
+        text="it is being ordered" if referenced else "it will be ordered once a listener refers to it",
     )
 
 
-def status_field(one: CertificateStatus) -> dict[str, Any]:
+def status_field(status: CertificateStatus) -> dict[str, Any]:
     """Return the ``Status`` of an entry."""
-    resource = {"Kind": ACME_CERTIFICATE.name, "Name": one.name}
-    is_issued = one.is_served and not one.missing_hosts
-    reason = "OrderFailed" if one.problem else "Issued" if is_issued else "Pending"
+    resource = {"Kind": ACME_CERTIFICATE.name, "Name": status.name}
+    is_issued = status.is_served and not status.missing_hosts
+    reason = "OrderFailed" if status.problem else "Issued" if is_issued else "Pending"
     state = "True" if is_issued else "False"
-    found = {"Type": "Issued", "Status": state, "Reason": reason, "Message": one.text, "Resource": resource}
-    return {"Conditions": [found]}
+    condition = {"Type": "Issued", "Status": state, "Reason": reason, "Message": status.text, "Resource": resource}
+    return {"Conditions": [condition]}
 
 
-def _minute(at: str) -> str:
+def _format_time(at: str) -> str:
     return f"{datetime.fromisoformat(at):%Y-%m-%d %H:%M} UTC"
 
 
-def named_by_listeners(entries: Entries, gateway: str = "", listener: str = "") -> Iterator[str]:
+def referenced_certificates(entries: Entries, gateway: str = "", listener: str = "") -> Iterator[str]:
     """Yield the ``acme-certificate`` entries that one listener refers to or, by default, that any listener does."""
     for (kind, name), entry in entries.items():
         if kind != API_GATEWAY.name or gateway not in ("", name):

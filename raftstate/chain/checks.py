@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftstate.chain.entry_limits import too_costly_to_compile
-from raftstate.chain.form import BadEntry, Problems, converted, shape_of
+from raftstate.chain.form import BadEntry, Problems, convert_entry, shape_of
 from raftstate.chain.given import normalized_entry
 from raftstate.chain.key_material import private_key_problems, with_normalized_certificates
 from raftstate.chain.kinds import KINDS
@@ -20,21 +20,21 @@ from raftstate.chain.kinds.api_gateway import API_GATEWAY, with_certificate_kind
 from raftstate.chain.kinds.record import Kind
 from raftstate.chain.kinds.service_intentions import SERVICE_INTENTIONS, legacy_meta
 from raftstate.chain.parts import input_problems_of, problems_of
-from raftstate.chain.spelling import spell
+from raftstate.chain.spelling import normalize_keys
 from raftstate.model.intention import MODE_KEY, MODES, HTTPMatch, Permission
 
 INTENTIONS = SERVICE_INTENTIONS.name
-_OWN = ("Kind", "Name", "CreateIndex", "ModifyIndex")
+_ROW_FIELDS = ("Kind", "Name", "CreateIndex", "ModifyIndex")
 
 
-def own_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
+def body_fields(entry: Mapping[str, Any]) -> dict[str, Any]:
     """Return an entry without its kind, name and indexes, which its row holds."""
-    return {field: value for field, value in entry.items() if field not in _OWN}
+    return {field: value for field, value in entry.items() if field not in _ROW_FIELDS}
 
 
 def read_entry(kind: str, name: str, entry: Mapping[str, Any]) -> Any:
     """Decode a stored entry into its kind's schema. Raises :class:`BadEntry`."""
-    return converted(entry, KINDS[kind].form, kind, name)
+    return convert_entry(entry, KINDS[kind].form, kind, name)
 
 
 def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
@@ -43,22 +43,22 @@ def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any
     Replicas run only this validation. User input goes through `check_new_entry`.
     """
     record = KINDS[kind]
-    normalized = spell(entry, shape_of(record.form), kind, name)
-    _reject(kind, name, problems_of(read_entry(kind, name, normalized), tenants=record.stored))
+    normalized = normalize_keys(entry, shape_of(record.form), kind, name)
+    _raise_first(kind, name, problems_of(read_entry(kind, name, normalized), check_tenancy=record.stored))
     return normalized
 
 
 def check_new_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     """Like `check_entry`, for user input: coerce values, compile expressions, and reject unsupported settings."""
-    if advice := KINDS[kind].refused_names.get(name):
+    if advice := KINDS[kind].reserved_names.get(name):
         raise BadEntry(kind, name, "Name", advice)
-    given = with_normalized_certificates(kind, normalized_entry(entry, shape_of(KINDS[kind].form), kind, name))
-    given = with_certificate_kinds(given) if kind == API_GATEWAY.name else given
-    _reject(kind, name, private_key_problems(kind, given))  # first, because other errors quote the value
-    normalized = check_entry(kind, name, given)
-    _reject(kind, name, _mode(KINDS[kind], normalized))
+    submitted = with_normalized_certificates(kind, normalized_entry(entry, shape_of(KINDS[kind].form), kind, name))
+    submitted = with_certificate_kinds(submitted) if kind == API_GATEWAY.name else submitted
+    _raise_first(kind, name, private_key_problems(kind, submitted))  # first, because other errors quote the value
+    normalized = check_entry(kind, name, submitted)
+    _raise_first(kind, name, _mode_problems(KINDS[kind], normalized))
     if not too_costly_to_compile(normalized):  # otherwise the limits reject it, unless it is already stored
-        _reject(kind, name, input_problems_of(read_entry(kind, name, normalized)))
+        _raise_first(kind, name, input_problems_of(read_entry(kind, name, normalized)))
     return normalized
 
 
@@ -80,12 +80,12 @@ def check_intentions(name: str, entry: Mapping[str, Any]) -> tuple[dict[str, Any
     return {key: value for key, value in normalized.items() if value is not None}, permissions
 
 
-def _reject(kind: str, name: str, problems: Problems) -> None:
+def _raise_first(kind: str, name: str, problems: Problems) -> None:
     for field, text in problems:
         raise BadEntry(kind, name, field, text)
 
 
-def _mode(record: Kind, entry: Mapping[str, Any]) -> Problems:
+def _mode_problems(record: Kind, entry: Mapping[str, Any]) -> Problems:
     """Reject an unknown intentions mode, or a mode in a kind that does not support one."""
     if (mode := (entry.get("Meta") or {}).get(MODE_KEY)) is not None:
         if not record.accepts_mode:

@@ -23,7 +23,7 @@ from raftstate.chain.kinds.proxy_defaults import PROXY_DEFAULTS, GlobalEntry
 from raftstate.chain.kinds.service_defaults import SERVICE_DEFAULTS, DefaultsEntry
 from raftstate.chain.kinds.service_resolver import (
     SERVICE_RESOLVER,
-    LeastConfig,
+    LeastRequestConfig,
     LoadBalancer,
     Redirect,
     ResolverEntry,
@@ -56,12 +56,12 @@ class Budget:
     """Limits compilation steps: splits and redirects followed, and headers merged."""
 
     def __init__(self, steps: int) -> None:
-        self.left = steps
+        self.remaining = steps
 
     def spend(self, steps: int) -> None:
         """Raises :class:`OverBudget`."""
-        self.left -= steps
-        if self.left < 0:
+        self.remaining -= steps
+        if self.remaining < 0:
             raise OverBudget
 
 
@@ -76,21 +76,21 @@ def compile_plan(
     return _Compiler(service, lookup, datacenter, at_gateway or is_listener(service), budget).plan()
 
 
-def route_to(next_node: str, match: Match, to: Destination) -> Route:
+def route_to(next_node: str, match: Match, destination: Destination) -> Route:
     """Return the route that treats the matching requests as a router's ``Destination`` specifies."""
-    retries = to.retry_on_connect_failure or to.retry_on or to.retry_on_status_codes
+    retries = destination.retry_on_connect_failure or destination.retry_on or destination.retry_on_status_codes
     return Route(
         match=match,
         next_node=next_node,
-        prefix_rewrite=to.prefix_rewrite,
-        request_timeout_s=parse_duration_s(to.request_timeout),
-        idle_timeout_s=parse_duration_s(to.idle_timeout),
-        num_retries=to.num_retries or (1 if retries else 0),
-        retry_on_connect_failure=to.retry_on_connect_failure,
-        retry_on=to.retry_on,
-        retry_on_status_codes=to.retry_on_status_codes,
-        request_headers=to.request_headers or HeaderChange(),
-        response_headers=to.response_headers or HeaderChange(),
+        prefix_rewrite=destination.prefix_rewrite,
+        request_timeout_s=parse_duration_s(destination.request_timeout),
+        idle_timeout_s=parse_duration_s(destination.idle_timeout),
+        num_retries=destination.num_retries or (1 if retries else 0),
+        retry_on_connect_failure=destination.retry_on_connect_failure,
+        retry_on=destination.retry_on,
+        retry_on_status_codes=destination.retry_on_status_codes,
+        request_headers=destination.request_headers or HeaderChange(),
+        response_headers=destination.response_headers or HeaderChange(),
     )
 
 
@@ -127,9 +127,9 @@ class _Compiler:
         return self._forms[key]
 
     def _protocol_of(self, service: str) -> str:
-        own: DefaultsEntry | None = self._entry(DEFAULTS, service)
-        if own is not None and own.protocol:
-            return own.protocol
+        defaults: DefaultsEntry | None = self._entry(DEFAULTS, service)
+        if defaults is not None and defaults.protocol:
+            return defaults.protocol
         proxy_defaults: GlobalEntry | None = self._entry(GLOBAL, "global")
         declared = settings_of(proxy_defaults.config).get("protocol", "") if proxy_defaults is not None else ""
         return declared if isinstance(declared, str) else ""
@@ -138,9 +138,9 @@ class _Compiler:
         if self._budget is not None:
             self._budget.spend(steps)
 
-    def _add(self, name: str, node: model.Node, kind: str, of: str) -> str:
+    def _add(self, name: str, node: model.Node, kind: str, entry_name: str) -> str:
         if len(self._nodes) >= NODES_MAX:
-            raise BadEntry(kind, of, "", f"leads to more than {NODES_MAX} places")
+            raise BadEntry(kind, entry_name, "", f"leads to more than {NODES_MAX} places")
         self._nodes[name] = node
         return name
 
@@ -156,24 +156,26 @@ class _Compiler:
                 f"requests can only be routed with the protocol {', '.join(model.HTTP_PROTOCOLS)}, but that of "
                 f"{service!r} is {self._protocol or 'tcp'!r}: write its service-defaults with Protocol first",
             )
-        last = self._start_node(service, "", ROUTER, service, "Routes")
-        routes = [self._one_route(part, f"Routes[{number}]") for number, part in enumerate(entry.routes)]
-        routes.append(Route(Match(path_prefix="/"), last))
+        fallback = self._start_node(service, "", ROUTER, service, "Routes")
+        routes = [self._compile_route(part, f"Routes[{number}]") for number, part in enumerate(entry.routes)]
+        routes.append(Route(Match(path_prefix="/"), fallback))
         return self._add(f"router:{service}.default.default", model.RouterNode(tuple(routes)), ROUTER, service)
 
-    def _one_route(self, part: RoutePart, at: str) -> Route:
-        to = part.destination or Destination()
-        service = to.service or self._service
-        node = self._start_node(service, to.service_subset, ROUTER, self._service, f"{at}.Destination")
-        return route_to(node, replace(part.http, methods=tuple(method.upper() for method in part.http.methods)), to)
+    def _compile_route(self, part: RoutePart, path: str) -> Route:
+        destination = part.destination or Destination()
+        service = destination.service or self._service
+        node = self._start_node(service, destination.service_subset, ROUTER, self._service, f"{path}.Destination")
+        return route_to(
+            node, replace(part.http, methods=tuple(method.upper() for method in part.http.methods)), destination
+        )
 
     # Splitter
 
-    def _start_node(self, service: str, subset: str, kind: str, name: str, at: str) -> str:
-        """Return the start node of a service or subset. ``kind``, ``name`` and ``at`` locate the reference."""
+    def _start_node(self, service: str, subset: str, kind: str, name: str, path: str) -> str:
+        """Return the start node of a service or subset. ``kind``, ``name`` and ``path`` locate the reference."""
         if not subset and self._entry(SPLITTER, service) is not None:
             return self._splitter(service)
-        return self._resolver(service, subset, kind, name, at)
+        return self._resolver(service, subset, kind, name, path)
 
     def _splitter(self, service: str) -> str:
         node = f"splitter:{service}.default.default"
@@ -189,40 +191,46 @@ class _Compiler:
         share: float,
         request: HeaderChange,
         response: HeaderChange,
-        above: tuple[str, ...],
+        ancestors: tuple[str, ...],
         into: dict[tuple[Any, ...], Split],
     ) -> None:
         entry: SplitterEntry = self._entry(SPLITTER, service)
-        above = (*above, service)
-        if self._budget is not None and len(above) > NESTING_MAX:
+        ancestors = (*ancestors, service)
+        if self._budget is not None and len(ancestors) > NESTING_MAX:
             raise OverBudget
         self._spend(len(entry.splits))
         for number, part in enumerate(entry.splits):
-            at = f"Splits[{number}]"
-            to = part.service or service
+            path = f"Splits[{number}]"
+            target_service = part.service or service
             if part.weight == 0:
                 continue
-            request_changes = merged(request, part.request_headers)
-            answered = merged(response, part.response_headers)
-            self._spend((_length(request_changes) + _length(answered)) // 8)
-            nested = to != service and not part.service_subset and self._entry(SPLITTER, to) is not None
+            request_changes = merge_header_changes(request, part.request_headers)
+            response_changes = merge_header_changes(response, part.response_headers)
+            self._spend((_length(request_changes) + _length(response_changes)) // 8)
+            nested = (
+                target_service != service
+                and not part.service_subset
+                and self._entry(SPLITTER, target_service) is not None
+            )
             if nested:
-                if to in above:
-                    trail = " -> ".join((*above[above.index(to) :], to))
-                    raise BadEntry(SPLITTER, service, f"{at}.Service", f"splitters lead in a circle: {trail}")
-                self._flatten(to, share * part.weight / 100, request_changes, answered, above, into)
+                if target_service in ancestors:
+                    visited = " -> ".join((*ancestors[ancestors.index(target_service) :], target_service))
+                    raise BadEntry(SPLITTER, service, f"{path}.Service", f"splitters lead in a circle: {visited}")
+                self._flatten(
+                    target_service, share * part.weight / 100, request_changes, response_changes, ancestors, into
+                )
                 continue
-            node = self._resolver(to, part.service_subset, SPLITTER, service, at)
-            key = (node, _frozen(request_changes), _frozen(answered))
+            node = self._resolver(target_service, part.service_subset, SPLITTER, service, path)
+            key = (node, _hashable(request_changes), _hashable(response_changes))
             weight = share * part.weight + (into[key].weight if key in into else 0.0)
-            into[key] = Split(weight, node, request_changes, answered)
+            into[key] = Split(weight, node, request_changes, response_changes)
             if len(into) > SPLITS_MAX:
                 raise BadEntry(SPLITTER, service, "Splits", f"lead to more than {SPLITS_MAX} places in the end")
 
     # Resolver
 
-    def _resolver(self, service: str, subset: str, kind: str, name: str, at: str) -> str:
-        target, entry = self._target(service, subset, kind, name, at)
+    def _resolver(self, service: str, subset: str, kind: str, name: str, path: str) -> str:
+        target, entry = self._target(service, subset, kind, name, path)
         node = f"resolver:{target.id}"
         if node in self._nodes:
             return node
@@ -239,27 +247,27 @@ class _Compiler:
         return self._add(node, resolver, RESOLVER, target.service)
 
     def _target(
-        self, service: str, subset: str, kind: str, name: str, at: str
+        self, service: str, subset: str, kind: str, name: str, path: str
     ) -> tuple[Target, ResolverEntry | None]:
         """Resolve a reference to its target, following redirects and default subsets."""
-        trail = {service: None}
+        visited = {service: None}
         self._spend(1)
         entry: ResolverEntry | None = self._entry(RESOLVER, service)
         while entry is not None and (redirect := entry.redirect) is not None:
             self._require_local(redirect.datacenter, service, "Redirect.Datacenter")
-            to = redirect.service or service
-            if to == service and redirect.service_subset in ("", subset):
+            target_service = redirect.service or service
+            if target_service == service and redirect.service_subset in ("", subset):
                 break  # the redirect points to the same target
             subset = redirect.service_subset
-            kind, name, at = RESOLVER, service, "Redirect"
-            if to == service:
+            kind, name, path = RESOLVER, service, "Redirect"
+            if target_service == service:
                 break
-            if to in trail:
-                text = f"redirects lead in a circle: {' -> '.join((*trail, to))}"
+            if target_service in visited:
+                text = f"redirects lead in a circle: {' -> '.join((*visited, target_service))}"
                 raise BadEntry(RESOLVER, service, "Redirect.Service", text)
-            trail[to] = None
+            visited[target_service] = None
             self._spend(1)
-            service, entry = to, self._entry(RESOLVER, to)
+            service, entry = target_service, self._entry(RESOLVER, target_service)
         if entry is not None:
             subset = subset or entry.default_subset
         part = ((entry.subsets if entry is not None else None) or {}).get(subset)
@@ -268,10 +276,10 @@ class _Compiler:
             raise BadEntry(
                 kind,
                 name,
-                f"{at}.ServiceSubset",
+                f"{path}.ServiceSubset",
                 f"service {service!r} has no subset {subset!r} (its service-resolver names: {names})",
             )
-        self._same_protocol(service, kind, name, at)
+        self._require_same_protocol(service, kind, name, path)
         target = Target(
             target_id(service, self._datacenter, subset),
             service,
@@ -283,14 +291,15 @@ class _Compiler:
         self._targets[target.id] = target
         return target, entry
 
-    def _same_protocol(self, service: str, kind: str, name: str, at: str) -> None:
-        own, its = self._protocol or "tcp", self._protocol_of(service) or "tcp"
-        if own != its and not self._at_gateway:  # a gateway serves several protocols on one port
+    def _require_same_protocol(self, service: str, kind: str, name: str, path: str) -> None:
+        ours, theirs = self._protocol or "tcp", self._protocol_of(service) or "tcp"
+        if ours != theirs and not self._at_gateway:  # a gateway serves several protocols on one port
             raise BadEntry(
                 kind,
                 name,
-                f"{at}.Service",
-                f"the protocol of {service!r} is {its!r}, that of {self._service!r} {own!r}: they must be the same",
+                f"{path}.Service",
+                f"the protocol of {service!r} is {theirs!r}, that of {self._service!r} {ours!r}: "
+                "they must be the same",
             )
 
     def _failover(self, target: Target, entry: ResolverEntry) -> tuple[str, ...]:
@@ -299,12 +308,12 @@ class _Compiler:
         item = by_subset.get(subset)
         if item is None:
             return ()
-        at = f"Failover[{subset!r}]"
+        path = f"Failover[{subset!r}]"
         self._spend(len(item.datacenters or ()) // 8)
         for datacenter in item.datacenters or ():
-            self._require_local(datacenter, target.service, f"{at}.Datacenters")
-        references = [(f"{at}.Targets[{n}]", part) for n, part in enumerate(item.targets or ())] or [
-            (at, Redirect(service=item.service, service_subset=item.service_subset))
+            self._require_local(datacenter, target.service, f"{path}.Datacenters")
+        references = [(f"{path}.Targets[{n}]", part) for n, part in enumerate(item.targets or ())] or [
+            (path, Redirect(service=item.service, service_subset=item.service_subset))
         ]
         found: dict[str, None] = {}
         for where, part in references:
@@ -312,9 +321,9 @@ class _Compiler:
             service = part.service or target.service
             # A failover to the service itself keeps the current subset, so it adds no target.
             subset = part.service_subset or (target.subset if service == target.service else "")
-            to, _ = self._target(service, subset, RESOLVER, target.service, where)
-            if to.id != target.id:
-                found[to.id] = None
+            failover_target, _ = self._target(service, subset, RESOLVER, target.service, where)
+            if failover_target.id != target.id:
+                found[failover_target.id] = None
         return tuple(found)
 
     def _require_local(self, datacenter: str, service: str, field: str) -> None:
@@ -323,16 +332,16 @@ class _Compiler:
             raise BadEntry(RESOLVER, service, field, text)
 
 
-def _balancing(one: LoadBalancer | None, locality: dict[str, Any] | None) -> Balancing:
+def _balancing(balancer: LoadBalancer | None, locality: dict[str, Any] | None) -> Balancing:
     mode = next((value for key, value in (locality or {}).items() if key.lower() == "mode"), "")
-    near = "zone" if mode == "failover" else ""
-    if one is None:
-        return Balancing(locality=near)
-    ring = one.ring_hash_config or RingConfig()
+    preference = "zone" if mode == "failover" else ""
+    if balancer is None:
+        return Balancing(locality=preference)
+    ring = balancer.ring_hash_config or RingConfig()
     return Balancing(
-        policy=one.policy,
-        locality=near,
-        choice_count=(one.least_request_config or LeastConfig()).choice_count,
+        policy=balancer.policy,
+        locality=preference,
+        choice_count=(balancer.least_request_config or LeastRequestConfig()).choice_count,
         ring_size_min=ring.minimum_ring_size,
         ring_size_max=ring.maximum_ring_size,
         hash_policies=tuple(
@@ -345,23 +354,23 @@ def _balancing(one: LoadBalancer | None, locality: dict[str, Any] | None) -> Bal
                 cookie_session=part.cookie_config is not None and part.cookie_config.session,
                 cookie_path=part.cookie_config.path if part.cookie_config is not None else "",
             )
-            for part in one.hash_policies or ()
+            for part in balancer.hash_policies or ()
         ),
     )
 
 
-def merged(first: HeaderChange, then: HeaderChange | None) -> HeaderChange:
+def merge_header_changes(first: HeaderChange, second: HeaderChange | None) -> HeaderChange:
     """Merge two consecutive changes into one. This is exact if they name different headers."""
-    if then is None:
+    if second is None:
         return first
     if not first:
-        return then
-    return HeaderChange({**first.add, **then.add}, {**first.set, **then.set}, (*first.remove, *then.remove))
+        return second
+    return HeaderChange({**first.add, **second.add}, {**first.set, **second.set}, (*first.remove, *second.remove))
 
 
 def _length(change: HeaderChange) -> int:
     return len(change.add) + len(change.set) + len(change.remove)
 
 
-def _frozen(change: HeaderChange) -> tuple[Any, ...]:
+def _hashable(change: HeaderChange) -> tuple[Any, ...]:
     return tuple(sorted(change.add.items())), tuple(sorted(change.set.items())), change.remove

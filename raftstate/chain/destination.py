@@ -22,7 +22,7 @@ class Destination(msgspec.Struct, frozen=True):
     port: int
 
     @property
-    def has_choice(self) -> bool:
+    def has_multiple_hosts(self) -> bool:
         """Whether it covers several hostnames, so that a caller may want a specific one."""
         hosts = [address for address in self.addresses if not is_ip(address)]
         return len(hosts) > 1 or any(host.startswith("*.") for host in hosts)
@@ -54,12 +54,12 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
     addresses, port = fields.get("addresses") or (), fields.get("port") or 0
     if not addresses and not port:
         return None
-    listed = tuple(str(item).strip() for item in ([addresses] if isinstance(addresses, str) else addresses))
-    if not listed:
+    stripped = tuple(str(item).strip() for item in ([addresses] if isinstance(addresses, str) else addresses))
+    if not stripped:
         raise BadDestination("Addresses", "must contain an IP address or hostname, such as db.example.com")
-    if len(listed) > ADDRESSES_MAX:
-        raise BadDestination("Addresses", f"has {len(listed)} items; the maximum is {ADDRESSES_MAX}")
-    for number, item in enumerate(listed):
+    if len(stripped) > ADDRESSES_MAX:
+        raise BadDestination("Addresses", f"has {len(stripped)} items; the maximum is {ADDRESSES_MAX}")
+    for number, item in enumerate(stripped):
         if not is_ip(item) and (not _HOST.fullmatch(item) or len(item) > 253 or item.replace(".", "").isdigit()):
             raise BadDestination(
                 f"Addresses[{number}]",
@@ -73,7 +73,7 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
         raise BadDestination(
             "Port", f"{port!r} is not a valid port: set one from 1 to 65535, which applies to all Addresses"
         )
-    return Destination(listed, number)
+    return Destination(stripped, number)
 
 
 def stored_destination(entry: Mapping[str, Any] | None) -> Destination | None:

@@ -25,14 +25,14 @@ REGEX_INSTRUCTIONS_MAX = 1_000_000
 REGEX_OVERHEAD = 50
 """What a compiled expression needs besides its program, in instructions."""
 FILTER_CHARS_MAX = 64 * KIB
-SPLIT = "split it into several entries"
+SPLIT_ADVICE = "split it into several entries"
 
 
 class Limit(NamedTuple):
-    """One limit: ``measure`` of an entry must not exceed ``most``."""
+    """One limit: ``measure`` of an entry must not exceed ``maximum``."""
 
-    what: str
-    most: int
+    description: str
+    maximum: int
     measure: Callable[[Entry], int]
     advice: str = "make it smaller"
 
@@ -44,9 +44,9 @@ def limit_problem(kind: str, name: str, entry: Entry, stored: Entry | None = Non
     """
     for limit in limits_of(kind):
         amount = limit.measure(entry)
-        if amount > limit.most and (stored is None or amount > limit.measure(stored)):
-            found = f"{limit.what}: {amount:,}, but the limit is {limit.most:,}"
-            return f"{kind} {name!r} is too large: {found}; {limit.advice}"
+        if amount > limit.maximum and (stored is None or amount > limit.measure(stored)):
+            excess = f"{limit.description}: {amount:,}, but the limit is {limit.maximum:,}"
+            return f"{kind} {name!r} is too large: {excess}; {limit.advice}"
     return ""
 
 
@@ -68,19 +68,19 @@ def too_costly_to_compile(entry: Entry) -> bool:
     return _filter_chars(entry) > FILTER_CHARS_MAX or _regex_instructions(entry) > REGEX_INSTRUCTIONS_MAX
 
 
-def _at(value: Any, *path: str) -> list[Any]:
+def _values_at(value: Any, *path: str) -> list[Any]:
     """Return the values at a path. Lists are flattened, and ``*`` matches every key."""
     found = [value]
     for key in path:
-        maps = [one for one in found if isinstance(one, Mapping)]
+        maps = [node for node in found if isinstance(node, Mapping)]
         found = []
-        for item in (item for one in maps for item in (one.values() if key == "*" else (one.get(key),))):
+        for item in (item for node in maps for item in (node.values() if key == "*" else (node.get(key),))):
             found += item if isinstance(item, list | tuple) else () if item is None else (item,)
     return found
 
 
 def _count(*path: str) -> Callable[[Entry], int]:
-    return lambda entry: len(_at(entry, *path))
+    return lambda entry: len(_values_at(entry, *path))
 
 
 def _bytes(value: Any) -> int:
@@ -94,18 +94,18 @@ def _longest(names: Iterator[str]) -> int:
 def _blocks(entry: Entry) -> list[Mapping[str, Any]]:
     """Return all objects in an entry."""
     found: list[Mapping[str, Any]] = []
-    waiting: list[Any] = [entry]
-    while waiting:
-        value = waiting.pop()
+    pending: list[Any] = [entry]
+    while pending:
+        value = pending.pop()
         if isinstance(value, dict):
             found.append(value)
             value = value.values()
-        waiting += [item for item in value if isinstance(item, dict | list | tuple)]
+        pending += [item for item in value if isinstance(item, dict | list | tuple)]
     return found
 
 
 def _filters(entry: Entry) -> list[str]:
-    return [item for item in _at(entry, "Subsets", "*", "Filter") if isinstance(item, str)]
+    return [item for item in _values_at(entry, "Subsets", "*", "Filter") if isinstance(item, str)]
 
 
 def _filter_chars(entry: Entry) -> int:
@@ -139,51 +139,59 @@ def _regex_instructions(entry: Entry) -> int:
 
 
 def _route_copies(entry: Entry) -> int:
-    return len(_at(entry, "Parents")) * (len(_at(entry, "Hostnames")) + len(_blocks({"": entry.get("Rules")})))
+    return len(_values_at(entry, "Parents")) * (
+        len(_values_at(entry, "Hostnames")) + len(_blocks({"": entry.get("Rules")}))
+    )
 
 
 def _hosts_by_services(entry: Entry) -> int:
-    return len(_at(entry, "Hostnames")) * len(set(KINDS["http-route"].references(entry)))
+    return len(_values_at(entry, "Hostnames")) * len(set(KINDS["http-route"].references(entry)))
 
 
 def _client_cas(entry: Entry) -> int:
     """OpenSSL keeps the trusted CAs with each certificate that a listener serves."""
     return sum(
-        sum(map(_bytes, _at(tls, "ClientValidation"))) * len(_at(tls, "Certificates"))
-        for tls in _at(entry, "Listeners", "TLS")
+        sum(map(_bytes, _values_at(tls, "ClientValidation"))) * len(_values_at(tls, "Certificates"))
+        for tls in _values_at(entry, "Listeners", "TLS")
     )
 
 
-def _certified_chars(entry: Entry) -> int:
+def _certificate_host_chars(entry: Entry) -> int:
     """With TLS, the hosts are names in the gateway's mesh certificate, and OpenSSL rejects a chain above 100 KiB."""
     listeners = [
-        item for item in _at(entry, "Listeners") if any((*_at(entry, "TLS", "Enabled"), *_at(item, "TLS", "Enabled")))
+        item
+        for item in _values_at(entry, "Listeners")
+        if any((*_values_at(entry, "TLS", "Enabled"), *_values_at(item, "TLS", "Enabled")))
     ]
-    return sum(map(len, {host for host in _at({"": listeners}, "", "Services", "Hosts") if isinstance(host, str)}))
+    return sum(
+        map(len, {host for host in _values_at({"": listeners}, "", "Services", "Hosts") if isinstance(host, str)})
+    )
 
 
 def _wildcard_bytes(*path: str) -> Callable[[Entry], int]:
     """Return a measure of the settings of ``*``, which are copied to every matching service."""
     return lambda entry: sum(
-        _bytes(item) for item in _at(entry, *path) if isinstance(item, Mapping) and item.get("Name") == "*"
+        _bytes(item) for item in _values_at(entry, *path) if isinstance(item, Mapping) and item.get("Name") == "*"
     )
 
 
-def _copies_of_jwt(entry: Entry, measure: Callable[[Any], int]) -> int:
+def _repeated_jwt_size(entry: Entry, measure: Callable[[Any], int]) -> int:
     """Each source is stored with the entry's JWT, and Envoy needs that again in each permission."""
     shared = measure(entry.get("JWT"))
     return sum(
-        (sum(map(measure, _at(item, "JWT"))) or shared) * max(1, len(_at(item, "Permissions")))
-        for item in _at(entry, "Sources")
+        (sum(map(measure, _values_at(item, "JWT"))) or shared) * max(1, len(_values_at(item, "Permissions")))
+        for item in _values_at(entry, "Sources")
     )
 
 
 def _repeated_bytes(entry: Entry) -> int:
-    return _bytes(entry.get("Meta")) * len(_at(entry, "Sources")) + _copies_of_jwt(entry, _bytes)
+    return _bytes(entry.get("Meta")) * len(_values_at(entry, "Sources")) + _repeated_jwt_size(entry, _bytes)
 
 
 def _repeated_claims(entry: Entry) -> int:
-    return _copies_of_jwt(entry, lambda jwt: len(_at(jwt, "Providers")) + len(_at(jwt, "Providers", "VerifyClaims")))
+    return _repeated_jwt_size(
+        entry, lambda jwt: len(_values_at(jwt, "Providers")) + len(_values_at(jwt, "Providers", "VerifyClaims"))
+    )
 
 
 _COMMON_LIMITS = (
@@ -196,13 +204,13 @@ _REGEXES = Limit(
     _regex_instructions,
     "use fewer or simpler expressions; counted repetitions such as {1000} are the largest",
 )
-_PARENTS = Limit("Parents", 512, _count("Parents"), SPLIT)
+_PARENTS = Limit("Parents", 512, _count("Parents"), SPLIT_ADVICE)
 _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     "http-route": (
         _PARENTS,
-        Limit("Hostnames", 10_000, _count("Hostnames"), "use wildcards, or " + SPLIT),
-        Limit("Parents times the Hostnames and the objects in Rules", 200_000, _route_copies, SPLIT),
-        Limit("Hostnames times services", 1_000_000, _hosts_by_services, SPLIT),
+        Limit("Hostnames", 10_000, _count("Hostnames"), "use wildcards, or " + SPLIT_ADVICE),
+        Limit("Parents times the Hostnames and the objects in Rules", 200_000, _route_copies, SPLIT_ADVICE),
+        Limit("Hostnames times services", 1_000_000, _hosts_by_services, SPLIT_ADVICE),
     ),
     "tcp-route": (_PARENTS,),
     "api-gateway": (
@@ -211,7 +219,7 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     ),
     "ingress-gateway": (
         Limit("Hosts", 10_000, _count("Listeners", "Services", "Hosts"), "use wildcards, or more gateways"),
-        Limit("characters in the Hosts of listeners with TLS", 64 * KIB, _certified_chars, "use wildcards"),
+        Limit("characters in the Hosts of listeners with TLS", 64 * KIB, _certificate_host_chars, "use wildcards"),
         Limit("bytes in the settings of the service '*'", 16 * KIB, _wildcard_bytes("Listeners", "Services")),
     ),
     "terminating-gateway": (

@@ -8,12 +8,12 @@ from typing import Any
 import msgspec
 
 from raftstate.chain.form import BadEntry, Problems, shape_of
-from raftstate.chain.spelling import spell
+from raftstate.chain.spelling import normalize_keys
 from raftstate.model.expose import Expose
 from raftstate.model.wire import Wire
 
 
-class _Exposing(Wire, frozen=True):
+class _ExposeField(Wire, frozen=True):
     expose: Expose
 
 
@@ -25,7 +25,7 @@ def exposed_by(entry: Mapping[str, Any] | None) -> Expose:
     kind, name = str(entry.get("Kind") or ""), str(entry.get("Name") or "")
     try:
         return msgspec.convert(
-            spell({"Expose": provided}, shape_of(_Exposing), kind, name), _Exposing, strict=False
+            normalize_keys({"Expose": provided}, shape_of(_ExposeField), kind, name), _ExposeField, strict=False
         ).expose
     except msgspec.ValidationError as error:
         raise BadEntry(kind, name, "Expose", str(error)) from error

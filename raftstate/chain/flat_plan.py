@@ -14,7 +14,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from raftstate.chain.compiler import Budget, OverBudget, merged
+from raftstate.chain.compiler import Budget, OverBudget, merge_header_changes
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import (
     GatewayRule,
@@ -61,9 +61,9 @@ def flat_plan(plan: Plan) -> Plan:
 
 class _Flattener:
     def __init__(self, plan: Plan) -> None:
-        self._plan, self._bytes = plan, Budget(BYTES_MAX)
+        self._plan, self._byte_budget = plan, Budget(BYTES_MAX)
         self._nodes: dict[str, Node] = {}
-        self._no_route = self._past_router(plan.start)
+        self._no_route = self._skip_router(plan.start)
 
     def flat(self) -> Plan:
         plan = self._plan
@@ -79,7 +79,7 @@ class _Flattener:
         ranked.sort(key=itemgetter(0))  # stable: equal ones stay in the order of their entries
         start_router = plan.nodes[plan.start]
         assert isinstance(start_router, RouterNode)
-        self._keep(self._no_route)
+        self._copy_node(self._no_route)
         nodes = {**self._nodes, plan.start: RouterNode((*(route for _, route in ranked), *start_router.routes))}
         resolvers = (node for node in nodes.values() if isinstance(node, ResolverNode))
         targets = {id: plan.targets[id] for node in resolvers for id in (node.target, *node.failover)}
@@ -91,7 +91,7 @@ class _Flattener:
         for match in rule.matches:
             for rank, condition in hosts:
                 route = replace(action, match=replace(match, header=(*match.header, *condition)))
-                self._bytes.spend(len(to_msgpack(route)))
+                self._byte_budget.spend(len(to_msgpack(route)))
                 yield (rank, precedence(match)), route
 
     def _node_of(self, rule: GatewayRule, name: str) -> str:
@@ -100,30 +100,30 @@ class _Flattener:
             return self._no_route
         splits = []
         for backend in rule.backends:
-            start = self._past_router(self._plan.entrances.get(backend.service, self._no_route))
+            start = self._skip_router(self._plan.entrances.get(backend.service, self._no_route))
             if len(rule.backends) == 1 and not (backend.request_headers or backend.response_headers):
-                return self._keep(start)
+                return self._copy_node(start)
             node = self._plan.nodes[start]
             for inner in node.splits if isinstance(node, SplitterNode) else (Split(100.0, start),):
-                request = merged(backend.request_headers, inner.request_headers)
-                response = merged(backend.response_headers, inner.response_headers)
+                request = merge_header_changes(backend.request_headers, inner.request_headers)
+                response = merge_header_changes(backend.response_headers, inner.response_headers)
                 splits.append(
-                    Split(backend.weight * inner.weight / 100, self._keep(inner.next_node), request, response)
+                    Split(backend.weight * inner.weight / 100, self._copy_node(inner.next_node), request, response)
                 )
-                self._bytes.spend(len(to_msgpack(splits[-1])))
+                self._byte_budget.spend(len(to_msgpack(splits[-1])))
         self._nodes[name] = SplitterNode(tuple(splits))
         return name
 
-    def _past_router(self, name: str) -> str:
+    def _skip_router(self, name: str) -> str:
         node = self._plan.nodes[name]
         return node.routes[-1].next_node if isinstance(node, RouterNode) else name
 
-    def _keep(self, name: str) -> str:
+    def _copy_node(self, name: str) -> str:
         """Copy a splitter or resolver into the flat plan, with the nodes below it."""
         if name not in self._nodes:
             node = self._nodes[name] = self._plan.nodes[name]
             for split in node.splits if isinstance(node, SplitterNode) else ():
-                self._keep(split.next_node)
+                self._copy_node(split.next_node)
         return name
 
 
@@ -148,6 +148,6 @@ def _host_conditions(hosts: Iterable[str]) -> Iterator[tuple[Any, tuple[HeaderMa
             by_rank.setdefault(rank, []).append("[^:]+".join(map(re.escape, host.split("*"))))
     for rank, patterns in by_rank.items():
         step = max(1, PATTERN_CHARS_MAX // max(map(len, patterns)))
-        for at in range(0, len(patterns), step):
-            names = "|".join(patterns[at : at + step])
+        for start in range(0, len(patterns), step):
+            names = "|".join(patterns[start : start + step])
             yield rank, (HeaderMatch("host", regex=rf"(?i)(?:{names})\.*(?::.*)?"),)

@@ -39,7 +39,7 @@ class Part(Wire, frozen=True):
     entries.
     """
 
-    needed: ClassVar[tuple[str, ...]] = ()
+    required_fields: ClassVar[tuple[str, ...]] = ()
     """String fields that must not be empty."""
 
     def problems(self) -> Problems:
@@ -75,7 +75,7 @@ shape_of: Callable[[Any], shape.Type] = cache(shape.type_info)
 """Returns a form's msgspec type information, for `raftstate.chain.spelling`."""
 
 
-def converted(value: Any, form: type[T], kind: str, name: str) -> T:
+def convert_entry(value: Any, form: type[T], kind: str, name: str) -> T:
     """Convert a value to its form. Raises :class:`BadEntry`, which names the field."""
     try:
         return msgspec.convert(value, form)
@@ -84,7 +84,7 @@ def converted(value: Any, form: type[T], kind: str, name: str) -> T:
         raise BadEntry(kind, name, where.rstrip("`"), text) from error
 
 
-def repeated(values: Iterable[Any]) -> Iterator[int]:
+def duplicate_indexes(values: Iterable[Any]) -> Iterator[int]:
     """Yield the indexes of duplicate values."""
     seen = set()
     for position, value in enumerate(values):
@@ -93,13 +93,13 @@ def repeated(values: Iterable[Any]) -> Iterator[int]:
         seen.add(value)
 
 
-def count(items: Any, field: str) -> Problems:
+def count_problems(items: Any, field: str) -> Problems:
     """Reject too many items."""
     if items is not None and len(items) > ITEMS_MAX:
         yield field, f"has {len(items)} items; the maximum is {ITEMS_MAX}"
 
 
-def duration(value: Duration, field: str) -> Problems:
+def duration_problems(value: Duration, field: str) -> Problems:
     """Reject anything but a duration of up to a year."""
     try:
         seconds = parse_duration_s(value)

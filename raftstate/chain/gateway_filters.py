@@ -6,8 +6,8 @@ import re
 
 import msgspec
 
-from raftstate.chain.form import Duration, Part, Problems, count
-from raftstate.chain.http_parts import header_changes
+from raftstate.chain.form import Duration, Part, Problems, count_problems
+from raftstate.chain.http_parts import header_change_problems
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.address import is_network
 from raftstate.model.durations import parse_duration_s
@@ -30,7 +30,7 @@ class ClientAddressesFilter(Part, frozen=True):
         if not self.allow and not self.deny:
             yield "", "must list an address in Allow or Deny"
         for field, networks in (("Allow", self.allow), ("Deny", self.deny)):
-            yield from count(networks, field)
+            yield from count_problems(networks, field)
             for network in networks:
                 if not is_network(network):
                     yield field, f"{network[:80]!r} is neither an IP address nor a network such as 10.0.0.0/8"
@@ -49,7 +49,7 @@ class ForwardAuthFilter(Part, frozen=True):
     copy_headers: tuple[str, ...] = ()
     sign_in_url: str = msgspec.field(default="", name="SignInURL")
 
-    needed = ("Service",)
+    required_fields = ("Service",)
 
     def problems(self) -> Problems:
         if self.service == "*" or is_listener(self.service):
@@ -58,8 +58,8 @@ class ForwardAuthFilter(Part, frozen=True):
             yield "Path", f"{self.path[:80]!r} must begin with '/' and have no spaces, '#' or non-ASCII characters"
         if self.sign_in_url and not _URL.fullmatch(self.sign_in_url):
             yield "SignInURL", f"{self.sign_in_url[:80]!r} is neither a path nor an http or https URL"
-        yield from count(self.copy_headers, "CopyHeaders")
-        for _, text in header_changes(HeaderChange(remove=self.copy_headers)):
+        yield from count_problems(self.copy_headers, "CopyHeaders")
+        for _, text in header_change_problems(HeaderChange(remove=self.copy_headers)):
             yield "CopyHeaders", text
 
     def compiled(self) -> ForwardAuth:
@@ -78,7 +78,7 @@ class CompressionFilter(Part, frozen=True):
     def problems(self) -> Problems:
         if self.min_size < 0:
             yield "MinSize", f"{self.min_size} must not be negative"
-        yield from count(self.content_types, "ContentTypes")
+        yield from count_problems(self.content_types, "ContentTypes")
         for item in self.content_types:
             if not _MEDIA_TYPE.fullmatch(item):
                 yield "ContentTypes", f"{item[:80]!r} is not a media type such as application/json or text/*"

@@ -20,7 +20,7 @@ ROUTES = {"http": HTTP_ROUTE, "tcp": TCP_ROUTE}
 
 def listing_of(entries: Mapping[tuple[str, str], Entry]) -> Listing:
     """Return a `Listing` over entries that are keyed by kind and name."""
-    return lambda kind: ((name, entry) for (of, name), entry in entries.items() if of == kind)
+    return lambda kind: ((name, entry) for (entry_kind, name), entry in entries.items() if entry_kind == kind)
 
 
 class AttachedRoutes:
@@ -30,7 +30,7 @@ class AttachedRoutes:
         self._gateway, self._listing = gateway, listing
         self._by_protocol: dict[str, dict[tuple[str, int], dict[str, Any]]] = {}
 
-    def at(self, listener: Listener) -> list[tuple[str, Any]]:
+    def for_listener(self, listener: Listener) -> list[tuple[str, Any]]:
         """Return the routes of a listener with their names, sorted by name."""
         if listener.protocol not in self._by_protocol:
             self._by_protocol[listener.protocol] = self._by_section(listener.protocol)
@@ -55,19 +55,19 @@ def selectors(listener: Listener) -> list[tuple[str, int]]:
     return [(name, port) for name in ("", listener.name) for port in (0, listener.port)]
 
 
-def hosts_of(listener: str, route: Iterable[str]) -> list[str]:
+def common_hosts(listener: str, route: Iterable[str]) -> list[str]:
     """Return the hostnames that a listener and a route have in common; ``*`` means all."""
-    own = listener or "*"
+    listener_host = listener or "*"
     names = set(route) or {"*"}
-    if own == "*":
+    if listener_host == "*":
         return sorted(names)
-    lower = own.lower()
+    lower = listener_host.lower()
     if lower.startswith("*."):
         narrower = {name for name in names if name.lower().endswith(lower[1:])}
     else:
         narrower = {name for name in names if name.lower() == lower}
-    if any(covers(name, own) for name in names - narrower if name[:1] == "*"):
-        narrower.add(own)
+    if any(covers(name, listener_host) for name in names - narrower if name[:1] == "*"):
+        narrower.add(listener_host)
     return sorted(narrower)
 
 

@@ -11,7 +11,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from raftstate.chain.compiler import route_to
-from raftstate.chain.ingress import host_of
+from raftstate.chain.ingress import default_host
 from raftstate.chain.kinds.http_route import Filters, Matcher, ResponseFilters, RouteMatch, Rule
 from raftstate.chain.kinds.ingress_gateway import IngressService
 from raftstate.chain.kinds.service_router import Destination
@@ -46,7 +46,7 @@ def with_listener_jwt(rule: GatewayRule, *, overrides: bool) -> GatewayRule:
 
 def ingress_route(service: IngressService) -> GatewayRoute:
     """Return the route to one service of an ``ingress-gateway``."""
-    hosts = tuple(sorted({host.lower() for host in service.hostnames or (host_of(service.name),)}))
+    hosts = tuple(sorted({host.lower() for host in service.hostnames or (default_host(service.name),)}))
     request, response = service.request_headers or HeaderChange(), service.response_headers or HeaderChange()
     backend = Backend(service.name, 100.0, request, response)
     return GatewayRoute(hosts, (GatewayRule(_ALL_REQUESTS, _NO_FILTERS, (backend,)),))
@@ -65,30 +65,34 @@ def compiled_match(match: RouteMatch) -> Match:
     )
 
 
-def _condition(one: Matcher) -> dict[str, Any]:
-    return {"name": one.name, one.match: True if one.match == "present" else one.value}
+def _condition(matcher: Matcher) -> dict[str, Any]:
+    return {"name": matcher.name, matcher.match: True if matcher.match == "present" else matcher.value}
 
 
 def _action(rule: Rule) -> Route:
     filters = rule.filters or Filters()
-    to = Destination(request_headers=_joined(filters), response_headers=_joined(rule.response_filters))
-    own = rule.services[0].filters if len(rule.services) == 1 else None
-    rewrite = (own.url_rewrite if own is not None else None) or filters.url_rewrite
+    destination = Destination(
+        request_headers=_merged_headers(filters), response_headers=_merged_headers(rule.response_filters)
+    )
+    service_filters = rule.services[0].filters if len(rule.services) == 1 else None
+    rewrite = (service_filters.url_rewrite if service_filters is not None else None) or filters.url_rewrite
     if rewrite is not None and rewrite.hostname and not rewrite.path:
         rewrite = filters.url_rewrite
     if rewrite is not None and isinstance(rewrite.path, str):
-        to = replace(to, prefix_rewrite=rewrite.path)
-    if (limits := filters.timeout_filter) is not None:
-        to = replace(to, request_timeout=limits.request_timeout, idle_timeout=limits.idle_timeout)
+        destination = replace(destination, prefix_rewrite=rewrite.path)
+    if (timeouts := filters.timeout_filter) is not None:
+        destination = replace(
+            destination, request_timeout=timeouts.request_timeout, idle_timeout=timeouts.idle_timeout
+        )
     if (retry := filters.retry_filter) is not None:
-        to = replace(
-            to,
+        destination = replace(
+            destination,
             num_retries=retry.num_retries,
             retry_on=retry.retry_on,
             retry_on_status_codes=retry.retry_on_status_codes,
             retry_on_connect_failure=retry.retry_on_connect_failure or retry.retry_on_connection_failure,
         )
-    return replace(route_to("", Match(), to), redirect=filters.request_redirect, jwt=filters.jwt)
+    return replace(route_to("", Match(), destination), redirect=filters.request_redirect, jwt=filters.jwt)
 
 
 def _with_optional_filters(action: Route, rule: Rule) -> Route:
@@ -112,16 +116,16 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
         Backend(
             item.name,
             100 * weight / total,
-            _joined(item.filters),
-            _joined(item.response_filters),
-            _route_filters(item.filters, item.response_filters, _own_path(item.filters, rule)),
+            _merged_headers(item.filters),
+            _merged_headers(item.response_filters),
+            _route_filters(item.filters, item.response_filters, _service_rewrite(item.filters, rule)),
             item.filters.request_redirect if item.filters is not None else None,
         )
         for item, weight in weighted
     )
 
 
-def _own_path(filters: Filters | None, rule: Rule) -> str:
+def _service_rewrite(filters: Filters | None, rule: Rule) -> str:
     """Return a service's rewrite in Consul's form, unless the rule's action is enough to apply it.
 
     If a rule has only one service, that service's rewrite is stored in the action, which release 0.3.0 also reads.
@@ -142,30 +146,30 @@ def _route_filters(
     request: Filters | None, response: ResponseFilters | None, prefix_rewrite: str = ""
 ) -> RouteFilters | None:
     """Return the filters that :class:`Route` has no fields for; None if there are none."""
-    own = request or Filters()
-    rewrite, timeouts, retry = own.url_rewrite, own.timeout_filter, own.retry_filter
+    filters = request or Filters()
+    rewrite, timeouts, retry = filters.url_rewrite, filters.timeout_filter, filters.retry_filter
     found = RouteFilters(
         host_rewrite=rewrite.hostname if rewrite is not None else "",
         path_rewrite=rewrite.path if rewrite is not None and not isinstance(rewrite.path, str) else None,
         prefix_rewrite=prefix_rewrite,
-        cors=own.cors,
-        mirrors=tuple(RouteMirror(item.backend_ref.name, item.share_percent) for item in own.request_mirror),
+        cors=filters.cors,
+        mirrors=tuple(RouteMirror(item.backend_ref.name, item.share_percent) for item in filters.request_mirror),
         attempt_timeout_s=parse_duration_s(timeouts.backend_request_timeout) if timeouts is not None else 0.0,
         retry_backoff_s=parse_duration_s(retry.backoff) if retry is not None else 0.0,
-        repeated_request_headers=_repeated_adds(own.headers),
+        repeated_request_headers=_repeated_adds(filters.headers),
         repeated_response_headers=_repeated_adds(response.headers if response is not None else ()),
     )
     return found if found != RouteFilters() else None
 
 
 def _repeated_adds(changes: tuple[HeaderChange, ...]) -> tuple[tuple[str, str], ...]:
-    """Return the added headers that :func:`_joined` drops, because a later change adds the same name."""
+    """Return the added headers that :func:`_merged_headers` drops, because a later change adds the same name."""
     added = [pair for change in changes for pair in change.add.items()]
     last = {name: position for position, (name, _) in enumerate(added)}
     return tuple(pair for position, pair in enumerate(added) if last[pair[0]] != position)
 
 
-def _joined(filters: Filters | ResponseFilters | None) -> HeaderChange:
+def _merged_headers(filters: Filters | ResponseFilters | None) -> HeaderChange:
     """Merge the header changes of several filters into one."""
     changes: Iterable[HeaderChange] = filters.headers if filters is not None else ()
     return HeaderChange(

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
+from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.chain.ingress import INGRESS, services_behind_ingress
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry, Parent
@@ -33,7 +33,7 @@ def status(kind: str, name: str, entries: Entries, errors: Iterable[str] = ()) -
 
 
 def _route_status(kind: str, parents: Sequence[Parent], hosts: Sequence[str], entries: Entries) -> dict[str, Any]:
-    conditions = {parent: _bound(kind, parent, hosts, entries) for parent in set(parents)}
+    conditions = {parent: _bound_condition(kind, parent, hosts, entries) for parent in set(parents)}
     return {"Conditions": [conditions[parent] for parent in parents]}
 
 
@@ -55,57 +55,59 @@ def _gateway_status(name: str, form: GatewayEntry, entries: Entries) -> Iterator
     )
     yield _condition("Accepted", problem, "Accepted", text, gateway)
     for listener in form.listeners:
-        named = listener.tls.certificates if listener.tls is not None else ()
-        missing = [f"{item.kind} {item.name}" for item in named if (item.kind, item.name) not in entries]
+        references = listener.tls.certificates if listener.tls is not None else ()
+        missing = [f"{item.kind} {item.name}" for item in references if (item.kind, item.name) not in entries]
         text = f"there is no {', no '.join(missing)}" if missing else "all referenced certificates exist"
         problem = "InvalidCertificateRef" if missing else ""
-        where = {**gateway, "SectionName": listener.name}
-        yield _condition("ResolvedRefs", problem, "ResolvedRefs", text, where)
+        resource = {**gateway, "SectionName": listener.name}
+        yield _condition("ResolvedRefs", problem, "ResolvedRefs", text, resource)
 
 
-def _bound(kind: str, parent: Parent, hosts: Iterable[str], entries: Entries) -> dict[str, Any]:
-    where = {"Kind": API_GATEWAY.name, "Name": parent.name, "SectionName": parent.section_name}
+def _bound_condition(kind: str, parent: Parent, hosts: Iterable[str], entries: Entries) -> dict[str, Any]:
+    resource = {"Kind": API_GATEWAY.name, "Name": parent.name, "SectionName": parent.section_name}
     entry = entries.get((API_GATEWAY.name, parent.name))
     if entry is None:
-        return _condition("Bound", "GatewayNotFound", "", f"there is no api-gateway {parent.name!r}", where)
-    named = [
+        return _condition("Bound", "GatewayNotFound", "", f"there is no api-gateway {parent.name!r}", resource)
+    selected = [
         Listener(hostname=item.get("Hostname", ""), protocol=item.get("Protocol", "http"))
         for item in entry.get("Listeners") or ()  # not converted: a listener may have thousands of certificates
         if parent.selects(item.get("Name", ""), item.get("Port", 0))
     ]
-    if not named:
+    if not selected:
         text = f"api-gateway {parent.name!r} has no listener"
         text += f" {parent.section_name!r}" if parent.section_name or not parent.port else ""
         text += f" on port {parent.port}" if parent.port else ""
-        return _condition("Bound", "ListenerNotFound", "", text, where)
-    fitting = [item for item in named if ROUTES[item.protocol].name == kind]
-    if not fitting:
+        return _condition("Bound", "ListenerNotFound", "", text, resource)
+    compatible = [item for item in selected if ROUTES[item.protocol].name == kind]
+    if not compatible:
         text = (
-            f"the listener's protocol is {named[0].protocol}, so it accepts only {ROUTES[named[0].protocol].name} "
-            "entries"
+            f"the listener's protocol is {selected[0].protocol}, so it accepts only "
+            f"{ROUTES[selected[0].protocol].name} entries"
         )
-        return _condition("Bound", "UnsupportedProtocol", "", text, where)
-    if kind == HTTP_ROUTE.name and not any(hosts_of(name, hosts) for name in {item.hostname for item in fitting}):
-        text = f"none of the route's Hostnames matches the listener's Hostname, {fitting[0].hostname}"
-        return _condition("Bound", "NoMatchingListenerHostname", "", text, where)
-    return _condition("Bound", "", "Bound", "the route is bound", where)
+        return _condition("Bound", "UnsupportedProtocol", "", text, resource)
+    if kind == HTTP_ROUTE.name and not any(
+        common_hosts(name, hosts) for name in {item.hostname for item in compatible}
+    ):
+        text = f"none of the route's Hostnames matches the listener's Hostname, {compatible[0].hostname}"
+        return _condition("Bound", "NoMatchingListenerHostname", "", text, resource)
+    return _condition("Bound", "", "Bound", "the route is bound", resource)
 
 
 def services_behind(
-    gateway: str, entries: Entries, all_of_them: Iterable[str] = ()
+    gateway: str, entries: Entries, all_services: Iterable[str] = ()
 ) -> Iterator[tuple[str, Listener, list[str]]]:
     """Yield the services that a gateway routes to, each with its listener and hostnames.
 
-    ``all_of_them``: the services that ``*`` matches.
+    ``all_services``: the services that ``*`` matches.
     """
     entry = entries.get((API_GATEWAY.name, gateway))
-    if entry is None and (older := entries.get((INGRESS, gateway))) is not None:
-        yield from services_behind_ingress(older, lambda *key: entries.get(key), lambda: all_of_them)
+    if entry is None and (ingress := entries.get((INGRESS, gateway))) is not None:
+        yield from services_behind_ingress(ingress, lambda *key: entries.get(key), lambda: all_services)
     attached = AttachedRoutes(gateway, listing_of(entries))
     for listener in msgspec.convert(entry, GatewayEntry).listeners if entry is not None else ():
-        for _, route in attached.at(listener):
+        for _, route in attached.for_listener(listener):
             if isinstance(route, TcpRouteEntry):
                 yield from ((service.name, listener, []) for service in route.services)
-            elif hosts := hosts_of(listener.hostname, route.hostnames):
+            elif hosts := common_hosts(listener.hostname, route.hostnames):
                 for name in dict.fromkeys(service.name for rule in route.rules for service in rule.services):
                     yield name, listener, hosts

@@ -14,9 +14,9 @@ from typing import NamedTuple
 import msgspec
 
 from raftstate.chain.form import BadEntry
-from raftstate.chain.gateway_routes import AttachedRoutes, Entry, hosts_of
+from raftstate.chain.gateway_routes import AttachedRoutes, Entry, common_hosts
 from raftstate.chain.gateway_rules import compiled_rule
-from raftstate.chain.ingress import INGRESS, is_plain
+from raftstate.chain.ingress import INGRESS, is_tcp_listener
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener, ListenerPolicy
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.ingress_gateway import IngressEntry
@@ -91,7 +91,7 @@ class TrustCompiler:
         for gateway, provider, service in requirements:
             if names := headers.get(provider):
                 by_gateway[gateway] |= names
-                for reached in self._reached_through(service):
+                for reached in self._services_reached_through(service):
                     by_service[reached.lower()] |= names
         self._plans.retain({requirement.service for requirement in requirements})
         gateways = tuple(TrustedGateway(name, _sorted(by_gateway[name])) for name in sorted(by_gateway))
@@ -100,7 +100,7 @@ class TrustCompiler:
             for name in sorted({*by_service, *self._tcp_gateways})
         ]
 
-    def _reached_through(self, service: str) -> list[str]:
+    def _services_reached_through(self, service: str) -> list[str]:
         if not service:
             return []
         plan = self._plans.plans.get(service) or self._plans.compile(service)
@@ -127,12 +127,12 @@ class TrustCompiler:
                     yield (
                         gateway,
                         listener.name,
-                        [service.name for _, to in attached.at(listener) for service in to.services],
+                        [service.name for _, route in attached.for_listener(listener) for service in route.services],
                     )
         for gateway, entry in self._entries[INGRESS].items():
             if gateway not in self._listeners:
-                for plain in filter(is_plain, msgspec.convert(entry, IngressEntry).listeners):
-                    yield gateway, str(plain.port), [service.name for service in plain.services]
+                for tcp_listener in filter(is_tcp_listener, msgspec.convert(entry, IngressEntry).listeners):
+                    yield gateway, str(tcp_listener.port), [service.name for service in tcp_listener.services]
 
 
 def _listeners(gateway: Entry) -> tuple[Listener, ...]:
@@ -148,15 +148,17 @@ def _requirements(entry: Entry, listeners: Mapping[str, tuple[Listener, ...]]) -
         for item in listeners.get(parent.name, ())
         if item.protocol != "tcp"
         and parent.selects(item.name, item.port)
-        and hosts_of(item.hostname, route.hostnames)
+        and common_hosts(item.hostname, route.hostnames)
     }
     for rule in map(compiled_rule, route.rules if policies else ()):
-        own = rule.action.jwt
+        rule_jwt = rule.action.jwt
         services = [backend.service for backend in rule.backends] or [""]
         services += [mirror.service for filters in rule.all_filters for mirror in filters.mirrors]
         for gateway, override, default in policies:
             inherited = None if rule.skips_default_jwt else default
-            for provider in provider_names((own if rule.action.redirect else override or own or inherited,)):
+            for provider in provider_names(
+                (rule_jwt if rule.action.redirect else override or rule_jwt or inherited,)
+            ):
                 yield from (_Requirement(gateway, provider, service) for service in services)
 
 

@@ -16,7 +16,7 @@ from typing import Any
 import msgspec.inspect as shape
 
 from raftstate.chain.form import BadEntry
-from raftstate.chain.spelling import spell
+from raftstate.chain.spelling import normalize_keys
 from raftstate.model.durations import format_duration, input_duration_s
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
@@ -24,7 +24,7 @@ _NUMBER = re.compile(r"[+-]?([0-9]{1,19}\.?[0-9]{0,19}|\.[0-9]{1,19})(e[+-]?[0-9
 _BOOLEANS = dict.fromkeys(["1", "t", "T", "true", "TRUE", "True"], True) | dict.fromkeys(
     ["0", "f", "F", "false", "FALSE", "False"], False
 )
-_NAMES = frozenset(
+_NAME_FIELDS = frozenset(
     (
         "Action", "DefaultSubset", "Destination", "Name", "NodeName", "Policy", "Protocol", "Service", "ServiceName",
         "ServiceSubset", "Source", "TemplateName",
@@ -38,11 +38,11 @@ def normalized_entry(entry: Mapping[str, Any], form: shape.Type, kind: str, name
     :class:`BadEntry`.
     """
     try:
-        typed = _typed(spell(entry, form, kind, name), form, "")
+        coerced = _coerce(normalize_keys(entry, form, kind, name), form, "")
     except _Ambiguous as error:
         raise BadEntry(kind, name, error.field, str(error)) from None
-    assert isinstance(typed, dict)
-    return typed
+    assert isinstance(coerced, dict)
+    return coerced
 
 
 class _Ambiguous(ValueError):
@@ -53,25 +53,25 @@ class _Ambiguous(ValueError):
         self.field = field
 
 
-def _typed(value: Any, form: shape.Type, at: str) -> Any:
+def _coerce(value: Any, form: shape.Type, path: str) -> Any:
     if value is None:
         return None
     if isinstance(form, shape.UnionType):
         forms = [item for item in form.types if not isinstance(item, shape.NoneType)]
-        return _typed(value, forms[0], at) if len(forms) == 1 else _duration(value, at)
+        return _coerce(value, forms[0], path) if len(forms) == 1 else _coerce_duration(value, path)
     if isinstance(form, shape.StructType) and isinstance(value, Mapping):
         fields = {field.encode_name: field.type for field in form.fields}
         return {
-            key: _typed(_name(key, item), fields[key], f"{at}.{key}" if at else key)
+            key: _coerce(_strip_name(key, item), fields[key], f"{path}.{key}" if path else key)
             for key, item in value.items()
             if item is not None or _is_nullable(fields[key])
         }
     if isinstance(form, shape.DictType) and isinstance(value, Mapping):
-        return {key: _typed(item, form.value_type, f"{at}[{key!r}]") for key, item in value.items()}
+        return {key: _coerce(item, form.value_type, f"{path}[{key!r}]") for key, item in value.items()}
     if isinstance(form, shape.VarTupleType):
         values = value if isinstance(value, list | tuple) else [value] if value not in ("", {}) else []
-        return [_typed(item, form.item_type, f"{at}[{position}]") for position, item in enumerate(values)]
-    return _single(value, form)
+        return [_coerce(item, form.item_type, f"{path}[{position}]") for position, item in enumerate(values)]
+    return _coerce_scalar(value, form)
 
 
 def _is_nullable(form: shape.Type) -> bool:
@@ -81,13 +81,13 @@ def _is_nullable(form: shape.Type) -> bool:
     )
 
 
-def _name(field: str, value: Any) -> Any:
-    if field not in _NAMES or not isinstance(value, str):
+def _strip_name(field: str, value: Any) -> Any:
+    if field not in _NAME_FIELDS or not isinstance(value, str):
         return value
     return value.strip().lower() if field == "Protocol" else value.strip()
 
 
-def _single(value: Any, form: shape.Type) -> Any:
+def _coerce_scalar(value: Any, form: shape.Type) -> Any:
     """Coerce a scalar to ``form``. One that cannot be coerced is left unchanged, for validation to reject."""
     text = value.strip() if isinstance(value, str) else None
     if isinstance(form, shape.StrType) and isinstance(value, int | float):
@@ -104,11 +104,11 @@ def _single(value: Any, form: shape.Type) -> Any:
     return value
 
 
-def _duration(value: Any, at: str) -> Any:
+def _coerce_duration(value: Any, path: str) -> Any:
     """Convert a numeric duration to a string. Every field that may be either a number or a string is a duration."""
     if isinstance(value, bool) or not isinstance(value, int | float):
         return value
     try:
         return format_duration(input_duration_s(value))
     except ValueError as error:
-        raise _Ambiguous(at, str(error)) from None
+        raise _Ambiguous(path, str(error)) from None

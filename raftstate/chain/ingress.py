@@ -34,7 +34,7 @@ CONSUL_DOMAIN = "consul"
 """The DNS domain that every mesh serves, in addition to any configured one."""
 
 
-def host_of(service: str) -> str:
+def default_host(service: str) -> str:
     """Return the default hostname of a service, which matches in any domain."""
     return f"{service}.ingress.*"
 
@@ -49,27 +49,33 @@ def listeners_of(gateway: str, entry: Entry) -> dict[str, Any]:
     return {"Listeners": [_listener(gateway, form, listener) for listener in form.listeners]}
 
 
-def _listener(gateway: str, form: IngressEntry, one: IngressListener) -> dict[str, Any]:
-    built = {"Name": str(one.port), "Port": one.port, "Protocol": "tcp" if is_plain(one) else "http"}
-    if (tls := tls_of(form, one)) is None:
-        return built
-    rendered = {
+def _listener(gateway: str, form: IngressEntry, listener: IngressListener) -> dict[str, Any]:
+    fields = {
+        "Name": str(listener.port),
+        "Port": listener.port,
+        "Protocol": "tcp" if is_tcp_listener(listener) else "http",
+    }
+    if (tls := tls_of(form, listener)) is None:
+        return fields
+    tls_fields = {
         "Certificates": [{"Kind": INGRESS, "Name": gateway}],
         "MinVersion": tls.tls_min_version,
         "MaxVersion": tls.tls_max_version,
         "CipherSuites": tls.cipher_suites,
     }
-    return {**built, "TLS": rendered}
+    return {**fields, "TLS": tls_fields}
 
 
-def certified_hosts(entry: Entry) -> tuple[str, ...] | None:
+def certificate_hosts(entry: Entry) -> tuple[str, ...] | None:
     """Return the ``Hosts`` for which an ``ingress-gateway`` needs a certificate; None if none of its listeners has
     TLS."""
     form = msgspec.convert(entry, IngressEntry)
-    secure = [listener for listener in form.listeners if tls_of(form, listener) is not None]
-    if not secure:
+    tls_listeners = [listener for listener in form.listeners if tls_of(form, listener) is not None]
+    if not tls_listeners:
         return None
-    return tuple(sorted({host.lower() for item in secure for service in item.services for host in service.hostnames}))
+    return tuple(
+        sorted({host.lower() for item in tls_listeners for service in item.services for host in service.hostnames})
+    )
 
 
 def ingress_names(domain: str, datacenter: str) -> tuple[str, str]:
@@ -77,41 +83,41 @@ def ingress_names(domain: str, datacenter: str) -> tuple[str, str]:
     return f"*.ingress.{domain}", f"*.ingress.{datacenter}.{domain}"
 
 
-def is_plain(one: IngressListener) -> bool:
+def is_tcp_listener(listener: IngressListener) -> bool:
     """Whether a listener forwards TCP connections."""
-    return one.protocol.lower() in ("", "tcp")
+    return listener.protocol.lower() in ("", "tcp")
 
 
-def translated(gateway: str, entry: Entry, lookup: Lookup, services: Services) -> dict[tuple[str, str], Entry]:
+def translate_ingress(gateway: str, entry: Entry, lookup: Lookup, services: Services) -> dict[tuple[str, str], Entry]:
     """Return all entries that an ``ingress-gateway`` translates to, by kind and name."""
-    built: dict[tuple[str, str], Entry] = {(API_GATEWAY.name, gateway): listeners_of(gateway, entry)}
+    entries: dict[tuple[str, str], Entry] = {(API_GATEWAY.name, gateway): listeners_of(gateway, entry)}
     for listener in msgspec.convert(entry, IngressEntry).listeners:
         parents = [{"Kind": API_GATEWAY.name, "Name": gateway, "SectionName": str(listener.port)}]
-        if is_plain(listener):
-            to = [{"Name": item.name} for item in listener.services]
-            built[TCP_ROUTE.name, f"{gateway}:{listener.port}"] = {"Parents": parents, "Services": to}
+        if is_tcp_listener(listener):
+            backends = [{"Name": item.name} for item in listener.services]
+            entries[TCP_ROUTE.name, f"{gateway}:{listener.port}"] = {"Parents": parents, "Services": backends}
             continue
-        for service in exposed(listener, lookup, services):
-            built[HTTP_ROUTE.name, f"{gateway}:{listener.port}:{service.name}"] = {
+        for service in exposed_services(listener, lookup, services):
+            entries[HTTP_ROUTE.name, f"{gateway}:{listener.port}:{service.name}"] = {
                 "Parents": parents,
-                "Hostnames": service.hostnames or [host_of(service.name)],
+                "Hostnames": service.hostnames or [default_host(service.name)],
                 "Rules": [{"Services": [{"Name": service.name}]}],
             }
-    return built
+    return entries
 
 
-def exposed(listener: IngressListener, lookup: Lookup, services: Services) -> Iterator[IngressService]:
+def exposed_services(listener: IngressListener, lookup: Lookup, services: Services) -> Iterator[IngressService]:
     """Yield the services behind a listener. ``*`` matches those that have the listener's protocol.
 
     Source: ``checkProtocolMatch`` in Consul's state store.
     """
-    named = {item.name for item in listener.services}
+    explicit = {item.name for item in listener.services}
     for service in listener.services:
         if service.name != ALL:
             yield service
             continue
         for name in _services_with_protocol(listener.protocol.lower(), services(), lookup):
-            if name not in named:
+            if name not in explicit:
                 yield msgspec.structs.replace(service, name=name)
 
 
@@ -131,11 +137,11 @@ def services_behind_ingress(
     """Yield the services behind an ``ingress-gateway``, each with the listener and the hosts that the entry names."""
     for listener in msgspec.convert(entry, IngressEntry).listeners:
         api_listener = Listener(str(listener.port), listener.port, protocol=listener.protocol.lower() or "tcp")
-        for service in exposed(listener, lookup, services):
+        for service in exposed_services(listener, lookup, services):
             yield service.name, api_listener, list(service.hosts)
 
 
-def ports_to_all(entry: Entry) -> list[int]:
+def wildcard_ports(entry: Entry) -> list[int]:
     """Return the ports of the ``ingress-gateway`` listeners that route to ``*``."""
     form = msgspec.convert(entry, IngressEntry)
     return [listener.port for listener in form.listeners if any(service.name == ALL for service in listener.services)]

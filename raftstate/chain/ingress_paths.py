@@ -6,9 +6,9 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 
 import msgspec
 
-from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, hosts_of, listing_of
+from raftstate.chain.gateway_routes import ROUTES, AttachedRoutes, common_hosts, listing_of
 from raftstate.chain.gateway_status import Entries
-from raftstate.chain.ingress import INGRESS, translated
+from raftstate.chain.ingress import INGRESS, translate_ingress
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, GatewayEntry, Listener
 from raftstate.chain.kinds.http_route import HttpRouteEntry, RouteMatch, Rule
 from raftstate.chain.kinds.tcp_route import TcpRouteEntry
@@ -50,22 +50,22 @@ def gateways(entries: Entries) -> list[str]:
 
 
 def ingress_paths(
-    entries: Entries, services: Callable[[], Iterable[str]], to: Container[str] | None = None
+    entries: Entries, services: Callable[[], Iterable[str]], destinations: Container[str] | None = None
 ) -> Iterator[IngressPath]:
     """Yield the ingress paths of all gateways.
 
-    ``services``: all mesh services, for wildcard listeners. ``to``: yield only the paths to these services.
+    ``services``: all mesh services, for wildcard listeners. ``destinations``: yield only the paths to these services.
     """
     for gateway in gateways(entries):
-        own, route_label = entries, ""
+        gateway_entries, route_label = entries, ""
         if (API_GATEWAY.name, gateway) not in entries:
             ingress_entry = entries[INGRESS, gateway]
-            own = translated(gateway, ingress_entry, lambda *key: entries.get(key), services)
-            own[INGRESS, gateway] = ingress_entry  # the certificate of its listeners
+            gateway_entries = translate_ingress(gateway, ingress_entry, lambda *key: entries.get(key), services)
+            gateway_entries[INGRESS, gateway] = ingress_entry  # the certificate of its listeners
             route_label = f"{INGRESS} {gateway}"
-        attached = AttachedRoutes(gateway, listing_of(own))
-        for listener in msgspec.convert(own[API_GATEWAY.name, gateway], GatewayEntry).listeners:
-            for path in _listener_paths(gateway, listener, own, attached, to):
+        attached = AttachedRoutes(gateway, listing_of(gateway_entries))
+        for listener in msgspec.convert(gateway_entries[API_GATEWAY.name, gateway], GatewayEntry).listeners:
+            for path in _listener_paths(gateway, listener, gateway_entries, attached, destinations):
                 yield msgspec.structs.replace(path, route=route_label or path.route)
 
 
@@ -74,62 +74,62 @@ def filter_services(gateway: str, entries: Entries) -> set[str]:
     found: set[str] = set()
     attached = AttachedRoutes(gateway, listing_of(entries))
     for listener in msgspec.convert(entries.get((API_GATEWAY.name, gateway), {}), GatewayEntry).listeners:
-        for _, route in attached.at(listener):
-            if isinstance(route, HttpRouteEntry) and hosts_of(listener.hostname, route.hostnames):
+        for _, route in attached.for_listener(listener):
+            if isinstance(route, HttpRouteEntry) and common_hosts(listener.hostname, route.hostnames):
                 found.update(name for rule in route.rules for name in _called_by_filters(rule))
     return found
 
 
 def _called_by_filters(rule: Rule) -> Iterator[str]:
-    for filters in filter(None, (rule.filters, *(one.filters for one in rule.services))):
+    for filters in filter(None, (rule.filters, *(service.filters for service in rule.services))):
         yield from (mirror.backend_ref.name for mirror in filters.request_mirror)
         if filters.forward_auth is not None:
             yield filters.forward_auth.service
 
 
 def _listener_paths(
-    gateway: str, listener: Listener, entries: Entries, attached: AttachedRoutes, to: Container[str] | None
+    gateway: str, listener: Listener, entries: Entries, attached: AttachedRoutes, destinations: Container[str] | None
 ) -> Iterator[IngressPath]:
     certificates = listener.tls.certificates if listener.tls is not None else ()
     missing = tuple(f"{item.kind} {item.name}" for item in certificates if (item.kind, item.name) not in entries)[
         :MISSING_MAX
     ]
-    plain = listener.protocol
-    protocol = plain if not certificates else "https" if plain == "http" else "tls"
-    for name, route in attached.at(listener):
-        route_label = f"{ROUTES[plain].name} {name}"
+    base_protocol = listener.protocol
+    protocol = base_protocol if not certificates else "https" if base_protocol == "http" else "tls"
+    for name, route in attached.for_listener(listener):
+        route_label = f"{ROUTES[base_protocol].name} {name}"
         path = IngressPath(gateway, listener.name, listener.port, protocol, "", route_label, missing=missing)
         if isinstance(route, TcpRouteEntry):
             yield from (
                 msgspec.structs.replace(path, service=service.name)
                 for service in route.services
-                if to is None or service.name in to
+                if destinations is None or service.name in destinations
             )
         else:
-            yield from _http_paths(path, route, hosts_of(listener.hostname, route.hostnames), to)
+            yield from _http_paths(path, route, common_hosts(listener.hostname, route.hostnames), destinations)
 
 
 def _http_paths(
-    path: IngressPath, route: HttpRouteEntry, hosts: Sequence[str], to: Container[str] | None
+    path: IngressPath, route: HttpRouteEntry, hosts: Sequence[str], destinations: Container[str] | None
 ) -> Iterator[IngressPath]:
     """Yield a path for each host, match and service. If there are too many, the first host or match represents the
     rest.
     """
-    paths = [item for rule in route.rules for item in _rule_paths(path, rule, to)]
+    paths = [item for rule in route.rules for item in _rule_paths(path, rule, destinations)]
     listed = hosts if len(paths) <= 1 or len(hosts) * len(paths) <= PATHS_MAX else hosts[:1]
-    others = _others(len(hosts) - len(listed), "hosts")
+    omitted = _omitted_note(len(hosts) - len(listed), "hosts")
     for host in listed:
         for item in paths:
-            yield msgspec.structs.replace(item, host="" if host == "*" else host, only=_joined(item.only, others))
+            yield msgspec.structs.replace(item, host="" if host == "*" else host, only=_joined(item.only, omitted))
 
 
-def _rule_paths(path: IngressPath, rule: Rule, to: Container[str] | None) -> Iterator[IngressPath]:
+def _rule_paths(path: IngressPath, rule: Rule, destinations: Container[str] | None) -> Iterator[IngressPath]:
     weighted = any(item.weight for item in rule.services)
-    named = dict.fromkeys(item.name for item in rule.services if item.weight or not weighted)
-    services = [name for name in named if to is None or name in to]
+    backends = dict.fromkeys(item.name for item in rule.services if item.weight or not weighted)
+    services = [name for name in backends if destinations is None or name in destinations]
     matches = rule.matches or (RouteMatch(),)
     listed = matches if len(services) <= 1 or len(matches) * len(services) <= PATHS_MAX else matches[:1]
-    others = _others(len(matches) - len(listed), "matches")
+    omitted = _omitted_note(len(matches) - len(listed), "matches")
     auth = rule.filters.forward_auth if rule.filters is not None else None
     for match in listed:
         for service in services:
@@ -137,13 +137,13 @@ def _rule_paths(path: IngressPath, rule: Rule, to: Container[str] | None) -> Ite
                 path,
                 service=service,
                 path=_path(match),
-                only=_joined(_only(match), others, rule.name and f"rule {rule.name}"),
+                only=_joined(_conditions(match), omitted, rule.name and f"rule {rule.name}"),
                 auth_service=auth.service if auth is not None else "",
             )
 
 
-def _others(count: int, what: str) -> str:
-    return f"also for {count} more {what}" if count else ""
+def _omitted_note(count: int, noun: str) -> str:
+    return f"also for {count} more {noun}" if count else ""
 
 
 def _joined(*texts: str) -> str:
@@ -155,6 +155,6 @@ def _path(match: RouteMatch) -> str:
     return {"exact": path.value, "prefix": f"{path.value}*", "regex": f"~{path.value}"}[path.match]
 
 
-def _only(match: RouteMatch) -> str:
+def _conditions(match: RouteMatch) -> str:
     headers = [f"header {header.name}" for header in match.headers]
     return _joined(match.method.upper(), *headers, *(f"parameter {item.name}" for item in match.query))

@@ -24,15 +24,15 @@ Entry = Mapping[str, Any]
 SECRET_FIELDS = {INLINE_CERTIFICATE.name: (KEY_FIELD,), ACME_CERTIFICATE.name: (ACCOUNT_KEY, TSIG_KEY)}
 """By kind, the paths of the fields that are stored sealed."""
 _TRUSTED_CA = "JSONWebKeySet.Remote.JWKSCluster.TLSCertificates.TrustedCA"
-_IN_BASE64 = f"{_TRUSTED_CA}.InlineBytes"
+_BASE64_FIELD = f"{_TRUSTED_CA}.InlineBytes"
 _CERTIFICATE_FIELDS = {
     INLINE_CERTIFICATE.name: (CERTIFICATE_FIELD,),
     ACME_CERTIFICATE.name: ("DirectoryCACert",),
     API_GATEWAY.name: ("Listeners.TLS.ClientValidation.CACert",),
-    JWT_PROVIDER.name: (f"{_TRUSTED_CA}.InlineString", _IN_BASE64),
+    JWT_PROVIDER.name: (f"{_TRUSTED_CA}.InlineString", _BASE64_FIELD),
 }
 """By kind, the paths of the fields that hold certificates in PEM format."""
-_EXPOSED = (
+_EXPOSED_KEY_ERROR = (
     "has a private or shared key, which would be stored unencrypted and returned by the API: remove it. A gateway's "
     f"key belongs in {KEY_FIELD} of an {INLINE_CERTIFICATE.name}"
 )
@@ -52,7 +52,7 @@ def with_normalized_certificates(kind: str, entry: Entry) -> dict[str, Any]:
 
 def private_key_problems(kind: str, entry: Entry) -> Problems:
     """Yield each field that holds a private key and would not be sealed. Paths never contain the key."""
-    return ((path, _EXPOSED) for path in _key_paths(with_secret(kind, entry, lambda secret: "")))
+    return ((path, _EXPOSED_KEY_ERROR) for path in _key_paths(with_secret(kind, entry, lambda secret: "")))
 
 
 def exposes_key(kind: str, entry: Entry) -> bool:
@@ -69,7 +69,7 @@ def sanitized(kind: str, entry: Entry) -> dict[str, Any]:
 def with_secret(kind: str, entry: Entry, change: Callable[[str], str]) -> dict[str, Any]:
     """Return an entry with ``change`` applied to each of its secret fields."""
     for path in SECRET_FIELDS.get(kind, ()):
-        entry = _changed(entry, path.split("."), change)
+        entry = _map_strings(entry, path.split("."), change)
     return dict(entry)
 
 
@@ -100,7 +100,7 @@ def certificate_fields(kind: str, entry: Entry) -> Iterator[tuple[str, str]]:
     """Yield the path and the PEM text of each certificate field that is set."""
     for path in _CERTIFICATE_FIELDS.get(kind, ()):
         for value in filter(None, _values(entry, path.split("."))):
-            yield path, _decoded(value) if path == _IN_BASE64 else value
+            yield path, _decoded(value) if path == _BASE64_FIELD else value
 
 
 def without_private_keys(value: Any) -> Any:
@@ -118,17 +118,17 @@ def without_private_keys(value: Any) -> Any:
 def _key_paths(entry: Entry) -> Iterator[str]:
     pending: list[tuple[str, Any]] = [("", entry)]  # no recursion: the depth of a new entry is not bounded yet
     while pending:
-        at, value = pending.pop()
+        path, value = pending.pop()
         if isinstance(value, str) and has_private_key(value):
-            yield at
+            yield path
         elif isinstance(value, list | tuple):
-            pending += ((f"{at}[{number}]", item) for number, item in enumerate(value))
+            pending += ((f"{path}[{number}]", item) for number, item in enumerate(value))
         elif isinstance(value, Mapping):
             for key, item in value.items():
                 if has_private_key(str(key)) or ("kty" in value and key in JWK_PRIVATE_MEMBERS):
-                    yield at
+                    yield path
                 else:
-                    pending.append((f"{at}.{key}" if at else str(key), item))
+                    pending.append((f"{path}.{key}" if path else str(key), item))
 
 
 def _only_sealed(secret: str) -> str:
@@ -137,7 +137,7 @@ def _only_sealed(secret: str) -> str:
 
 def _normalized(kind: str, entry: Entry) -> dict[str, Any]:
     for path in _CERTIFICATE_FIELDS.get(kind, ()):
-        entry = _changed(entry, path.split("."), _normalized_base64 if path == _IN_BASE64 else _normalized_pem)
+        entry = _map_strings(entry, path.split("."), _normalized_base64 if path == _BASE64_FIELD else _normalized_pem)
     return dict(entry)
 
 
@@ -172,12 +172,12 @@ def _values(value: Any, path: list[str]) -> Iterator[str]:
         yield value
 
 
-def _changed(value: Any, path: list[str], change: Callable[[str], str]) -> Any:
+def _map_strings(value: Any, path: list[str], change: Callable[[str], str]) -> Any:
     """Return a value with ``change`` applied to the strings at a path."""
     if not path:
         return change(value) if isinstance(value, str) else value
     if isinstance(value, list | tuple):
-        return type(value)(_changed(item, path, change) for item in value)
+        return type(value)(_map_strings(item, path, change) for item in value)
     if isinstance(value, Mapping) and path[0] in value:
-        return {**value, path[0]: _changed(value[path[0]], path[1:], change)}
+        return {**value, path[0]: _map_strings(value[path[0]], path[1:], change)}
     return value

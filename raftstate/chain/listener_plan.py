@@ -14,9 +14,9 @@ import msgspec
 
 from raftstate.chain.compiler import DEFAULTS, GLOBAL, RESOLVER, ROUTER, SPLITTER, compile_plan
 from raftstate.chain.form import BadEntry
-from raftstate.chain.gateway_routes import AttachedRoutes, Entry, hosts_of, selectors
+from raftstate.chain.gateway_routes import AttachedRoutes, Entry, common_hosts, selectors
 from raftstate.chain.gateway_rules import compiled_rule, ingress_route, with_listener_jwt
-from raftstate.chain.ingress import INGRESS, exposed, is_plain
+from raftstate.chain.ingress import INGRESS, exposed_services, is_tcp_listener
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, HttpRouteEntry
 from raftstate.chain.kinds.ingress_gateway import IngressListener
@@ -54,7 +54,7 @@ class _Variants(dict[tuple[str, int], GatewayRoute]):
         if jwt not in self._rules:
             overrides = jwt == _OVERRIDE_JWT
             self._rules[jwt] = tuple(with_listener_jwt(item, overrides=overrides) for item in self._rules[_NO_JWT])
-        self[key] = GatewayRoute(tuple(hosts_of(hostname, self._hostnames)), self._rules[jwt])
+        self[key] = GatewayRoute(tuple(common_hosts(hostname, self._hostnames)), self._rules[jwt])
         return self[key]
 
 
@@ -69,7 +69,7 @@ class _Route:
         self.services += tuple(rule.action.forward_auth.service for rule in rules if rule.action.forward_auth)
         filters = [item for rule in rules for item in rule.all_filters]
         self.mirror_targets = tuple({mirror.service for item in filters for mirror in item.mirrors})
-        self.at = _Variants(form.hostnames, rules)
+        self.variants = _Variants(form.hostnames, rules)
 
 
 class ServicePlans:
@@ -80,24 +80,24 @@ class ServicePlans:
         self.plans: dict[str, Plan] = {}
         self._datacenter = ""
         self._entries: dict[str, dict[str, Entry]] = {kind: {} for kind in CHAIN_KINDS}
-        self._readers: dict[tuple[str, str], set[str]] = {}
+        self._dependents: dict[tuple[str, str], set[str]] = {}
         """The services whose plans depend on each entry, including entries that do not exist."""
 
     def refresh(self, source: Source, datacenter: str) -> None:
         """Load the current entries, and drop the plans that depend on changed ones."""
         if datacenter != self._datacenter:
-            self._datacenter, self.plans, self._readers = datacenter, {}, {}
+            self._datacenter, self.plans, self._dependents = datacenter, {}, {}
         for kind, before in self._entries.items():
             self._entries[kind] = dict(source.listing(kind))
             for name in changed_items(before, self._entries[kind]):
-                for service in self._readers.pop((kind, name), ()):
+                for service in self._dependents.pop((kind, name), ()):
                     self.plans.pop(service, None)
 
     def compile(self, service: str) -> Plan:
         """Return a service's plan, and cache it; it has ``error`` set if compilation fails."""
 
         def lookup(kind: str, name: str) -> Entry | None:
-            self._readers.setdefault((kind, name), set()).add(service)
+            self._dependents.setdefault((kind, name), set()).add(service)
             return self._entries[kind].get(name)
 
         try:
@@ -110,7 +110,7 @@ class ServicePlans:
     def retain(self, services: set[str]) -> None:
         """Drop the plans of all other services."""
         self.plans = {name: plan for name, plan in self.plans.items() if name in services}
-        self._readers = {key: kept for key, names in self._readers.items() if (kept := names & services)}
+        self._dependents = {key: readers for key, names in self._dependents.items() if (readers := names & services)}
 
 
 class ListenerCompiler:
@@ -133,58 +133,68 @@ class ListenerCompiler:
                     plan = self._api_gateway_plan(service, gateway, listener, source, datacenter)
                     if feature := _port_feature(entry, found):
                         plan = msgspec.structs.replace(plan, port_feature=feature)
-                    lists = listener.client_addresses
-                    return plan if lists is None else msgspec.structs.replace(plan, client_addresses=lists.compiled())
+                    addresses = listener.client_addresses
+                    return (
+                        plan
+                        if addresses is None
+                        else msgspec.structs.replace(plan, client_addresses=addresses.compiled())
+                    )
             elif (found := _listener(source.lookup(INGRESS, gateway), "Port", name)) is not None:
                 return self._ingress_gateway_plan(
                     service, msgspec.convert(found, IngressListener), source, datacenter
                 )
-            built = _NO_ROUTES if name == ACME_LISTENER else {}
-            return _synthetic(service, built, source, datacenter)
+            entries = _NO_ROUTES if name == ACME_LISTENER else {}
+            return _synthetic_plan(service, entries, source, datacenter)
         except BadEntry as error:
             return Plan(service, default=False, error=str(error))
 
-    def _api_gateway_plan(self, service: str, gateway: str, listener: Listener, source: Source, dc: str) -> Plan:
+    def _api_gateway_plan(
+        self, service: str, gateway: str, listener: Listener, source: Source, datacenter: str
+    ) -> Plan:
         if listener.protocol == "tcp":
-            routes = AttachedRoutes(gateway, source.listing).at(listener)
-            return tcp_plan(service, (item.name for _, route in routes for item in route.services), source, dc)
+            routes = AttachedRoutes(gateway, source.listing).for_listener(listener)
+            return tcp_plan(
+                service, (item.name for _, route in routes for item in route.services), source, datacenter
+            )
         kind, jwt = _jwt_of(listener)
         hostname, parents = listener.hostname.lower(), [(gateway, *selector) for selector in selectors(listener)]
         found: dict[str, GatewayRoute] = {}
         services: list[str] = []
         mirror_targets: list[str] = []
         for name, route in self._current_routes(source).items():
-            if not route.parents.isdisjoint(parents) and (variant := route.at[hostname, kind]).hosts:
+            if not route.parents.isdisjoint(parents) and (variant := route.variants[hostname, kind]).hosts:
                 found[name] = variant
                 services += route.services
                 mirror_targets += route.mirror_targets
-        plan = self._http_plan(service, found, services, source, dc)
+        plan = self._http_plan(service, found, services, source, datacenter)
         return msgspec.structs.replace(plan, jwt=jwt, mirror_targets=tuple(sorted(set(mirror_targets))))
 
     def _ingress_gateway_plan(self, service: str, listener: IngressListener, source: Source, datacenter: str) -> Plan:
-        if is_plain(listener):
+        if is_tcp_listener(listener):
             return tcp_plan(service, (item.name for item in listener.services), source, datacenter)
-        routes = {item.name: ingress_route(item) for item in exposed(listener, source.lookup, source.services)}
+        routes = {
+            item.name: ingress_route(item) for item in exposed_services(listener, source.lookup, source.services)
+        }
         return self._http_plan(service, routes, routes, source, datacenter)
 
     def _http_plan(
         self, service: str, routes: dict[str, GatewayRoute], services: Iterable[str], source: Source, datacenter: str
     ) -> Plan:
-        own = _synthetic(service, _NO_ROUTES, source, datacenter)
-        nodes, targets, entrances = own.nodes, own.targets, {}
+        base = _synthetic_plan(service, _NO_ROUTES, source, datacenter)
+        nodes, targets, start_nodes = base.nodes, base.targets, {}
         self._services.refresh(source, datacenter)
         for name in dict.fromkeys(services):
             plan = self._services.plans.get(name) or self._services.compile(name)
             if not plan.error:  # a service without a plan does not affect the other routes
                 nodes.update(plan.nodes)
                 targets.update(plan.targets)
-                entrances[name] = plan.start
+                start_nodes[name] = plan.start
         if len(self._services.plans) > self._prune_at:
             self._services.retain(
-                {name for route in self._routes.values() for name in route.services}.union(entrances)
+                {name for route in self._routes.values() for name in route.services}.union(start_nodes)
             )
             self._prune_at = 2 * len(self._services.plans)
-        return msgspec.structs.replace(own, http_routes=routes, entrances=entrances)
+        return msgspec.structs.replace(base, http_routes=routes, entrances=start_nodes)
 
     def _current_routes(self, source: Source) -> dict[str, _Route]:
         before, self._route_entries = self._route_entries, dict(source.listing(HTTP_ROUTE.name))
@@ -224,18 +234,18 @@ def _jwt_of(listener: Listener) -> tuple[int, JwtRequirement | None]:
 
 def tcp_plan(service: str, services: Iterator[str], source: Source, datacenter: str) -> Plan:
     """Return the plan of a TCP listener, which forwards to the first of the services."""
-    built: dict[str, Any] = {DEFAULTS: {"Protocol": "tcp"}}
-    if to := next(services, ""):
-        built[RESOLVER] = {"Redirect": {"Service": to}}
-    return _synthetic(service, built, source, datacenter)
+    entries: dict[str, Any] = {DEFAULTS: {"Protocol": "tcp"}}
+    if target := next(services, ""):
+        entries[RESOLVER] = {"Redirect": {"Service": target}}
+    return _synthetic_plan(service, entries, source, datacenter)
 
 
-def _synthetic(service: str, built: Mapping[str, Entry], source: Source, datacenter: str) -> Plan:
-    """Return the plan of a listener's synthetic service. ``built`` holds that service's entries by kind."""
+def _synthetic_plan(service: str, entries: Mapping[str, Entry], source: Source, datacenter: str) -> Plan:
+    """Return the plan of a listener's synthetic service. ``entries`` holds that service's entries by kind."""
 
     def lookup(kind: str, name: str) -> Entry | None:
         if is_listener(name):
-            return built.get(kind) if name == service else None
+            return entries.get(kind) if name == service else None
         return source.lookup(kind, name)
 
     return compile_plan(service, lookup, datacenter)

@@ -8,13 +8,13 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import Duration, Form, Part, Problems, duration
+from raftstate.chain.form import Duration, Form, Part, Problems, duration_problems
 from raftstate.chain.http_parts import (
-    header_changes,
+    header_change_problems,
     match_input_problems,
     match_problems,
     redirect_problems,
-    variables,
+    variable_problems,
 )
 from raftstate.chain.jwt import jwt_problems
 from raftstate.chain.route_filters import cors_problems, cors_warnings, path_modifier_problems
@@ -24,38 +24,48 @@ from raftstate.model.plan import HeaderChange, Match, Redirect
 from raftstate.model.route_filters import Cors, PathModifier
 
 _PROBLEMS: dict[type, Callable[[Any], Problems]] = {
-    HeaderChange: header_changes,
+    HeaderChange: header_change_problems,
     Match: match_problems,
     Redirect: redirect_problems,
     Cors: cors_problems,
     PathModifier: path_modifier_problems,
 }
 _INPUT_PROBLEMS: dict[type, Callable[[Any], Problems]] = {
-    HeaderChange: variables,
+    HeaderChange: variable_problems,
     Match: match_input_problems,
     JwtRequirement: jwt_problems,
     Cors: cors_warnings,
 }
 """Validators for model types that appear in both entries and plans, and so cannot validate themselves."""
 
-_PLAIN = (str, int, float, bool, Duration, tuple[str, ...], tuple[int, ...], dict[str, str], dict[str, str] | None)
+_SCALAR_TYPES = (
+    str,
+    int,
+    float,
+    bool,
+    Duration,
+    tuple[str, ...],
+    tuple[int, ...],
+    dict[str, str],
+    dict[str, str] | None,
+)
 """Types of fields that hold no parts."""
 
 
-def problems_of(form: Any, *, tenants: bool) -> Problems:
-    """Yield the errors that replicas check for. ``tenants``: whether to check ``Namespace`` and ``Partition``."""
+def problems_of(form: Any, *, check_tenancy: bool) -> Problems:
+    """Yield the errors that replicas check for. ``check_tenancy``: also check ``Namespace`` and ``Partition``."""
     for at, part in _parts(form, ""):
         for name, field in _durations(type(part)):
-            yield from duration(getattr(part, field), _path(at, name))
-        if tenants and isinstance(part, Form):
+            yield from duration_problems(getattr(part, field), _path(at, name))
+        if check_tenancy and isinstance(part, Form):
             for name, value in (("Namespace", part.namespace), ("Partition", part.partition)):
                 if value not in ("", "default"):
                     yield _path(at, name), f"{value!r} is not supported: only 'default' exists, so omit the field"
-        for name in part.needed if isinstance(part, Part) else ():
+        for name in part.required_fields if isinstance(part, Part) else ():
             if not getattr(part, _fields(type(part))[name].name):
                 yield _path(at, name), "must not be empty"
         yield from _with_prefix(
-            at, part.problems() if isinstance(part, Part) else _PROBLEMS.get(type(part), _none)(part)
+            at, part.problems() if isinstance(part, Part) else _PROBLEMS.get(type(part), _no_problems)(part)
         )
 
 
@@ -63,16 +73,16 @@ def input_problems_of(part: Any, at: str = "") -> Problems:
     """Yield the errors that apply only to user input. ``at`` is the part's path."""
     for where, item in _parts(part, at):
         if not isinstance(item, Part):
-            yield from _with_prefix(where, _INPUT_PROBLEMS.get(type(item), _none)(item))
+            yield from _with_prefix(where, _INPUT_PROBLEMS.get(type(item), _no_problems)(item))
             continue
         fields = _fields(type(item))
-        for name, (text, harmless) in item.unsupported_fields.items():
-            if is_non_default(getattr(item, fields[name].name), harmless):
+        for name, (text, accepted) in item.unsupported_fields.items():
+            if is_non_default(getattr(item, fields[name].name), accepted):
                 yield _path(where, name), text
         yield from _with_prefix(where, item.input_problems())
 
 
-def _none(part: Any) -> Problems:
+def _no_problems(part: Any) -> Problems:
     return iter(())
 
 
@@ -100,7 +110,7 @@ def _fields(kind: Any) -> dict[str, msgspec.structs.FieldInfo]:
 @cache
 def _nested_fields(kind: Any) -> list[tuple[str, str]]:
     """Return the fields that may hold nested parts, as (name in entries, attribute name)."""
-    return [(name, field.name) for name, field in _fields(kind).items() if field.type not in _PLAIN]
+    return [(name, field.name) for name, field in _fields(kind).items() if field.type not in _SCALAR_TYPES]
 
 
 @cache

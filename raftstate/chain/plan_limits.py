@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
-from raftstate.chain.affected import Changes, Entries, affected_by, changed_by
+from raftstate.chain.affected import Changes, Entries, affected_by, apply_changes
 from raftstate.chain.compiler import NESTING_MAX, Budget, OverBudget, compile_plan
 from raftstate.chain.form import BadEntry
 from raftstate.chain.gateway_routes import Entry
@@ -46,18 +46,18 @@ class _Source:
     entries: Entries
     services: Callable[[], Iterable[str]]
 
-    def lookup(self, kind: str, name: str) -> Entry | None:
-        return self.entries.get((kind, name))
-
-    def listing(self, kind: str) -> Iterable[tuple[str, Entry]]:
-        return self._by_kind.get(kind, {}).items()
-
     @cached_property
     def _by_kind(self) -> dict[str, dict[str, Entry]]:
         found: dict[str, dict[str, Entry]] = {}
         for (kind, name), entry in self.entries.items():
             found.setdefault(kind, {})[name] = entry
         return found
+
+    def lookup(self, kind: str, name: str) -> Entry | None:
+        return self.entries.get((kind, name))
+
+    def listing(self, kind: str) -> Iterable[tuple[str, Entry]]:
+        return self._by_kind.get(kind, {}).items()
 
 
 def size_problem(
@@ -72,12 +72,12 @@ def size_problem(
     ``changes``: valid entries, and None for those that are deleted. ``services``: all services of the mesh.
     ``compiler``: one that has already compiled ``entries``, which saves time.
     """
-    before, after = _Source(entries, services), _Source(changed_by(changes, entries), services)
+    before, after = _Source(entries, services), _Source(apply_changes(changes, entries), services)
     affected = affected_by(changes, entries)
     if problem := _plans_problem(affected, before, after, datacenter):
         return problem
     compiler = compiler or ListenerCompiler()
-    for gateway in _gateways(changes, after.entries, all_of_them=bool(affected)):
+    for gateway in _gateways(changes, after.entries, include_all=bool(affected)):
         if not _gateway_fits(gateway, after, datacenter, compiler) and _gateway_fits(
             gateway, before, datacenter, compiler
         ):
@@ -129,18 +129,18 @@ def _too_large(services: list[str], source: _Source, datacenter: str, total: Bud
             pass  # the state machine decides whether to reject this
         except OverBudget:
             yield service
-        total.spend(PLAN_PARTS_MAX - max(budget.left, 0))
+        total.spend(PLAN_PARTS_MAX - max(budget.remaining, 0))
 
 
 def plan_parts(plan: Plan) -> int:
     """Return the size of a service's plan in its largest form, which is Envoy's configuration."""
-    own = {name: _node_parts(node) for name, node in plan.nodes.items()}
-    total = sum(own.values()) + len(plan.targets)
+    by_node = {name: _node_parts(node) for name, node in plan.nodes.items()}
+    total = sum(by_node.values()) + len(plan.targets)
     start = plan.nodes.get(plan.start)
     for route in start.routes if isinstance(start, RouterNode) else ():
         node = plan.nodes[route.next_node]
         if isinstance(node, SplitterNode) and node.splits:
-            total += own[route.next_node]
+            total += by_node[route.next_node]
             node = plan.nodes[node.splits[0].next_node]
         total += len(node.balancing.hash_policies) if isinstance(node, ResolverNode) else 0
     return total
@@ -171,15 +171,15 @@ def _change_parts(change: HeaderChange) -> int:
 # Gateways
 
 
-def _gateways(changes: Changes, entries: Entries, *, all_of_them: bool) -> list[str]:
+def _gateways(changes: Changes, entries: Entries, *, include_all: bool) -> list[str]:
     """Return the gateways with many listeners that the changes may enlarge."""
-    named = {name for _, name in changes}
-    named.update(item.get("Name", "") for entry in changes.values() for item in (entry or {}).get("Parents") or ())
+    changed = {name for _, name in changes}
+    changed.update(item.get("Name", "") for entry in changes.values() for item in (entry or {}).get("Parents") or ())
     return sorted(
         name
         for (kind, name), entry in entries.items()
         if kind in (API_GATEWAY.name, INGRESS)
-        and (all_of_them or name in named)
+        and (include_all or name in changed)
         and len(entry.get("Listeners") or ()) > FEW_LISTENERS
     )
 
@@ -207,6 +207,6 @@ def _route_parts(route: GatewayRoute) -> int:
 
 
 def _certificate_parts(listener: Mapping[str, Any], source: _Source) -> int:
-    named = (listener.get("TLS") or {}).get("Certificates") or ()
-    found = (source.lookup(item.get("Kind", ""), item.get("Name", "")) or {} for item in named)
+    references = (listener.get("TLS") or {}).get("Certificates") or ()
+    found = (source.lookup(item.get("Kind", ""), item.get("Name", "")) or {} for item in references)
     return sum(1 + len(item.get("Certificate", "")) // (4 * PART_BYTES) for item in found)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from raftstate.chain.form import BadEntry, Problems, converted, count, shape_of
+from raftstate.chain.form import BadEntry, Problems, convert_entry, count_problems, shape_of
 from raftstate.chain.given import normalized_entry
 from raftstate.chain.http_parts import regex_problem
 from raftstate.model.plan import Match
@@ -37,23 +37,23 @@ class _RateLimits(Wire, frozen=True):
     instance_level: _InstanceLevel = _InstanceLevel()
 
 
-class _Limiting(Wire, frozen=True):
+class _RateLimitsField(Wire, frozen=True):
     rate_limits: _RateLimits = _RateLimits()
 
 
-def _read(entry: Mapping[str, Any] | None) -> _InstanceLevel:
+def _parse(entry: Mapping[str, Any] | None) -> _InstanceLevel:
     """Return the limits of a ``service-defaults`` entry. Raises :class:`BadEntry`."""
     if not entry or not entry.get("RateLimits"):
         return _InstanceLevel()
     kind, name = str(entry.get("Kind") or "service-defaults"), str(entry.get("Name") or "")
-    provided = normalized_entry({"RateLimits": entry["RateLimits"]}, shape_of(_Limiting), kind, name)
-    return converted(provided, _Limiting, kind, name).rate_limits.instance_level
+    provided = normalized_entry({"RateLimits": entry["RateLimits"]}, shape_of(_RateLimitsField), kind, name)
+    return convert_entry(provided, _RateLimitsField, kind, name).rate_limits.instance_level
 
 
 def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
     """Return the per-instance limits in a service's defaults. Invalid ones are ignored; writes reject them."""
     try:
-        found = _read(entry)
+        found = _parse(entry)
     except BadEntry:
         return ()
     limits = [
@@ -67,20 +67,20 @@ def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
     if found.requests_per_second:
         limits.append(RequestLimit(found.requests_per_second, found.requests_max_burst))
     name = str((entry or {}).get("Name") or "")
-    named, key = f"service-defaults {name!r}", ("service-defaults", name)
-    return (RequestLimits(named, tuple(limits), first_only=True, entry=key),) if limits else ()
+    display_name, key = f"service-defaults {name!r}", ("service-defaults", name)
+    return (RequestLimits(display_name, tuple(limits), first_only=True, entry=key),) if limits else ()
 
 
 def rate_limit_problems(entry: Mapping[str, Any]) -> Problems:
     """Validate the ``RateLimits`` field of an entry."""
     try:
-        found = _read(entry)
+        found = _parse(entry)
     except BadEntry as error:
         yield error.field, str(error).partition(f"{error.field}: ")[2]
         return
     at = "RateLimits.InstanceLevel"
-    yield from count(found.routes, f"{at}.Routes")
-    yield from _rate(found, f"{at}.")
+    yield from count_problems(found.routes, f"{at}.Routes")
+    yield from _rate_problems(found, f"{at}.")
     for number, route in enumerate(found.routes):
         where = f"{at}.Routes[{number}]"
         paths = [item for item in (route.path_exact, route.path_prefix, route.path_regex) if item]
@@ -92,15 +92,15 @@ def rate_limit_problems(entry: Mapping[str, Any]) -> Problems:
             yield f"{where}.{'PathExact' if route.path_exact else 'PathPrefix'}", f"{path!r} must begin with '/'"
         if not route.requests_per_second:
             yield f"{where}.RequestsPerSecond", "must be greater than 0"
-        yield from _rate(route, f"{where}.")
+        yield from _rate_problems(route, f"{where}.")
 
 
-def _rate(one: _Rate, at: str) -> Problems:
+def _rate_problems(rate: _Rate, at: str) -> Problems:
     for field, value in (
-        ("RequestsPerSecond", one.requests_per_second),
-        ("RequestsMaxBurst", one.requests_max_burst),
+        ("RequestsPerSecond", rate.requests_per_second),
+        ("RequestsMaxBurst", rate.requests_max_burst),
     ):
         if not 0 <= value <= PER_SECOND_MAX:
             yield f"{at}{field}", f"{value} is not between 0 and {PER_SECOND_MAX}"
-    if one.requests_max_burst and not one.requests_per_second:
+    if rate.requests_max_burst and not rate.requests_per_second:
         yield f"{at}RequestsPerSecond", "must be greater than 0 if RequestsMaxBurst is set"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from raftstate.chain.form import Form, Part, Problems
-from raftstate.chain.http_parts import TOKEN, rewritten_path
+from raftstate.chain.http_parts import TOKEN, rewrite_path_problems
 from raftstate.model.input_warnings import warn
 from raftstate.model.route_filters import Cors, PathModifier
 
@@ -21,7 +21,7 @@ class BackendRef(Form, frozen=True):
 
     name: str = ""
 
-    needed = ("Name",)
+    required_fields = ("Name",)
 
 
 class Fraction(Part, frozen=True):
@@ -60,14 +60,14 @@ class RequestMirror(Part, frozen=True):
 
 def path_modifier_problems(path: PathModifier) -> Problems:
     """Reject a path modifier unless it sets exactly one replacement, and its ``Type`` matches that one."""
-    both = {"ReplaceFullPath": path.replace_full_path, "ReplacePrefixMatch": path.replace_prefix_match}
-    provided = {field: value for field, value in both.items() if value is not None}
+    replacements = {"ReplaceFullPath": path.replace_full_path, "ReplacePrefixMatch": path.replace_prefix_match}
+    provided = {field: value for field, value in replacements.items() if value is not None}
     if len(provided) != 1:
         yield "", "exactly one of ReplaceFullPath and ReplacePrefixMatch must be set"
     for field, value in provided.items():
         if path.type not in ("", field):
             yield "Type", f"{path.type!r} does not name the field that is set, {field}"
-        yield from rewritten_path(value, field)
+        yield from rewrite_path_problems(value, field)
 
 
 def cors_problems(cors: Cors) -> Problems:

@@ -14,11 +14,11 @@ Unknown = dict[str, list[str]]
 """Unknown fields, grouped by the list of fields that are valid at their position."""
 
 
-def spell(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
+def normalize_keys(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
     """Return an entry with normalized keys. Raises :class:`BadEntry`, which lists all unknown keys."""
     unknown: Unknown = {}
-    spelled = _spell(entry, form, kind, name, "", unknown)
-    assert isinstance(spelled, dict)
+    normalized = _normalize(entry, form, kind, name, "", unknown)
+    assert isinstance(normalized, dict)
     if unknown:
         texts = []
         for known, fields in unknown.items():
@@ -26,45 +26,45 @@ def spell(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> d
             texts.append((", ".join(fields)[:200], f"{what}; known: {known}"))
         (first, text), *rest = texts
         raise BadEntry(kind, name, first, "; ".join((text, *map(": ".join, rest))))
-    return spelled
+    return normalized
 
 
-def _spell(value: Any, form: shape.Type, kind: str, name: str, at: str, unknown: Unknown) -> Any:
+def _normalize(value: Any, form: shape.Type, kind: str, name: str, path: str, unknown: Unknown) -> Any:
     """Return ``value`` with the keys of structs in their wire spelling."""
     if isinstance(form, shape.UnionType):
         forms = [
             item for item in form.types if isinstance(item, shape.StructType | shape.VarTupleType | shape.DictType)
         ]
-        return _spell(value, forms[0], kind, name, at, unknown) if forms and value is not None else value
+        return _normalize(value, forms[0], kind, name, path, unknown) if forms and value is not None else value
     if isinstance(form, shape.VarTupleType) and isinstance(form.item_type, shape.StructType):
         value = [value] if isinstance(value, Mapping) else value  # HCL makes a list only of repeated blocks
     if isinstance(form, shape.VarTupleType) and isinstance(value, list | tuple):
-        return [_spell(item, form.item_type, kind, name, f"{at}[{n}]", unknown) for n, item in enumerate(value)]
+        return [_normalize(item, form.item_type, kind, name, f"{path}[{n}]", unknown) for n, item in enumerate(value)]
     if isinstance(form, shape.DictType) and isinstance(value, Mapping):
         return {
-            str(key): _spell(item, form.value_type, kind, name, f"{at}[{key!r}]", unknown)
+            str(key): _normalize(item, form.value_type, kind, name, f"{path}[{key!r}]", unknown)
             for key, item in value.items()
         }
     if not isinstance(form, shape.StructType):
         return value
-    if isinstance(value, list | tuple) and len(value) == 1 and at and not at.endswith("]"):
+    if isinstance(value, list | tuple) and len(value) == 1 and path and not path.endswith("]"):
         value = value[0]  # HCL's JSON form wraps a block in a list
     if not isinstance(value, Mapping):
         return value
     known = _fields_of(form.cls)
-    spelled: dict[str, Any] = {}
+    normalized: dict[str, Any] = {}
     for key, item in value.items():
         field = known.get(str(key).replace("_", "").lower())
-        where = f"{at}.{key}" if at else str(key)
+        where = f"{path}.{key}" if path else str(key)
         if field is None:
             names = ", ".join(sorted(item.encode_name for item in form.fields))
             unknown.setdefault(names, []).append(where[:200])
             continue
-        if field.encode_name in spelled:
+        if field.encode_name in normalized:
             raise BadEntry(kind, name, where, "is specified twice")
-        inner = f"{at}.{field.encode_name}" if at else field.encode_name
-        spelled[field.encode_name] = _spell(item, field.type, kind, name, inner, unknown)
-    return spelled
+        inner = f"{path}.{field.encode_name}" if path else field.encode_name
+        normalized[field.encode_name] = _normalize(item, field.type, kind, name, inner, unknown)
+    return normalized
 
 
 @cache

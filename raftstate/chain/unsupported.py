@@ -13,14 +13,17 @@ from typing import Any
 from raftstate.chain.form import UnsupportedFields
 from raftstate.model.sidecar import GATEWAY_MODES
 
-_NO_TRANSPARENCY = "transparent proxy mode is not supported: configure upstreams explicitly"
-BALANCED = ("the only supported value is 'exact_balance', which applies to Envoy's threads", ("exact_balance",))
-GATEWAY = ("Mode must be none, local or remote", GATEWAY_MODES)
+_NO_TRANSPARENT_PROXY = "transparent proxy mode is not supported: configure upstreams explicitly"
+CONNECTION_BALANCE = (
+    "the only supported value is 'exact_balance', which applies to Envoy's threads",
+    ("exact_balance",),
+)
+MESH_GATEWAY = ("Mode must be none, local or remote", GATEWAY_MODES)
 PROXY_FIELDS: UnsupportedFields = {
-    "Mode": (_NO_TRANSPARENCY, ("direct",)),
-    "TransparentProxy": (_NO_TRANSPARENCY, ()),
+    "Mode": (_NO_TRANSPARENT_PROXY, ("direct",)),
+    "TransparentProxy": (_NO_TRANSPARENT_PROXY, ()),
     "MutualTLSMode": ("connections between sidecars always use mutual TLS", ("strict",)),
-    "MeshGateway": GATEWAY,
+    "MeshGateway": MESH_GATEWAY,
     "EnvoyExtensions": (
         "Envoy extensions are not supported: use request-limits for rate limits, JWT in intentions for "
         "authentication, and a function URL as the Destination for AWS Lambda",
@@ -32,10 +35,10 @@ NO_PEERING = "cluster peering is not supported"
 NO_LOCALITY = "the only supported mode is 'failover', in a service-resolver"
 
 
-def is_non_default(value: Any, harmless: tuple[str, ...]) -> bool:
+def is_non_default(value: Any, accepted: tuple[str, ...]) -> bool:
     """Whether a value requests anything other than the default behaviour."""
     if isinstance(value, Mapping):
-        return any(is_non_default(item, harmless) for item in value.values())
+        return any(is_non_default(item, accepted) for item in value.values())
     if isinstance(value, list | tuple):
-        return any(is_non_default(item, harmless) for item in value)
-    return value not in harmless if isinstance(value, str) and value else bool(value)
+        return any(is_non_default(item, accepted) for item in value)
+    return value not in accepted if isinstance(value, str) and value else bool(value)

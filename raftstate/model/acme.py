@@ -49,7 +49,7 @@ class AcmeCertificate(Row, frozen=True):
         return tuple(json.loads(self.ordered)[0]) if self.ordered else ()
 
 
-def issued_name(name: str) -> str:
+def certificate_key_name(name: str) -> str:
     """Return the name under which the key of an ``acme-certificate`` is encrypted and decrypted."""
     return f"acme-certificate/{name}"
 

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 
 LOOPBACK = "127.0.0.1"
-EVERY_ADDRESS = frozenset(("0.0.0.0", "::"))
+WILDCARD_ADDRESSES = frozenset(("0.0.0.0", "::"))
 
 _PASSWORD = re.compile(r"^(\s*[a-zA-Z][a-zA-Z0-9+.-]*://[^/?#@:\[\]]*:)(?:[^/?#]*|(?!\d+[/?#]).*)@", re.DOTALL)
 """The start of a URL up to the end of its password, which may contain an unescaped slash."""
@@ -33,7 +33,7 @@ def listen_address(config: Mapping[str, object], registered: str, node_address: 
     provided = config.get("bind_address")
     if isinstance(provided, str) and provided:
         return provided
-    if registered not in EVERY_ADDRESS and is_ip(registered):
+    if registered not in WILDCARD_ADDRESSES and is_ip(registered):
         return registered
     if node_address in ("", "localhost"):
         return LOOPBACK

@@ -176,7 +176,7 @@ class CatalogService(Row, frozen=True):
 _NATIVE = {"Native": True}
 
 
-def flat(node: Node, row: ServiceInstance) -> CatalogService:
+def to_catalog_service(node: Node, row: ServiceInstance) -> CatalogService:
     """Return an instance with its node in one row."""
     return CatalogService(
         id=node.id,
@@ -232,9 +232,9 @@ class CatalogNode(Wire, frozen=True):
     services: dict[str, ServiceInstance]
 
 
-def same_except_version(one: Node, other: Node) -> bool:
+def same_except_version(left: Node, right: Node) -> bool:
     """Whether two node rows are equal, ignoring their indexes and the agent's version."""
     first, second = (
-        replace(node, meta={**node.meta, VERSION_META: ""}, create_index=0, modify_index=0) for node in (one, other)
+        replace(node, meta={**node.meta, VERSION_META: ""}, create_index=0, modify_index=0) for node in (left, right)
     )
     return first == second

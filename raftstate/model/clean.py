@@ -40,20 +40,23 @@ def bare_host(text: str) -> str | None:
 
 
 def clean_host(value: Any) -> Any:
-    """Return the `bare_host` of a string, and another value as it is. Raises ValueError if there is none."""
+    """Return the `bare_host` of a string, and any other value unchanged. Raises ValueError if it is no host."""
     if not isinstance(value, str):
         return value
     if (host := bare_host(value)) is not None:
         return host
-    if not tolerated(_not_a_host(value)):
-        raise ValueError(_not_a_host(value))
+    if not tolerated(_invalid_host_message(value)):
+        raise ValueError(_invalid_host_message(value))
     return value
 
 
 def clean_address(value: Any) -> Any:
     """Like `clean_tagged_address`, but warn about a string that is not a host."""
     if isinstance(value, str) and bare_host(value) is None:
-        warn(f"Address {_not_a_host(value)}. It is stored as given, but left out of DNS and Prometheus targets")
+        warn(
+            f"Address {_invalid_host_message(value)}. "
+            "It is stored as given, but left out of DNS and Prometheus targets"
+        )
     return clean_tagged_address(value)
 
 
@@ -63,7 +66,7 @@ def clean_tagged_address(value: Any) -> Any:
     return value if host is None else host
 
 
-def _not_a_host(text: str) -> str:
+def _invalid_host_message(text: str) -> str:
     text = _USER_OR_QUERY.sub("", text.strip()[:2048])
     rendered = repr(text[:80])
     if "/" in text:

@@ -2,8 +2,8 @@
 
 :func:`compile_filter` returns a predicate over rows in Consul's JSON shape (built-in types). Selectors are dotted
 names, ``Meta["a.b"]`` or JSON pointers such as ``"/Meta/a.b"``. Rows omit optional fields, so a missing field is
-empty; it compares as its zero value if the caller lists it in `Absent`. A selector that passes through a list matches
-any element. Work is bounded: length and nesting are limited here, and RE2 bounds the time of ``matches``.
+empty; it compares as its zero value if the caller lists it in `OmittedFields`. A selector that passes through a list
+matches any element. Work is bounded: length and nesting are limited here, and RE2 bounds the time of ``matches``.
 
 Source: Consul's "Filtering" page and hashicorp/go-bexpr's description of its language.
 """
@@ -20,7 +20,7 @@ MAX_EXPRESSION = 4096
 MAX_DEPTH = 64
 
 Predicate = Callable[[Any], bool]
-Absent = tuple[tuple[tuple[str, ...], str], ...]
+OmittedFields = tuple[tuple[tuple[str, ...], str], ...]
 """Paths of fields that rows omit when they are zero, each with its type: ``bool``, ``int`` or ``float``."""
 _ZEROS: dict[str, Any] = {"bool": False, "int": 0, "float": 0.0}
 
@@ -70,11 +70,11 @@ class BadFilter(ValueError):
     """The expression is malformed or compares incompatible types; the message says where."""
 
 
-def compile_filter(expression: str, absent: Absent = ()) -> Predicate:
+def compile_filter(expression: str, omitted: OmittedFields = ()) -> Predicate:
     """Return the predicate of an expression. Raises :class:`BadFilter`."""
     if len(expression) > MAX_EXPRESSION:
         raise BadFilter(f"filter is longer than {MAX_EXPRESSION} characters")
-    return _compile(expression, absent)
+    return _compile(expression, omitted)
 
 
 class Comparison(NamedTuple):
@@ -112,13 +112,15 @@ def _comparisons(parsed: Any) -> list[Comparison]:
         if operator == "empty":
             found.append(Comparison(_path(tree.children[0]), operator))
         elif operator in ("equal", "matches", "contains", "within"):
-            chosen, wanted = _sides(operator, tree.children)
-            found.append(Comparison(_path(chosen), "contains" if operator == "within" else operator, _text(wanted)))
+            selector, literal = _selector_and_value(operator, tree.children)
+            found.append(
+                Comparison(_path(selector), "contains" if operator == "within" else operator, _text(literal))
+            )
     return found
 
 
 @lru_cache(maxsize=256)
-def _compile(expression: str, absent: Absent) -> Predicate:
+def _compile(expression: str, omitted: OmittedFields) -> Predicate:
     parser = _parser()
     import lark
 
@@ -129,37 +131,37 @@ def _compile(expression: str, absent: Absent) -> Predicate:
         raise BadFilter(f"filter expression is malformed at column {column}: {expression[:200]!r}") from error
     except lark.exceptions.LarkError as error:
         raise BadFilter(f"filter expression is malformed: {expression[:200]!r}") from error
-    return _predicate(tree, 0, dict(absent))
+    return _predicate(tree, 0, dict(omitted))
 
 
-def _predicate(tree: Any, depth: int, absent: dict[tuple[str, ...], str]) -> Predicate:
+def _predicate(tree: Any, depth: int, omitted: dict[tuple[str, ...], str]) -> Predicate:
     if depth > MAX_DEPTH:
         raise BadFilter(f"filter is nested deeper than {MAX_DEPTH}")
     kind = tree.data
     if kind in ("any_of", "all_of"):
-        parts = [_predicate(child, depth + 1, absent) for child in tree.children]
+        parts = [_predicate(child, depth + 1, omitted) for child in tree.children]
         if kind == "any_of":
             return lambda row: any(part(row) for part in parts)
         return lambda row: all(part(row) for part in parts)
     if kind == "negate":
-        return _not(_predicate(tree.children[0], depth + 1, absent))
+        return _not(_predicate(tree.children[0], depth + 1, omitted))
     if kind.startswith("not_"):
-        return _not(_comparison(kind[4:], tree.children, absent))
-    return _comparison(kind, tree.children, absent)
+        return _not(_comparison(kind[4:], tree.children, omitted))
+    return _comparison(kind, tree.children, omitted)
 
 
 def _not(inner: Predicate) -> Predicate:
     return lambda row: not inner(row)
 
 
-def _comparison(kind: str, operands: list[Any], absent: dict[tuple[str, ...], str]) -> Predicate:
+def _comparison(kind: str, operands: list[Any], omitted: dict[tuple[str, ...], str]) -> Predicate:
     if kind == "empty":
         path = _path(operands[0])
         return lambda row: all(_is_empty(value) for value in _select(row, path))
-    chosen, wanted = _sides(kind, operands)
-    path, text = _path(chosen), _text(wanted)
+    selector, literal = _selector_and_value(kind, operands)
+    path, text = _path(selector), _text(literal)
     if kind == "equal":
-        zero = _ZEROS.get(absent.get(path, ""))
+        zero = _ZEROS.get(omitted.get(path, ""))
         return lambda row: any(_equals(zero if value is None else value, text) for value in _select(row, path))
     if kind == "matches":
         try:
@@ -169,10 +171,10 @@ def _comparison(kind: str, operands: list[Any], absent: dict[tuple[str, ...], st
         return lambda row: any(
             isinstance(value, str) and pattern.search(value) is not None for value in _select(row, path)
         )
-    return lambda row: any(_holds(value, text) for value in _select(row, path))
+    return lambda row: any(_contains(value, text) for value in _select(row, path))
 
 
-def _sides(kind: str, operands: list[Any]) -> tuple[Any, Any]:
+def _selector_and_value(kind: str, operands: list[Any]) -> tuple[Any, Any]:
     """Return the selector and the value of a comparison."""
     return (operands[1], operands[0]) if kind == "within" else (operands[0], operands[1])
 
@@ -217,17 +219,17 @@ def _select(row: Any, path: tuple[str, ...]) -> list[Any]:
     """Return the values that a selector matches, or ``[None]`` if there are none."""
     values = [row]
     for part in path:
-        following: list[Any] = []
+        children: list[Any] = []
         for value in values:
             if isinstance(value, dict):
                 if part in value:
-                    following.append(value[part])
+                    children.append(value[part])
             elif isinstance(value, list | tuple):
                 if part.isdigit() and part.isascii():
-                    following.extend(value[int(part) : int(part) + 1])
+                    children.extend(value[int(part) : int(part) + 1])
                 else:
-                    following.extend(item[part] for item in value if isinstance(item, dict) and part in item)
-        values = following
+                    children.extend(item[part] for item in value if isinstance(item, dict) and part in item)
+        values = children
     return values or [None]
 
 
@@ -252,7 +254,7 @@ def _equals(value: Any, text: str) -> bool:
     raise BadFilter("filter compares a list or map with ==; use in, contains or is empty")
 
 
-def _holds(value: Any, text: str) -> bool:
+def _contains(value: Any, text: str) -> bool:
     if isinstance(value, str | dict):
         return text in value
     if isinstance(value, list | tuple):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from raftstate.model.wire import Wire
 
 GRPC_WEB = "grpc-web"
-"""Stands for the gRPC-Web filter, which has no settings."""
+"""Represents the gRPC-Web filter, which has no settings."""
 
 
 class ClientAddresses(Wire, frozen=True, cache_hash=True):

@@ -26,16 +26,16 @@ def warn(text: str) -> None:
 class WarningsTo:
     """Context manager that passes warnings to ``handler``. A class, because every API request enters one."""
 
-    __slots__ = ("_handler", "_reset")
+    __slots__ = ("_handler", "_token")
 
     def __init__(self, handler: Callable[[str], object]) -> None:
         self._handler = handler
 
     def __enter__(self) -> None:
-        self._reset = _handler.set(self._handler)
+        self._token = _handler.set(self._handler)
 
     def __exit__(self, *_: object) -> None:
-        _handler.reset(self._reset)
+        _handler.reset(self._token)
 
 
 @contextmanager
@@ -45,11 +45,11 @@ def lenient() -> Iterator[None]:
     An agent reads its configuration files this way: a mistake that affects one service must not take down the other
     services, DNS and sidecars of the host.
     """
-    reset = _lenient.set(True)
+    token = _lenient.set(True)
     try:
         yield
     finally:
-        _lenient.reset(reset)
+        _lenient.reset(token)
 
 
 def tolerated(warning: str) -> bool:

@@ -23,7 +23,7 @@ class VerifyClaim(Wire, frozen=True):
     """The value that the claim must equal or, if it is a list, contain."""
 
 
-class ProviderUse(Wire, frozen=True):
+class ProviderRef(Wire, frozen=True):
     """A provider whose JWTs are accepted."""
 
     name: str = ""
@@ -33,7 +33,7 @@ class ProviderUse(Wire, frozen=True):
 class JwtRequirement(Wire, frozen=True):
     """Requires a JWT that one of the providers signed and whose claims match."""
 
-    providers: tuple[ProviderUse, ...] = ()
+    providers: tuple[ProviderRef, ...] = ()
     allow_missing: bool = False
     """Whether a request without a JWT is allowed. A JWT that is present must still be valid."""
 
@@ -47,7 +47,7 @@ class HeaderLocation(Wire, frozen=True):
     """Whether the JWT is forwarded to the application; otherwise it is removed from the request."""
 
 
-class PlainLocation(Wire, frozen=True):
+class NamedLocation(Wire, frozen=True):
     """A query parameter or cookie that carries the JWT."""
 
     name: str = ""
@@ -58,13 +58,13 @@ class JwtLocation(Wire, frozen=True):
     """Where to look for a JWT. Exactly one field is set."""
 
     header: HeaderLocation | None = None
-    query_param: PlainLocation | None = None
-    cookie: PlainLocation | None = None
+    query_param: NamedLocation | None = None
+    cookie: NamedLocation | None = None
 
 
 DEFAULT_LOCATIONS = (
     JwtLocation(header=HeaderLocation("Authorization", "Bearer ")),
-    JwtLocation(query_param=PlainLocation("access_token")),
+    JwtLocation(query_param=NamedLocation("access_token")),
 )
 """The locations of a provider that specifies none."""
 
@@ -114,6 +114,9 @@ def provider_names(requirements: tuple[JwtRequirement | None, ...]) -> tuple[str
     """Return the distinct provider names in the requirements."""
     return tuple(
         dict.fromkeys(
-            use.name for requirement in requirements if requirement is not None for use in requirement.providers
+            provider.name
+            for requirement in requirements
+            if requirement is not None
+            for provider in requirement.providers
         )
     )

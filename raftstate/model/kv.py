@@ -14,8 +14,8 @@ INTERNAL_PREFIX = "_lictor/internal/"
 """Keys under this prefix belong to the servers. Listings omit them unless they request this prefix."""
 
 
-def grouped(keys: Sequence[str], prefix: str, separator: str) -> list[str]:
-    """Return the distinct keys, each cut after the first separator that follows the prefix."""
+def group_keys(keys: Sequence[str], prefix: str, separator: str) -> list[str]:
+    """Return the distinct keys, each truncated after the first separator that follows the prefix."""
     start, width = len(prefix), len(separator)
     ends = ((key, key.find(separator, start)) for key in keys)
     return list(dict.fromkeys(key if at < 0 else key[: at + width] for key, at in ends))

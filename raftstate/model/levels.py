@@ -15,7 +15,7 @@ When you add something that the last release cannot apply, declare its level whe
         peer: str = ""
 
     class ProviderEntry(Entry, frozen=True):            # an entry that omits a field which was required
-        def needed_level(self) -> Needed: …
+        def needed_level(self) -> RequiredLevel: …
 
     API_GATEWAY = Kind("api-gateway", …, level=1)       # a kind of configuration entry, in `raftstate.chain.kinds`
 
@@ -51,31 +51,31 @@ def negotiated_level(protocol: str) -> int:
     return int(protocol.rpartition("/")[2]) - 1
 
 
-class Needed(msgspec.Struct, frozen=True, order=True):
+class RequiredLevel(msgspec.Struct, frozen=True, order=True):
     """A required level, and the user-facing name of the feature that requires it."""
 
     level: int
     by: str
 
 
-NOTHING = Needed(0, "")
+NO_LEVEL = RequiredLevel(0, "")
 
 
-def newest_part(value: Any) -> Needed:
+def level_required_by_value(value: Any) -> RequiredLevel:
     """Return the highest level that a value or a part of it needs."""
-    return max(_parts(value), default=NOTHING)
+    return max(_parts(value), default=NO_LEVEL)
 
 
-def _parts(value: Any) -> Iterator[Needed]:
+def _parts(value: Any) -> Iterator[RequiredLevel]:
     if isinstance(value, msgspec.Struct):
         if level := getattr(type(value), "since_level", 0):
-            yield Needed(level, type(value).__name__)
+            yield RequiredLevel(level, type(value).__name__)
         if (needed_level := getattr(value, "needed_level", None)) is not None:
             yield needed_level()
         for field, level in _fields(type(value)):
             item = getattr(value, field.name)
             if level and item != _default(field):
-                yield Needed(level, field.encode_name)
+                yield RequiredLevel(level, field.encode_name)
             yield from _parts(item)
     elif isinstance(value, list | tuple):
         for item in value:
@@ -84,31 +84,31 @@ def _parts(value: Any) -> Iterator[Needed]:
         yield from _parts(tuple(value.values()))
 
 
-def newest_key(value: Any, form: inspect.Type) -> Needed:
+def level_required_by_keys(value: Any, form: inspect.Type) -> RequiredLevel:
     """Return the highest level that a key of an undecoded value needs. ``form`` is the type that it decodes to."""
-    return max(_keys(value, form), default=NOTHING)
+    return max(_keys(value, form), default=NO_LEVEL)
 
 
-def _keys(value: Any, form: inspect.Type) -> Iterator[Needed]:
+def _keys(value: Any, form: inspect.Type) -> Iterator[RequiredLevel]:
     match form, value:
-        case inspect.StructType(cls=kind, fields=known), dict():
+        case inspect.StructType(cls=kind, fields=struct_fields), dict():
             levels = _field_levels(kind)
-            for field in known:
+            for field in struct_fields:
                 if field.encode_name in value:
                     if level := levels.get(field.name, 0):
-                        yield Needed(level, field.encode_name)
+                        yield RequiredLevel(level, field.encode_name)
                     yield from _keys(value[field.encode_name], field.type)
             if level := getattr(kind, "since_level", 0):
-                yield Needed(level, kind.__name__)
+                yield RequiredLevel(level, kind.__name__)
         case inspect.UnionType(types=types), _:
-            for each in types:
-                yield from _keys(value, each)
+            for element in types:
+                yield from _keys(value, element)
         case inspect.VarTupleType(item_type=item) | inspect.ListType(item_type=item), list() | tuple():
-            for each in value:
-                yield from _keys(each, item)
+            for element in value:
+                yield from _keys(element, item)
         case inspect.DictType(value_type=item), dict():
-            for each in value.values():
-                yield from _keys(each, item)
+            for element in value.values():
+                yield from _keys(element, item)
 
 
 def _field_levels(kind: type[msgspec.Struct]) -> dict[str, int]:

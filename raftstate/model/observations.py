@@ -53,7 +53,7 @@ class FailureStreak(Wire, frozen=True):
         """What the streaks of several processes have in common if they describe the same failure."""
         return self.reason, self.status, self.direction, self.listener, self.source, self.destination, self.entry
 
-    def joined(self, other: FailureStreak) -> FailureStreak:
+    def merge(self, other: FailureStreak) -> FailureStreak:
         """Merge this streak with the matching streak from another process."""
         return msgspec.structs.replace(
             self if self.last >= other.last else other,
@@ -112,10 +112,10 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         files |= {file.path: file for file in part.files}
         for failure in part.failures:
             key = failure.key
-            streaks[key] = failure.joined(streaks[key]) if key in streaks else failure
-    kept = sorted(streaks.values(), key=_noise_last)[:STREAKS_MAX]
+            streaks[key] = failure.merge(streaks[key]) if key in streaks else failure
+    top = sorted(streaks.values(), key=_noise_last)[:STREAKS_MAX]
     by_urgency = sorted(files.values(), key=lambda file: file.expires)
-    return ProxyObservations(tuple(kept), unbound, tuple(by_urgency[:FILES_MAX]))
+    return ProxyObservations(tuple(top), unbound, tuple(by_urgency[:FILES_MAX]))
 
 
 def _noise_last(failure: FailureStreak) -> tuple[bool, int]:

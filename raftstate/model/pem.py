@@ -43,7 +43,7 @@ class Block:
             lines = textwrap.dedent(self.body).strip().splitlines()
         else:
             data = "".join(self.body.split())
-            lines = [data[at : at + _LINE_CHARS] for at in range(0, len(data), _LINE_CHARS)]
+            lines = [data[start : start + _LINE_CHARS] for start in range(0, len(data), _LINE_CHARS)]
         return "\n".join([f"-----BEGIN {self.label}-----", *lines, f"-----END {self.label}-----", ""])
 
 
@@ -70,8 +70,8 @@ def private_keys(pem: str | bytes) -> str:
 
 def is_truncated(pem: str) -> bool:
     """Whether a certificate begins and does not end, so that `blocks` skips it."""
-    begun = len(re.findall(r"(?:^|(?<=-----))[ \t\ufeff]*-----BEGIN CERTIFICATE-----", pem, re.MULTILINE))
-    return begun > sum(block.label == "CERTIFICATE" for block in blocks(pem))
+    begin_markers = len(re.findall(r"(?:^|(?<=-----))[ \t\ufeff]*-----BEGIN CERTIFICATE-----", pem, re.MULTILINE))
+    return begin_markers > sum(block.label == "CERTIFICATE" for block in blocks(pem))
 
 
 def normalized(pem: bytes) -> bytes:

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 
-_MARK = re.compile(r"\$\$\{|\$\{([^{}]*)(\}?)")
+_PLACEHOLDER = re.compile(r"\$\$\{|\$\{([^{}]*)(\}?)")
 
 
 class BadPlaceholder(ValueError):
@@ -21,14 +21,14 @@ def fill(text: str, value_of: Callable[[str], str | None], known: str) -> str:
     ``known`` lists the supported expressions for the error message.
     """
 
-    def value(mark: re.Match[str]) -> str:
-        if mark[1] is None:
+    def value(match: re.Match[str]) -> str:
+        if match[1] is None:
             return "${"
-        found = value_of(mark[1].strip()) if mark[2] else None
+        found = value_of(match[1].strip()) if match[2] else None
         if found is None:
             raise BadPlaceholder(
-                f"Bad format {mark[0][:80]!r}: the supported ${{…}} expressions are {known or 'none'}"
+                f"Bad format {match[0][:80]!r}: the supported ${{…}} expressions are {known or 'none'}"
             )
         return found
 
-    return _MARK.sub(value, text)
+    return _PLACEHOLDER.sub(value, text)

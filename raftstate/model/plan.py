@@ -60,12 +60,12 @@ class Match(Wire, frozen=True):
     methods: tuple[str, ...] = ()
 
     @property
-    def by_values(self) -> bool:
+    def uses_headers_or_query(self) -> bool:
         """Whether headers or query parameters matter."""
         return bool(self.header or self.query_param)
 
     @property
-    def to_path(self) -> str:
+    def path_phrase(self) -> str:
         """The path as a phrase for messages, such as `` to /login``; empty if any path matches."""
         path = self.path_exact or self.path_prefix or self.path_regex
         return f" to {path}" if path else ""
@@ -116,14 +116,14 @@ class Route(Wire, frozen=True):
     def optional_filters(self) -> tuple[object, ...]:
         """The settings of the filters that a listener's pipeline contains only if a rule uses them."""
         settings = (self.client_addresses, self.forward_auth, self.compression, self.grpc_web and GRPC_WEB)
-        return tuple(one for one in settings if one)
+        return tuple(item for item in settings if item)
 
     @property
     def guards(self) -> tuple[object, ...]:
-        """The settings other than ``jwt`` that restrict access. A request must not be able to evade them by being
-        spelled differently."""
+        """The settings other than ``jwt`` that restrict access. A request must not be able to bypass them with a
+        different encoding of its path."""
         settings = (self.client_addresses, self.forward_auth)
-        return tuple(one for one in settings if one)
+        return tuple(item for item in settings if item)
 
 
 class Split(Wire, frozen=True):
@@ -209,7 +209,7 @@ class Target(Wire, frozen=True):
     """The service's protocol. Set only in gateway plans, whose targets may have different protocols."""
 
     @property
-    def named(self) -> str:
+    def description(self) -> str:
         """A description of the target for messages."""
         return f"subset {self.subset} of {self.service}" if self.subset else self.service
 
@@ -244,7 +244,7 @@ class GatewayRule(Wire, frozen=True, omit_defaults=True):
     @property
     def all_filters(self) -> list[RouteFilters]:
         """The rule's own ``filters``, and those of its backends."""
-        return [one for one in (self.filters, *(each.filters for each in self.backends)) if one is not None]
+        return [item for item in (self.filters, *(backend.filters for backend in self.backends)) if item is not None]
 
 
 class GatewayRoute(Wire, frozen=True):

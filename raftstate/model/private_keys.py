@@ -12,7 +12,7 @@ REMOVED = "[private key removed]"
 JWK_PRIVATE_MEMBERS = ("d", "p", "q", "dp", "dq", "qi", "oth", "k", "priv")
 """Members that make a JSON Web Key private or symmetric (RFC 7518, section 6)."""
 
-_SHORTEST_CHARS = 20
+_KEY_CHARS_MIN = 20
 _ENCODINGS_MAX = 3
 """How many layers of base64 are decoded."""
 _ARMORED = re.compile(
@@ -48,7 +48,7 @@ def has_private_key(text: str) -> bool:
 
 def redacted(text: str, encodings: int = _ENCODINGS_MAX) -> str:
     """Return a text with `REMOVED` in place of each private key. JSON Web Keys lose their private members."""
-    if len(text) < _SHORTEST_CHARS:
+    if len(text) < _KEY_CHARS_MIN:
         return text
     text = _ARMORED.sub(lambda found: REMOVED if _KEY_MATERIAL.search(found[1]) else found[0], text)
     text = _PUTTY.sub(REMOVED, text)

@@ -83,7 +83,7 @@ def limit_ids(entries: tuple[RequestLimits, ...]) -> tuple[str, ...]:
     )
 
 
-def joined_demands(before: Iterable[Demand], new: Iterable[Demand]) -> tuple[Demand, ...]:
+def merge_demands(before: Iterable[Demand], new: Iterable[Demand]) -> tuple[Demand, ...]:
     """Return the new demands, adding the admitted requests from an earlier report that was never read."""
     admitted = {(item.limit, item.key, item.worker): item.admitted_s for item in before}
     if not admitted:

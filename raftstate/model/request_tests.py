@@ -12,7 +12,7 @@ import msgspec
 
 from raftstate.model.durations import format_duration
 from raftstate.model.plan import Match
-from raftstate.model.times import time_of
+from raftstate.model.times import format_time
 from raftstate.model.wire import Wire
 
 
@@ -31,10 +31,10 @@ class Fault(Wire, frozen=True, omit_defaults=True):
     @property
     def description(self) -> str:
         """A description of the fault for messages."""
-        whose = f" from {', '.join(self.callers)}" if self.callers else ""
-        what = [f"are delayed by {format_duration(self.delay_s)}"] if self.delay_s else []
-        what += [f"get a {self.status}"] if self.status else []
-        return f"{self.percent:g} % of the requests{whose}{self.match.to_path} {' and '.join(what)}"
+        callers = f" from {', '.join(self.callers)}" if self.callers else ""
+        effects = [f"are delayed by {format_duration(self.delay_s)}"] if self.delay_s else []
+        effects += [f"get a {self.status}"] if self.status else []
+        return f"{self.percent:g} % of the requests{callers}{self.match.path_phrase} {' and '.join(effects)}"
 
 
 class Mirror(Wire, frozen=True, omit_defaults=True):
@@ -48,7 +48,7 @@ class Mirror(Wire, frozen=True, omit_defaults=True):
     @property
     def description(self) -> str:
         """A description of the mirror for messages."""
-        return f"{self.percent:g} % of the requests{self.match.to_path} are mirrored to {self.service}"
+        return f"{self.percent:g} % of the requests{self.match.path_phrase} are mirrored to {self.service}"
 
 
 class MirrorCounts(Wire, frozen=True, omit_defaults=True):
@@ -70,24 +70,24 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
     copy_s: float = 0.0
     """Total duration of those mirrored requests."""
 
-    def __add__(self, more: MirrorCounts) -> MirrorCounts:
-        """Return the sum of both; ``more`` is the newer one."""
+    def __add__(self, other: MirrorCounts) -> MirrorCounts:
+        """Return the sum of both; ``other`` is the newer one."""
         summed = ("same", "other", "lost", "skipped", "request_s", "copy_s")
-        changes: dict[str, Any] = {name: getattr(self, name) + getattr(more, name) for name in summed}
-        return MirrorCounts(self.service, differed=more.differed or self.differed, **changes)
+        changes: dict[str, Any] = {name: getattr(self, name) + getattr(other, name) for name in summed}
+        return MirrorCounts(self.service, differed=other.differed or self.differed, **changes)
 
     @property
     def description(self) -> str:
         """A one-sentence summary of the comparison."""
-        answered = self.same + self.other
-        if not answered:
+        responses = self.same + self.other
+        if not responses:
             return f"{self.service} has not responded to a mirrored request yet" + (
                 f"; {self.lost} got no response" if self.lost else ""
             )
-        times = f"{1000 * self.copy_s / answered:.1f} ms (originals: {1000 * self.request_s / answered:.1f} ms)"
+        times = f"{1000 * self.copy_s / responses:.1f} ms (originals: {1000 * self.request_s / responses:.1f} ms)"
         text = (
-            f"{self.service} responded to {answered} mirrored requests, {100 * self.same / answered:.0f} % with the "
-            "same status"
+            f"{self.service} responded to {responses} mirrored requests, "
+            f"{100 * self.same / responses:.0f} % with the same status"
         )
         text += f" (last difference: {self.differed})" if self.differed else ""
         return f"{text}, in an average of {times}" + (f"; {self.lost} got no response" if self.lost else "")
@@ -117,7 +117,7 @@ class RequestTests(Wire, frozen=True, omit_defaults=True):
         """Describe the active faults and mirrors in a sentence; empty once they have expired."""
         if now >= self.until or not (self.faults or self.mirrors):
             return ""
-        done = "; ".join(
+        active = "; ".join(
             [fault.description for fault in self.faults] + [mirror.description for mirror in self.mirrors]
         )
-        return f"{done} until {time_of(self.until)}, as configured by {self.named}"
+        return f"{active} until {format_time(self.until)}, as configured by {self.named}"

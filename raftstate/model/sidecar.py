@@ -144,8 +144,8 @@ _key_fields: Callable[[Endpoint], Any] = attrgetter("address", "port", "service"
 
 def by_key(endpoints: Iterable[Endpoint]) -> Instances:
     """Return endpoints by their keys."""
-    listed = tuple(endpoints)
-    return dict(zip(map(_key_fields, listed), listed, strict=True))
+    items = tuple(endpoints)
+    return dict(zip(map(_key_fields, items), items, strict=True))
 
 
 FORMER_ENDPOINTS_MAX = 1000

@@ -189,13 +189,13 @@ def _certificate_splices(
 
 def with_changes(before: Upstreams, changes: tuple[UpstreamChange, ...]) -> Upstreams:
     """Apply changes to the upstreams. Raises ValueError if they do not fit."""
-    named = {change.name: change for change in changes}
-    if not named.keys() <= {item.name for item in before}:
+    by_upstream = {change.name: change for change in changes}
+    if not by_upstream.keys() <= {item.name for item in before}:
         raise ValueError("the update changes an unknown upstream")
-    return tuple(_changed(item, named[item.name]) if item.name in named else item for item in before)
+    return tuple(_apply_change(item, by_upstream[item.name]) if item.name in by_upstream else item for item in before)
 
 
-def _changed(old: SidecarUpstream, change: UpstreamChange) -> SidecarUpstream:
+def _apply_change(old: SidecarUpstream, change: UpstreamChange) -> SidecarUpstream:
     targets: dict[str, tuple[Endpoint, ...] | None] = dict.fromkeys(change.added_targets, ())
     for id, splices in change.targets.items():
         if id not in targets and id not in old.targets:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from datetime import UTC, datetime
 
 
-def time_of(at: float) -> str:
+def format_time(at: float) -> str:
     """Format seconds since the epoch as an RFC 3339 time, in whole seconds."""
     return datetime.fromtimestamp(at, UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
-def read_time(text: str) -> float:
+def parse_time(text: str) -> float:
     """Parse an RFC 3339 time into seconds since the epoch. Raises ValueError.
 
     A time without a zone is UTC, and a date without a time means the end of that day.

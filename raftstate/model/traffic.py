@@ -55,7 +55,7 @@ class RefusalCause(Wire, frozen=True):
 NO_CAUSE = RefusalCause()
 
 
-class SeenRequest(Wire, frozen=True):
+class ObservedRequest(Wire, frozen=True):
     """Requests of one method and path that reached the app."""
 
     method: str = ""
@@ -71,7 +71,7 @@ UNRECORDED = ("", "")
 """The method and path of requests that were not recorded."""
 
 
-def joined_requests(parts: Iterable[Iterable[SeenRequest]]) -> tuple[SeenRequest, ...]:
+def merge_requests(parts: Iterable[Iterable[ObservedRequest]]) -> tuple[ObservedRequest, ...]:
     """Merge the requests that several sidecars or workers recorded for one caller."""
     found: dict[tuple[str, str], float] = {}
     for part in parts:
@@ -80,7 +80,7 @@ def joined_requests(parts: Iterable[Iterable[SeenRequest]]) -> tuple[SeenRequest
             if key not in found and len(found) >= REQUESTS_MAX:
                 key = UNRECORDED
             found[key] = max(found.get(key, 0.0), item.last)
-    return tuple(SeenRequest(*key, last) for key, last in found.items())
+    return tuple(ObservedRequest(*key, last) for key, last in found.items())
 
 
 class CallerCounts(Wire, frozen=True, omit_defaults=True):
@@ -105,7 +105,7 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     """Calls that would have been denied, but were admitted in audit mode."""
     last_audited: float = 0.0
     audited_by: Refusal = Refusal()
-    requests: tuple[SeenRequest, ...] = ()
+    requests: tuple[ObservedRequest, ...] = ()
     destination: str = ""
     """The destination service, for calls that the caller's own sidecar rejected or a terminating gateway forwarded.
     Empty for calls to the sidecar's own application.
@@ -207,5 +207,5 @@ def matches(tap: Tap, call: TappedCall) -> bool:
     )
 
 
-def _has_status(wanted: str, status: int) -> bool:
-    return str(status)[:1] == wanted[0] if wanted.endswith("xx") else str(status) == wanted
+def _has_status(pattern: str, status: int) -> bool:
+    return str(status)[:1] == pattern[0] if pattern.endswith("xx") else str(status) == pattern

@@ -37,22 +37,24 @@ class Row(Wire, frozen=True, kw_only=True):
 T = TypeVar("T")
 
 
-def from_fields_of(kind: type[T], row: Any, **own: Any) -> T:
+def from_fields_of(kind: type[T], row: Any, **overrides: Any) -> T:
     """Build a ``kind`` from the same-named fields of ``row``, overridden by ``own``.
 
     A field that is in neither gets its default.
     """
     types: Any = kind, type(row)
-    names, values = _shared_fields(types, tuple(own))
-    own.update(zip(names, values(row), strict=True))
-    return kind(**own)
+    names, values = _shared_fields(types, tuple(overrides))
+    overrides.update(zip(names, values(row), strict=True))
+    return kind(**overrides)
 
 
 @cache
-def _shared_fields(types: Any, own: tuple[str, ...]) -> tuple[tuple[str, ...], Any]:
-    """Return the fields that both types have, except ``own``, and a getter for their values."""
+def _shared_fields(types: Any, overrides: tuple[str, ...]) -> tuple[tuple[str, ...], Any]:
+    """Return the fields that both types have, except ``overrides``, and a getter for their values."""
     kind, source = types
-    names = tuple(name for name in kind.__struct_fields__ if name in source.__struct_fields__ and name not in own)
+    names = tuple(
+        name for name in kind.__struct_fields__ if name in source.__struct_fields__ and name not in overrides
+    )
     return names, operator.attrgetter(*names) if len(names) > 1 else lambda row: [
         getattr(row, item) for item in names
     ]

@@ -15,7 +15,7 @@ from raftstate.model.catalog import (
     InstanceHealth,
     Node,
     ServiceInstance,
-    flat,
+    to_catalog_service,
 )
 from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
@@ -64,14 +64,18 @@ def service(store: Store, service: str, tags: Iterable[str] = ()) -> Answer:
     """Instances of a service with all of ``tags``, each with its node."""
     names = store.services.spellings.of(service)
     rows = _tagged(_named(store.services.by_name, names), tags)
-    return store.answer([flat(store.nodes.rows[row.node], row) for row in rows], *_keys(("service",), names))
+    return store.answer(
+        [to_catalog_service(store.nodes.rows[row.node], row) for row in rows], *_keys(("service",), names)
+    )
 
 
 def connect(store: Store, service: str) -> Answer:
     """The mesh endpoints of a service: its proxies and native instances."""
     names = store.services.destination_spellings.of(service)
     rows = _named(store.services.by_destination, names)
-    return store.answer([flat(store.nodes.rows[row.node], row) for row in rows], *_keys(("connect",), names))
+    return store.answer(
+        [to_catalog_service(store.nodes.rows[row.node], row) for row in rows], *_keys(("connect",), names)
+    )
 
 
 def node(store: Store, node: str) -> Answer:

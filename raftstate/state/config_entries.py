@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from raftstate.chain import KINDS, BadEntry, check_entry, compile_plan, problem_together
+from raftstate.chain import KINDS, BadEntry, check_entry, combined_problem, compile_plan
 from raftstate.chain.affected import Changes, Entries
-from raftstate.chain.checks import own_fields
+from raftstate.chain.checks import body_fields
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import kinds_at
 from raftstate.chain.listener_name import is_listener
@@ -40,7 +40,7 @@ def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> b
     old = step.store.config_entries.rows.get(key)
     if not as_expected(command.cas_index, old):
         return False
-    entry = own_fields(command.entry)
+    entry = body_fields(command.entry)
     try:
         entry = check_entry(command.kind, command.name, entry)
     except BadEntry as error:
@@ -90,7 +90,7 @@ def all_entries(store: Store) -> dict[tuple[str, str], dict[str, Any]]:
 
 def require_together(step: Step, changes: Changes, entries: Entries) -> None:
     """Reject changes that would break a discovery chain that is valid under the current ``entries``."""
-    if problem := problem_together(changes, entries, datacenter_of(step.store)):
+    if problem := combined_problem(changes, entries, datacenter_of(step.store)):
         raise Refused(INVALID, problem)
 
 

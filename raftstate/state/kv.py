@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from raftstate.model.kv import INTERNAL_PREFIX, KVEntry, grouped
+from raftstate.model.kv import INTERNAL_PREFIX, KVEntry, group_keys
 from raftstate.state.answer import Answer
 from raftstate.state.commands import KVCas, KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftstate.state.refusal import INVALID, TOO_LARGE, UNKNOWN_SESSION, Refused
@@ -145,7 +145,7 @@ def keys(store: Store, prefix: str = "", separator: str = "") -> Answer:
     found = _listed(store, prefix)
     index = _tree_index(store, prefix, [rows[key] for key in found])
     if separator:
-        found = grouped(found, prefix, separator)
+        found = group_keys(found, prefix, separator)
     return Answer(index, found, (("kv-prefix", prefix),))
 
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from raftstate.chain import KINDS, BadEntry, check_entry
-from raftstate.chain.checks import own_fields, read_entry
+from raftstate.chain.checks import body_fields, read_entry
 from raftstate.chain.form import shape_of
 from raftstate.model.kv import INTERNAL_PREFIX
-from raftstate.model.levels import NOTHING, Needed, newest_key, newest_part
+from raftstate.model.levels import NO_LEVEL, RequiredLevel, level_required_by_keys, level_required_by_value
 from raftstate.state.commands import Batch, SetConfigEntry, Txn
 from raftstate.state.store import Store
 
@@ -31,25 +31,28 @@ def keep_level(restored: Store, replaced: Store) -> None:
         restored.journal.clear()
 
 
-def needed_by(command: Any) -> Needed:
-    """Return the level that a command needs; `NOTHING` if every server can apply it."""
-    found = [newest_part(command)]
+def needed_by(command: Any) -> RequiredLevel:
+    """Return the level that a command needs; `NO_LEVEL` if every server can apply it."""
+    found = [level_required_by_value(command)]
     changes = [change.command for change in command.changes] if isinstance(command, Batch) else [command]
     found += [_needed_by_entry(each) for each in changes if isinstance(each, SetConfigEntry)]
     if isinstance(command, Txn) and len(command.ops) > TXN_OPERATIONS_AT_0:
-        found.append(Needed(1, f"a transaction of more than {TXN_OPERATIONS_AT_0} operations"))
+        found.append(RequiredLevel(1, f"a transaction of more than {TXN_OPERATIONS_AT_0} operations"))
     return max(found)
 
 
-def _needed_by_entry(command: SetConfigEntry) -> Needed:
+def _needed_by_entry(command: SetConfigEntry) -> RequiredLevel:
     kind, name = command.kind, command.name
     if kind not in KINDS:
-        return NOTHING  # the state machine rejects it, like any other invalid entry
-    of_kind = Needed(KINDS[kind].level, f"the kind {kind}") if KINDS[kind].level else NOTHING
+        return NO_LEVEL  # the state machine rejects it, like any other invalid entry
+    of_kind = RequiredLevel(KINDS[kind].level, f"the kind {kind}") if KINDS[kind].level else NO_LEVEL
     try:
-        entry = check_entry(kind, name, own_fields(command.entry))
+        entry = check_entry(kind, name, body_fields(command.entry))
     except BadEntry:
         return of_kind
-    by_value, by_key = newest_part(read_entry(kind, name, entry)), newest_key(entry, shape_of(KINDS[kind].form))
+    by_value, by_key = (
+        level_required_by_value(read_entry(kind, name, entry)),
+        level_required_by_keys(entry, shape_of(KINDS[kind].form)),
+    )
     needed = by_key if by_key.level > by_value.level else by_value
-    return Needed(needed.level, f"{needed.by} of {kind}") if needed.level > of_kind.level else of_kind
+    return RequiredLevel(needed.level, f"{needed.by} of {kind}") if needed.level > of_kind.level else of_kind

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.checks import own_fields
+from raftstate.chain.checks import body_fields
 from raftstate.model.acl import Policy
 from raftstate.model.catalog import Node
 from raftstate.model.intention import Intention
@@ -40,7 +40,7 @@ def scratch_store(
     kv.kv_set(step, c.KVSet(levels.KEY, b"%d" % LEVEL))
     step.put(store.nodes, Node("scratch", "", datacenter=datacenter))
     for entry in entries:
-        step.put(store.config_entries, ConfigEntry(entry["Kind"], entry["Name"], own_fields(entry)))
+        step.put(store.config_entries, ConfigEntry(entry["Kind"], entry["Name"], body_fields(entry)))
     for intention in intentions:
         step.put(store.intentions, intention)
     for entry in intention_entries:

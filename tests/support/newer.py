@@ -50,9 +50,9 @@ RECORD = Kind(
     destination_fields=("Listeners.Service",),
     page=Page(
         label="Made-up gateway",
-        what="Lets the world in.",
+        description="Lets the world in.",
         fields={"Port": "where it listens"},
-        fresh={"Port": 8443, "Listeners": [{"Service": "$NAME"}]},
+        template={"Port": 8443, "Listeners": [{"Service": "$NAME"}]},
     ),
 )
 

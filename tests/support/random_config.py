@@ -13,7 +13,7 @@ from raftstate.chain import KINDS, stored_kinds
 from raftstate.chain.form import Duration, shape_of
 from raftstate.model.acl import NodeIdentity, Policy, Role, ServiceIdentity, TemplatedPolicy, TemplateVariables
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from raftstate.model.jwt import JwtRequirement, ProviderUse, VerifyClaim
+from raftstate.model.jwt import JwtRequirement, ProviderRef, VerifyClaim
 from raftstate.state import commands as c
 from tests.support.gateways import certificate_for
 
@@ -93,7 +93,7 @@ class Generator:
 
     def intention(self) -> c.Command:
         choice = self.random.choice
-        provider = ProviderUse(self.name(), tuple(self.some(lambda: VerifyClaim((self.text(),), self.text()))))
+        provider = ProviderRef(self.name(), tuple(self.some(lambda: VerifyClaim((self.text(),), self.text()))))
         jwt = choice((None, None, JwtRequirement((provider,), choice((True, False)))))
         matches = (
             HTTPMatch(),
@@ -148,7 +148,7 @@ class Generator:
 def example_entries() -> dict[str, dict[str, Any]]:
     """Return a valid entry of every stored kind."""
     certificate = certificate_for("shop.example")
-    examples = {kind: dict(KINDS[kind].page.fresh) for kind in ("proxy-defaults", *stored_kinds())}
+    examples = {kind: dict(KINDS[kind].page.template) for kind in ("proxy-defaults", *stored_kinds())}
     examples["inline-certificate"] = {"Certificate": certificate.certificate, "PrivateKey": certificate.private_key}
     examples["acme-certificate"] |= {"TermsAgreed": True}
     examples["request-tests"] |= {"Until": "2020-01-01T00:00:00Z"}

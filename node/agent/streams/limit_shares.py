@@ -11,7 +11,7 @@ from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.backend import Backend
 from node.errors import BadRequest, NodeError, Refused
 from node.verbs import ProxyDemands, ShareLimits, call_verb
-from raftstate.model.request_limits import LimitShare, joined_demands, limit_ids
+from raftstate.model.request_limits import LimitShare, limit_ids, merge_demands
 from raftstate.model.sidecar import SidecarAck
 
 Shares = dict[str, tuple[LimitShare, ...]]
@@ -31,7 +31,7 @@ class LimitShares:
     def record_ack(self, sidecar: ConnectedSidecar, ack: SidecarAck) -> None:
         """Add up the demand in an acknowledgement."""
         if ack.demands:
-            sidecar.demands = joined_demands(sidecar.demands, ack.demands)
+            sidecar.demands = merge_demands(sidecar.demands, ack.demands)
 
     async def run(self, backend: Backend, node: str) -> None:
         """Report demand and distribute shares until cancelled."""

@@ -28,7 +28,7 @@ from node.http.responses.catalog import CatalogServiceRow, NodeRow, NodeServiceL
 from node.http.shapes import catalog_service_shape, node_shape, service_shape
 from node.http.writing import body_as, write
 from node.queries.locality import location_of, location_of_node
-from raftstate.model.catalog import CatalogNode, CatalogService, Node, flat
+from raftstate.model.catalog import CatalogNode, CatalogService, Node, to_catalog_service
 from raftstate.state import commands
 
 routes = Routes("catalog", read=FILTER, write=COMMAND)
@@ -61,7 +61,9 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
         return query_response(result, names)
     found: dict[str, set[str]] = {}
     async for row in CatalogInstances(ctx, names):
-        if has_meta(row.node.meta, options) and matches(catalog_service_shape(flat(row.node, row.service))):
+        if has_meta(row.node.meta, options) and matches(
+            catalog_service_shape(to_catalog_service(row.node, row.service))
+        ):
             found.setdefault(row.service.service, set()).update(row.service.tags)
     return query_response(result, {name: sorted(tags) for name, tags in sorted(found.items())})
 

@@ -25,7 +25,7 @@ from node.input.consul_json import Duration, is_neutral
 from node.input.given_entries import stored_entry
 from raftstate.acl import READ
 from raftstate.chain import INTENTIONS, KINDS
-from raftstate.chain.kinds import ABSENT, unknown_kind
+from raftstate.chain.kinds import UNSUPPORTED_KINDS, unknown_kind
 from raftstate.model.certificates import CARoots
 from raftstate.model.durations import format_duration
 from raftstate.model.plan import HTTP_PROTOCOLS, Plan
@@ -49,14 +49,14 @@ def checked_entry(body: dict[str, Any]) -> tuple[str, str, dict[str, Any]]:
         kind, name, entry = stored_entry(body)
     except ValueError as error:
         raise BadRequest(str(error)) from error
-    if ABSENT.get(kind):
+    if UNSUPPORTED_KINDS.get(kind):
         raise BadRequest(unknown_kind(kind))
     return kind, name, entry
 
 
 def _validated_kind(request: web.Request) -> str:
     kind = request.match_info["kind"]
-    if kind not in KINDS and kind not in ABSENT:  # clients also list kinds that only Consul has
+    if kind not in KINDS and kind not in UNSUPPORTED_KINDS:  # clients also list kinds that only Consul has
         raise BadRequest(f"invalid config entry kind: {kind[:80]} (known: {', '.join(sorted(KINDS))})")
     return kind
 
@@ -79,7 +79,7 @@ async def get(ctx: Context, request: web.Request) -> web.StreamResponse:
 def _entry_response(entry: dict[str, Any]) -> dict[str, Any]:
     """Return an entry with the empty objects that Consul's responses always include."""
     kind, entry = KINDS.get(entry["Kind"]), without_key(entry)  # servers of a newer release may have other kinds
-    return {key: {} for key in kind.always_shown} | entry if kind is not None else entry
+    return {key: {} for key in kind.always_included} | entry if kind is not None else entry
 
 
 @routes.add("GET", "/v1/config/{kind:[^/]*}", response=list[dict[str, Any]])

@@ -12,7 +12,7 @@ from node.http.respond import filtered_by_acls, json_list, json_response
 from node.http.responses.catalog import CatalogServiceRow, TargetGroup
 from node.http.shapes import catalog_service_shape
 from raftstate.model.address import host_port
-from raftstate.model.catalog import InstanceHealth, flat
+from raftstate.model.catalog import InstanceHealth, to_catalog_service
 from raftstate.model.clean import bare_host
 
 routes = Routes("discovery", read=FILTER)
@@ -59,7 +59,7 @@ async def prometheus(ctx: Context, request: web.Request) -> web.StreamResponse:
         async for row in instances
         if tags <= {tag.lower() for tag in row.service.tags}
         and bare_host(row.dial_address())
-        and (matches is None or matches(catalog_service_shape(flat(row.node, row.service))))
+        and (matches is None or matches(catalog_service_shape(to_catalog_service(row.node, row.service))))
     ]
     hidden = instances.filtered or (catalog.filtered and not services)
     return json_response(await json_list(rows, target), headers=filtered_by_acls(hidden))

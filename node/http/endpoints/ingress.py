@@ -22,7 +22,7 @@ from node.mesh.why import CAUSES, NOTHING
 from node.queries.gateways import certificate_statuses_of, entries_of
 from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
-from raftstate.chain.certificate_status import CertificateStatus, named_by_listeners
+from raftstate.chain.certificate_status import CertificateStatus, referenced_certificates
 from raftstate.chain.gateway_status import Entries
 from raftstate.chain.ingress_paths import IngressPath
 from raftstate.model.wire import from_fields_of
@@ -95,7 +95,7 @@ def _certificate_problem(
     if path.missing:
         text = f"{listener} refers to certificates that do not exist: {', '.join(path.missing)}"
         return Reason("certificate", text, "write their configuration entries; see docs/tasks/ingress.md")
-    for name in named_by_listeners(entries, path.gateway, path.listener):
+    for name in referenced_certificates(entries, path.gateway, path.listener):
         if (item := not_issued.get(name)) is not None:
             return Reason(
                 "certificate", f"{listener} is waiting for its certificate {name}: {item.text}", item.remedy

@@ -22,7 +22,7 @@ from proxy.authz import check_permission, compile_policy
 from raftstate.acl import READ
 from raftstate.acl.rules import INTENTION
 from raftstate.chain.entry_limits import intention_entry, too_costly_to_compile
-from raftstate.chain.http_parts import warn_of_repeated_methods
+from raftstate.chain.http_parts import warn_about_duplicate_methods
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.parts import input_problems_of
 from raftstate.model.clean import Name
@@ -88,7 +88,7 @@ def prepare_intention(body: Intention, **changes: Any) -> Intention:
         # A sidecar would treat an invalid permission as a denial, so report the error to the author now.
         if problem := check_permission(permission):
             raise BadRequest(f"Permissions[{number}]: {problem}")
-        warn_of_repeated_methods(permission.http.methods)
+        warn_about_duplicate_methods(permission.http.methods)
         if permission.http == HTTPMatch():
             raise BadRequest(
                 f'Permissions[{number}].HTTP must not be empty; to match every request, use PathPrefix "/"'

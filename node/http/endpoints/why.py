@@ -240,7 +240,7 @@ class _FactCollector:
             shares=tuple(
                 Share(
                     split.percent,
-                    split.targets[0].named,
+                    split.targets[0].description,
                     frozenset().union(*(found.get(item, ()) for item in split.targets)),
                 )
                 for split in (splits if not self._destination[1] else ())

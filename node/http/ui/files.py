@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
@@ -69,7 +69,18 @@ def _file(body: bytes, suffix: str) -> File:
 
 def _kinds() -> bytes:
     """Return the editor's description of each kind of configuration entry."""
-    return msgspec.json.encode({name: {**asdict(kind.page), "name": kind.only_name} for name, kind in KINDS.items()})
+    return msgspec.json.encode(
+        {
+            name: {
+                "label": kind.page.label,
+                "what": kind.page.description,
+                "fields": kind.page.fields,
+                "fresh": kind.page.template,
+                "name": kind.only_name,
+            }
+            for name, kind in KINDS.items()
+        }
+    )
 
 
 async def _send(request: web.Request, name: str) -> web.StreamResponse:

@@ -47,7 +47,7 @@ KINDS: dict[str, Kind] = {
 """By name, in the order of exported files."""
 
 _ONE_DATACENTER = "Lictor has one datacenter and no partitions or peers: remove the entry"
-ABSENT: dict[str, str] = {
+UNSUPPORTED_KINDS: dict[str, str] = {
     "bound-api-gateway": "",
     "control-plane-request-limit": "servers limit concurrent requests, not the request rate: remove the entry",
     "exported-services": _ONE_DATACENTER,
@@ -60,8 +60,8 @@ of them to `KINDS`, remove it here.
 
 def unknown_kind(kind: str) -> str:
     """Return the error message for an unsupported or unknown kind."""
-    if instead := ABSENT.get(kind):
-        return f"{kind} entries are not supported: {instead}"
+    if advice := UNSUPPORTED_KINDS.get(kind):
+        return f"{kind} entries are not supported: {advice}"
     return f"unknown kind {kind[:80]!r}; known: {', '.join(KINDS)}"
 
 

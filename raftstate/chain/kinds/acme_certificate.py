@@ -14,7 +14,7 @@ from raftstate.chain.kinds.acme_dns import DnsSettings
 from raftstate.chain.kinds.api_gateway import Listener
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.address import is_ip
-from raftstate.model.levels import NOTHING, Needed
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.wire import Wire
 
 LETS_ENCRYPT = "https://acme-v02.api.letsencrypt.org/directory"
@@ -57,9 +57,9 @@ class AcmeEntry(StatusEntry, frozen=True):
         """Whether the hosts are validated by DNS-01."""
         return self.dns is not None or self.challenge == DNS_01
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Return the feature level that the entry needs."""
-        return Needed(2, "the dns-01 challenge") if self.uses_dns else NOTHING
+        return RequiredLevel(2, "the dns-01 challenge") if self.uses_dns else NO_LEVEL
 
     @property
     def url(self) -> str:
@@ -121,12 +121,14 @@ def challenge_for(form: AcmeEntry, listeners: Collection[Listener]) -> str:
     """
     if form.challenge or form.uses_dns:
         return form.challenge or DNS_01
-    requests = [listener.tls.client_validation for listener in listeners if listener.tls is not None]
-    if any(item is not None and not item.allow_missing for item in requests):
+    validations = [listener.tls.client_validation for listener in listeners if listener.tls is not None]
+    if any(item is not None and not item.allow_missing for item in validations):
         return HTTP_01  # the CA has no client certificate to present
-    plain = {listener.port for listener in listeners if listener.protocol == "http" and listener.tls is None}
-    secure = {listener.port for listener in listeners if listener.tls is not None}
-    if HTTP_PORT in plain or (plain and HTTPS_PORT not in secure):
+    plaintext_ports = {
+        listener.port for listener in listeners if listener.protocol == "http" and listener.tls is None
+    }
+    tls_ports = {listener.port for listener in listeners if listener.tls is not None}
+    if HTTP_PORT in plaintext_ports or (plaintext_ports and HTTPS_PORT not in tls_ports):
         return HTTP_01
     return TLS_ALPN_01
 
@@ -139,13 +141,15 @@ ACME_CERTIFICATE = Kind(
     level=1,
     page=Page(
         label="ACME certificate",
-        what="A gateway certificate that Let's Encrypt or another ACME CA issues, and that is renewed automatically.",
+        description=(
+            "A gateway certificate that Let's Encrypt or another ACME CA issues, and that is renewed automatically."
+        ),
         fields={
             "Hosts": "the hostnames to certify, which must resolve to the gateways",
             "Email": "the contact address for the CA",
             "TermsAgreed": "true to accept the CA's terms of service",
             "Directory": "the ACME directory URL; defaults to Let's Encrypt",
         },
-        fresh={"Hosts": ["shop.example.com"], "Email": "", "TermsAgreed": False},
+        template={"Hosts": ["shop.example.com"], "Email": "", "TermsAgreed": False},
     ),
 )

@@ -7,13 +7,13 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from raftstate.chain.form import Form, Part, Problems, StatusEntry, count, repeated
+from raftstate.chain.form import Form, Part, Problems, StatusEntry, count_problems, duplicate_indexes
 from raftstate.chain.gateway_filters import ClientAddressesFilter
 from raftstate.chain.http_parts import HOSTNAME
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.address import is_network
 from raftstate.model.jwt import JwtRequirement
-from raftstate.model.levels import NOTHING, Needed
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.sidecar import ClientValidation
 from raftstate.model.wire import Wire
 
@@ -28,7 +28,7 @@ class CertificateRef(Form, frozen=True):
     kind: str = ""
     name: str = ""
 
-    needed = ("Name",)
+    required_fields = ("Name",)
 
     def problems(self) -> Problems:
         if self.kind not in CERTIFICATE_KINDS:
@@ -59,7 +59,7 @@ class ListenerTls(Part, frozen=True):
             yield "Mode", f"{self.mode!r} is neither terminate nor passthrough"
         if self.is_passthrough and any(msgspec.structs.astuple(msgspec.structs.replace(self, mode=""))):
             yield "Mode", "passthrough leaves TLS to the service: remove the other TLS settings"
-        if len(self.alpn) > ALPN_MAX or not all(one.isascii() and 0 < len(one) < 256 for one in self.alpn):
+        if len(self.alpn) > ALPN_MAX or not all(item.isascii() and 0 < len(item) < 256 for item in self.alpn):
             yield "ALPN", f"must be up to {ALPN_MAX} protocol names of 1 to 255 ASCII characters"
         for field, version in (("MinVersion", self.min_version), ("MaxVersion", self.max_version)):
             if version not in TLS_VERSIONS:
@@ -68,16 +68,16 @@ class ListenerTls(Part, frozen=True):
     def input_problems(self) -> Problems:
         if self.sds:
             yield "SDS", "SDS is not supported: list the certificates in Certificates"
-        if (wanted := self.client_validation) is None:
+        if (validation := self.client_validation) is None:
             return
-        if bool(wanted.ca_cert) == bool(wanted.ca_file):
+        if bool(validation.ca_cert) == bool(validation.ca_file):
             yield (
                 "ClientValidation",
                 "must have either CACert or CAFile, with the CAs that sign client certificates",
             )
-        elif wanted.ca_cert and "-----BEGIN CERTIFICATE-----" not in wanted.ca_cert:
+        elif validation.ca_cert and "-----BEGIN CERTIFICATE-----" not in validation.ca_cert:
             yield "ClientValidation.CACert", "is not in PEM format: 'BEGIN CERTIFICATE' is missing"
-        elif wanted.ca_file and not wanted.ca_file.startswith("/"):
+        elif validation.ca_file and not validation.ca_file.startswith("/"):
             yield "ClientValidation.CAFile", "must be an absolute path on the gateway's host"
 
 
@@ -146,17 +146,17 @@ class Listener(Part, frozen=True):
             yield "Protocol", f"{self.protocol!r} is neither http nor tcp"
         if not 0 < self.port < 65536:
             yield "Port", f"{self.port} is not a valid port"
-        yield from hostname(self.hostname, "Hostname")
-        yield from count(self.trusted_proxies, "TrustedProxies")
-        for each in self.trusted_proxies:
-            if not is_network(each):
-                yield "TrustedProxies", f"{each!r} is neither an IP address nor a network such as 10.0.0.0/8"
+        yield from hostname_problems(self.hostname, "Hostname")
+        yield from count_problems(self.trusted_proxies, "TrustedProxies")
+        for network in self.trusted_proxies:
+            if not is_network(network):
+                yield "TrustedProxies", f"{network!r} is neither an IP address nor a network such as 10.0.0.0/8"
         if self.accepts_proxy_protocol and not self.trusted_proxies:
             yield "ProxyProtocol.Accept", "requires TrustedProxies: list the load balancers that send the header"
         if self.protocol == "http":
-            yield from self._tcp_settings()
+            yield from self._tcp_only_problems()
 
-    def _tcp_settings(self) -> Problems:
+    def _tcp_only_problems(self) -> Problems:
         if self.is_passthrough:
             yield "TLS.Mode", "passthrough requires Protocol tcp: the gateway cannot read encrypted requests"
         if self.tls is not None and not set(self.tls.alpn) <= {"h2", "http/1.1"}:
@@ -179,41 +179,41 @@ class GatewayEntry(StatusEntry, frozen=True):
     unsupported_fields = {"TLS": ("a gateway has no TLS settings of its own: set TLS on its Listeners", ())}
 
     def problems(self) -> Problems:
-        yield from count(self.listeners, "Listeners")
-        for number in repeated(one.name for one in self.listeners):
+        yield from count_problems(self.listeners, "Listeners")
+        for number in duplicate_indexes(item.name for item in self.listeners):
             name = self.listeners[number].name
             yield f"Listeners[{number}].Name", f"{name!r} is the name of an earlier listener"
         first: dict[int, Listener] = {}
         for number, listener in enumerate(self.listeners):
             if (other := first.setdefault(listener.port, listener)) is not listener:
                 yield from ((f"Listeners[{number}].{at}", text) for at, text in _port_conflicts(listener, other))
-        for number in repeated((one.port, one.host_pattern) for one in self.listeners):
+        for number in duplicate_indexes((item.port, item.host_pattern) for item in self.listeners):
             text = (
                 f"{self.listeners[number].port} is the port of an earlier listener with the same Hostname: give "
                 "each listener on a port its own Hostname"
             )
             yield f"Listeners[{number}].Port", text
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Servers at feature level 1 reject listeners that share a port."""
-        shared = len({one.port for one in self.listeners}) < len(self.listeners)
-        return Needed(2, "sharing a port among Listeners") if shared else NOTHING
+        shared = len({item.port for item in self.listeners}) < len(self.listeners)
+        return RequiredLevel(2, "sharing a port among Listeners") if shared else NO_LEVEL
 
 
 def _port_conflicts(listener: Listener, other: Listener) -> Problems:
     """Yield why a listener cannot share the port of an earlier one."""
-    taken = f"{listener.port} is the port of an earlier listener, {other.name!r}"
+    conflict = f"{listener.port} is the port of an earlier listener, {other.name!r}"
     if listener.uses_tls != other.uses_tls:
-        yield "Port", f"{taken}: either all listeners on a port use TLS, or none does"
+        yield "Port", f"{conflict}: either all listeners on a port use TLS, or none does"
     if not listener.uses_tls and "tcp" in (listener.protocol, other.protocol):
-        yield "Port", f"{taken}: a tcp listener without TLS has no hostname to be selected by, so use another port"
-    same = f"must be the same as that of {other.name!r}, which has the same port"
+        yield "Port", f"{conflict}: a tcp listener without TLS has no hostname to be selected by, so use another port"
+    mismatch = f"must be the same as that of {other.name!r}, which has the same port"
     if set(listener.trusted_proxies) != set(other.trusted_proxies):
-        yield "TrustedProxies", same
+        yield "TrustedProxies", mismatch
     if listener.accepts_proxy_protocol != other.accepts_proxy_protocol:
-        yield "ProxyProtocol.Accept", same
+        yield "ProxyProtocol.Accept", mismatch
     if not listener.uses_tls and listener.max_request_headers_kb != other.max_request_headers_kb:
-        yield "MaxRequestHeadersKB", same
+        yield "MaxRequestHeadersKB", mismatch
 
 
 def with_certificate_kinds(entry: dict[str, Any]) -> dict[str, Any]:
@@ -228,7 +228,7 @@ def with_certificate_kinds(entry: dict[str, Any]) -> dict[str, Any]:
     return entry
 
 
-def hostname(name: str, at: str) -> Problems:
+def hostname_problems(name: str, at: str) -> Problems:
     """Reject anything but a hostname or a wildcard such as ``*.example.com``."""
     if name and name != "*" and not HOSTNAME.fullmatch(name):
         yield at, f"{name!r} is not a valid hostname or a wildcard such as *.example.com"
@@ -242,7 +242,9 @@ API_GATEWAY = Kind(
     level=1,
     page=Page(
         label="API gateway",
-        what="The ports on which a gateway accepts ingress traffic. Attach an http-route or tcp-route to forward it.",
+        description=(
+            "The ports on which a gateway accepts ingress traffic. Attach an http-route or tcp-route to forward it."
+        ),
         fields={
             "Listeners": "Name, Port, Protocol (http or tcp), Hostname",
             "Hostname": "selects the listener, by SNI or Host, if several share a Port",
@@ -253,6 +255,6 @@ API_GATEWAY = Kind(
             "TLS.Certificates": "for HTTPS: Kind and Name of each certificate entry",
             "TLS.ClientValidation": "for mTLS: the CAs of client certificates, as CACert or as CAFile on the host",
         },
-        fresh={"Listeners": [{"Name": "web", "Port": 8443, "Protocol": "http"}]},
+        template={"Listeners": [{"Name": "web", "Port": 8443, "Protocol": "http"}]},
     ),
 )

@@ -8,7 +8,7 @@ from raftstate.chain.kinds.record import Kind, Page
 SEALED = "sealed:"
 """The prefix of a private key that is stored encrypted under the cluster key."""
 CERTIFICATE_FIELD, KEY_FIELD = "Certificate", "PrivateKey"
-_BEGINS, _KEY = "-----BEGIN CERTIFICATE-----", "PRIVATE KEY-----"
+_CERTIFICATE_MARKER, _KEY_MARKER = "-----BEGIN CERTIFICATE-----", "PRIVATE KEY-----"
 
 
 class CertificateEntry(Entry, frozen=True):
@@ -17,16 +17,16 @@ class CertificateEntry(Entry, frozen=True):
     certificate: str = ""
     private_key: str = ""
 
-    needed = ("Certificate",)
+    required_fields = ("Certificate",)
 
 
 class InlineEntry(CertificateEntry, frozen=True):
     """``inline-certificate``"""
 
     def input_problems(self) -> Problems:
-        if _BEGINS not in self.certificate:
+        if _CERTIFICATE_MARKER not in self.certificate:
             yield "Certificate", "is not in PEM format: 'BEGIN CERTIFICATE' is missing"
-        if self.private_key and not self.private_key.startswith(SEALED) and _KEY not in self.private_key:
+        if self.private_key and not self.private_key.startswith(SEALED) and _KEY_MARKER not in self.private_key:
             yield "PrivateKey", "is not in PEM format: 'BEGIN … PRIVATE KEY' is missing"
 
 
@@ -49,12 +49,12 @@ INLINE_CERTIFICATE = Kind(
     level=1,
     page=Page(
         label="Inline certificate",
-        what="A certificate and its key for gateway listeners. The key is stored encrypted and never shown.",
+        description="A certificate and its key for gateway listeners. The key is stored encrypted and never shown.",
         fields={
             "Certificate": "the certificate chain in PEM format",
             "PrivateKey": "the key in PEM format; omit it to keep the stored key",
         },
-        fresh={"Certificate": "-----BEGIN CERTIFICATE-----\n…", "PrivateKey": "-----BEGIN PRIVATE KEY-----\n…"},
+        template={"Certificate": "-----BEGIN CERTIFICATE-----\n…", "PrivateKey": "-----BEGIN PRIVATE KEY-----\n…"},
     ),
 )
 FILE_SYSTEM_CERTIFICATE = Kind(
@@ -65,8 +65,8 @@ FILE_SYSTEM_CERTIFICATE = Kind(
     level=1,
     page=Page(
         label="File system certificate",
-        what="A certificate and its key in files on the gateways' hosts, reloaded when they change.",
+        description="A certificate and its key in files on the gateways' hosts, reloaded when they change.",
         fields={"Certificate": "path of the certificate chain", "PrivateKey": "path of the key"},
-        fresh={"Certificate": "/etc/lictor/site.pem", "PrivateKey": "/etc/lictor/site-key.pem"},
+        template={"Certificate": "/etc/lictor/site.pem", "PrivateKey": "/etc/lictor/site-key.pem"},
     ),
 )

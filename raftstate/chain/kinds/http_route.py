@@ -7,23 +7,23 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from raftstate.chain.form import Duration, Form, Part, Problems, StatusEntry, count, repeated
+from raftstate.chain.form import Duration, Form, Part, Problems, StatusEntry, count_problems, duplicate_indexes
 from raftstate.chain.gateway_filters import ClientAddressesFilter, CompressionFilter, ForwardAuthFilter
 from raftstate.chain.http_parts import (
     HOSTNAME,
     METHODS,
     regex_problem,
-    retries,
     retry_input_problems,
-    rewritten_path,
+    retry_problems,
+    rewrite_path_problems,
 )
-from raftstate.chain.kinds.api_gateway import hostname
+from raftstate.chain.kinds.api_gateway import hostname_problems
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.chain.route_filters import MIRRORS_MAX, RequestMirror
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.input_warnings import warn
 from raftstate.model.jwt import JwtRequirement
-from raftstate.model.levels import NOTHING, Needed
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import HeaderChange, Redirect
 from raftstate.model.route_filters import Cors, PathModifier
 from raftstate.model.wire import Wire
@@ -41,7 +41,7 @@ class Parent(Form, frozen=True):
     section_name: str = ""
     port: int = 0
 
-    needed = ("Name",)
+    required_fields = ("Name",)
     field_levels: ClassVar[Mapping[str, int]] = {"port": 2}
 
     def selects(self, listener: str, port: int) -> bool:
@@ -62,11 +62,11 @@ class Matcher(Wire, frozen=True):
     name: str = ""
     value: str = ""
 
-    def problem(self, known: tuple[str, ...], at: str, *, named: bool = True) -> Problems:
+    def validate(self, known: tuple[str, ...], at: str, *, needs_name: bool = True) -> Problems:
         """Reject a match type that is not in ``known``, and a missing name."""
         if self.match not in known:
             yield f"{at}.Match", f"{self.match!r} is not one of {', '.join(known)}"
-        if named and not self.name:
+        if needs_name and not self.name:
             yield f"{at}.Name", "must not be empty"
 
 
@@ -89,13 +89,13 @@ class RouteMatch(Part, frozen=True):
     def problems(self) -> Problems:
         if self.method and self.method.upper() not in METHODS:
             yield "Method", f"{self.method!r} is not an HTTP method"
-        yield from self.paths.problem(PATH_MATCHES, "Path", named=False)
+        yield from self.paths.validate(PATH_MATCHES, "Path", needs_name=False)
         if self.paths.match in ("exact", "prefix") and not self.paths.value.startswith("/"):
             yield "Path.Value", f"{self.paths.value!r} must begin with '/'"
         for position, header in enumerate(self.headers):
-            yield from header.problem(HEADER_MATCHES, f"Headers[{position}]")
+            yield from header.validate(HEADER_MATCHES, f"Headers[{position}]")
         for position, query in enumerate(self.query):
-            yield from query.problem(QUERY_MATCHES, f"Query[{position}]")
+            yield from query.validate(QUERY_MATCHES, f"Query[{position}]")
 
     def input_problems(self) -> Problems:
         matchers = [("Path", self.paths)]
@@ -115,13 +115,13 @@ class Rewrite(Part, frozen=True):
 
     field_levels: ClassVar[Mapping[str, int]] = {"hostname": 2}
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Return the feature level that the form of ``Path`` requires."""
-        return NOTHING if isinstance(self.path, str) else Needed(2, "URLRewrite.Path as an object")
+        return NO_LEVEL if isinstance(self.path, str) else RequiredLevel(2, "URLRewrite.Path as an object")
 
     def problems(self) -> Problems:
         if isinstance(self.path, str):
-            yield from rewritten_path(self.path, "Path")
+            yield from rewrite_path_problems(self.path, "Path")
         if self.hostname and (self.hostname.startswith("*") or not HOSTNAME.fullmatch(self.hostname)):
             yield "Hostname", f"{self.hostname!r} is not a valid hostname"
 
@@ -139,7 +139,7 @@ class RetryFilter(Part, frozen=True):
     field_levels: ClassVar[Mapping[str, int]] = {"backoff": 2}
 
     def problems(self) -> Problems:
-        return retries(self)
+        return retry_problems(self)
 
     def input_problems(self) -> Problems:
         return retry_input_problems(self)
@@ -187,12 +187,14 @@ class Filters(Part, frozen=True):
     cors: Cors | None = msgspec.field(default=None, name="CORS")
     request_mirror: tuple[RequestMirror, ...] = ()
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Return the feature level that the redirect requires."""
-        to = self.request_redirect
-        if to is not None and (to.path is not None or not (to.scheme or to.hostname or to.port)):
-            return Needed(2, "a RequestRedirect by Path or StatusCode")
-        return NOTHING
+        redirect = self.request_redirect
+        if redirect is not None and (
+            redirect.path is not None or not (redirect.scheme or redirect.hostname or redirect.port)
+        ):
+            return RequiredLevel(2, "a RequestRedirect by Path or StatusCode")
+        return NO_LEVEL
 
     def problems(self) -> Problems:
         if self.skip_default_jwt and self.jwt is not None:
@@ -201,8 +203,8 @@ class Filters(Part, frozen=True):
             yield "RequestMirror", f"has {len(self.request_mirror)} items; the maximum is {MIRRORS_MAX}"
         if self.request_redirect is not None and self.request_mirror:
             yield "RequestMirror", "cannot be combined with RequestRedirect: nothing is forwarded"
-        to, rewrite = self.request_redirect, self.url_rewrite
-        if to is not None and rewrite is not None and (to.path is not None or rewrite.hostname):
+        redirect, rewrite = self.request_redirect, self.url_rewrite
+        if redirect is not None and rewrite is not None and (redirect.path is not None or rewrite.hostname):
             yield "URLRewrite", "cannot be combined with this redirect: set Hostname and Path in RequestRedirect"
 
 
@@ -228,12 +230,12 @@ class RouteService(Form, frozen=True):
         "Limits": ("is not supported: set UpstreamConfig.Overrides in the gateway's service-defaults", ()),
     }
 
-    needed = ("Name",)
+    required_fields = ("Name",)
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Return the feature level that the service's own redirect requires."""
         redirects = self.filters is not None and self.filters.request_redirect is not None
-        return Needed(2, "RequestRedirect of a service") if redirects else NOTHING
+        return RequiredLevel(2, "RequestRedirect of a service") if redirects else NO_LEVEL
 
     def problems(self) -> Problems:
         if self.weight < 0:
@@ -254,19 +256,19 @@ class Rule(Part, frozen=True):
     field_levels: ClassVar[Mapping[str, int]] = {"name": 2}
 
     def problems(self) -> Problems:
-        yield from count(self.services, "Services")
+        yield from count_problems(self.services, "Services")
         if self.filters is not None and self.filters.request_redirect is not None and self.services:
             yield "Services", "a rule can have either Services or a RequestRedirect, not both"
 
     def input_problems(self) -> Problems:
-        of_services = [(f"Services[{n}].Filters", service.filters) for n, service in enumerate(self.services)]
+        service_filters = [(f"Services[{n}].Filters", service.filters) for n, service in enumerate(self.services)]
         kinds = {match.paths.match for match in self.matches}
-        for at, filters in (("Filters", self.filters), *of_services):
+        for at, filters in (("Filters", self.filters), *service_filters):
             if filters is not None:
                 yield from _path_problems(filters, kinds, at)
-        for at, filters in of_services:
+        for at, filters in service_filters:
             if filters is not None:
-                of_rules = {
+                rule_only = {
                     "RetryFilter": filters.retry_filter,
                     "TimeoutFilter": filters.timeout_filter,
                     "JWT": filters.jwt,
@@ -277,11 +279,14 @@ class Rule(Part, frozen=True):
                     "SkipDefaultJWT": filters.skip_default_jwt,
                     "CORS": filters.cors,
                 }
-                for field in (field for field, value in of_rules.items() if value):
+                for field in (field for field, value in rule_only.items() if value):
                     yield f"{at}.{field}", "applies to a whole rule: set it in the Filters of the rule"
         if any(service.weight for service in self.services):
-            for idle in (service.name for service in self.services if not service.weight):
-                warn(f"service {idle[:80]!r} has Weight 0 and gets no requests; Consul would treat that as Weight 1")
+            for unweighted in (service.name for service in self.services if not service.weight):
+                warn(
+                    f"service {unweighted[:80]!r} has Weight 0 and gets no requests; "
+                    "Consul would treat that as Weight 1"
+                )
 
 
 def _path_problems(filters: Filters, kinds: set[str], at: str) -> Problems:
@@ -302,11 +307,11 @@ class HttpRouteEntry(StatusEntry, frozen=True):
     rules: tuple[Rule, ...] = ()
 
     def problems(self) -> Problems:
-        yield from count(self.rules, "Rules")
-        for number in repeated(rule.name or position for position, rule in enumerate(self.rules)):
+        yield from count_problems(self.rules, "Rules")
+        for number in duplicate_indexes(rule.name or position for position, rule in enumerate(self.rules)):
             yield f"Rules[{number}].Name", f"{self.rules[number].name!r} is the name of an earlier rule"
         for number, name in enumerate(self.hostnames):
-            yield from hostname(name, f"Hostnames[{number}]")
+            yield from hostname_problems(name, f"Hostnames[{number}]")
 
     def input_problems(self) -> Problems:
         if overriding := regex_over_longer_prefix(self, self):
@@ -346,13 +351,13 @@ HTTP_ROUTE = Kind(
     ),
     page=Page(
         label="HTTP route",
-        what="Routes HTTP requests from a gateway to services.",
+        description="Routes HTTP requests from a gateway to services.",
         fields={
             "Parents": "Kind (api-gateway), Name, and SectionName or Port to select its listeners",
             "Hostnames": "the hostnames to match; omit to match all",
             "Rules": "Matches (Path, Method, Headers, Query), Filters, Services with Weight",
         },
-        fresh={
+        template={
             "Parents": [{"Kind": "api-gateway", "Name": "gateway"}],
             "Rules": [{"Matches": [{"Path": {"Match": "prefix", "Value": "/"}}], "Services": [{"Name": "$NAME"}]}],
         },

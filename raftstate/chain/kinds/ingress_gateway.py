@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from raftstate.chain.form import Entry, Form, Part, Problems, count, repeated
-from raftstate.chain.kinds.api_gateway import TLS_VERSIONS, hostname
+from raftstate.chain.form import Entry, Form, Part, Problems, count_problems, duplicate_indexes
+from raftstate.chain.kinds.api_gateway import TLS_VERSIONS, hostname_problems
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.model.levels import NOTHING, Needed
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.plan import HTTP_PROTOCOLS, HeaderChange
 from raftstate.model.tls_suites import openssl_names
 
@@ -60,7 +60,7 @@ class IngressService(Form, frozen=True):
         ("MaxConnections", "MaxPendingRequests", "MaxConcurrentRequests", "PassiveHealthCheck"), (_NO_LIMITS, ())
     )
 
-    needed = ("Name",)
+    required_fields = ("Name",)
 
     @property
     def hostnames(self) -> tuple[str, ...]:
@@ -69,8 +69,8 @@ class IngressService(Form, frozen=True):
 
     def problems(self) -> Problems:
         for position, host in enumerate(self.hosts):
-            if any(hostname(_PORT.sub("", host).replace("_", "a"), "")):
-                yield from hostname(host, f"Hosts[{position}]")
+            if any(hostname_problems(_PORT.sub("", host).replace("_", "a"), "")):
+                yield from hostname_problems(host, f"Hosts[{position}]")
 
 
 class IngressListener(Part, frozen=True):
@@ -89,25 +89,25 @@ class IngressListener(Part, frozen=True):
             yield "Protocol", f"{self.protocol!r} is not one of {', '.join(_PROTOCOLS)}"
         if not self.services:
             yield "Services", "must name a service"
-        yield from count(self.services, "Services")
+        yield from count_problems(self.services, "Services")
         owners: dict[str, str] = {}
         for number, service in enumerate(self.services):
             for host in (item for item in service.hostnames if item not in service.hosts):
                 if owners.setdefault(host.lower(), service.name) != service.name:
                     yield f"Services[{number}].Hosts", f"{host!r} is listed twice: ports do not tell hosts apart"
-        plain = self.protocol.lower() in ("", "tcp")
-        if plain and len(self.services) > 1:
+        is_tcp = self.protocol.lower() in ("", "tcp")
+        if is_tcp and len(self.services) > 1:
             yield "Services", "a tcp listener can have only one service"
-        for number in repeated(item.name for item in self.services):
+        for number in duplicate_indexes(item.name for item in self.services):
             yield f"Services[{number}].Name", f"{self.services[number].name!r} is listed twice"
         hosts: set[str] = set()
         for number, service in enumerate(self.services):
             at = f"Services[{number}]"
-            if plain and service.name == ALL:
+            if is_tcp and service.name == ALL:
                 yield f"{at}.Name", "'*' requires an HTTP protocol"
-            if service.hosts and (plain or service.name == ALL):
+            if service.hosts and (is_tcp or service.name == ALL):
                 yield f"{at}.Hosts", "requires a named service and an HTTP protocol"
-            if plain and (service.request_headers or service.response_headers):
+            if is_tcp and (service.request_headers or service.response_headers):
                 yield at, "header changes require an HTTP protocol"
             for position, host in enumerate(service.hosts):
                 if host.lower() in hosts:
@@ -122,21 +122,21 @@ class IngressEntry(Entry, frozen=True):
     tls: IngressTls | None = None
     defaults: dict[str, Any] | None = None
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Return the feature level that the ``Hosts`` require."""
         hosts = (host for listener in self.listeners for service in listener.services for host in service.hosts)
-        newer = any(":" in host or "_" in host for host in hosts)
-        return Needed(2, "a host with a port or an underscore") if newer else NOTHING
+        needs_level_2 = any(":" in host or "_" in host for host in hosts)
+        return RequiredLevel(2, "a host with a port or an underscore") if needs_level_2 else NO_LEVEL
 
     def problems(self) -> Problems:
-        yield from count(self.listeners, "Listeners")
-        for number in repeated(listener.port for listener in self.listeners):
+        yield from count_problems(self.listeners, "Listeners")
+        for number in duplicate_indexes(listener.port for listener in self.listeners):
             yield f"Listeners[{number}].Port", f"{self.listeners[number].port} is the port of an earlier listener"
 
     def input_problems(self) -> Problems:
         for number, listener in enumerate(self.listeners):
-            for position, named in enumerate(listener.services):
-                if "*" in named.hostnames and tls_of(self, listener) is not None:
+            for position, service in enumerate(listener.services):
+                if "*" in service.hostnames and tls_of(self, listener) is not None:
                     at = f"Listeners[{number}].Services[{position}].Hosts"
                     yield at, "'*' cannot be used with TLS, because the certificate must list the hosts"
         for field, value in (self.defaults or {}).items():
@@ -146,14 +146,14 @@ class IngressEntry(Entry, frozen=True):
 
 def tls_of(form: IngressEntry, listener: IngressListener) -> IngressTls | None:
     """Return a listener's TLS settings, including those inherited from the gateway; None if it accepts plaintext."""
-    own, all_of_them = listener.tls or IngressTls(), form.tls or IngressTls()
-    if not (own.enabled or all_of_them.enabled):
+    listener_tls, gateway_tls = listener.tls or IngressTls(), form.tls or IngressTls()
+    if not (listener_tls.enabled or gateway_tls.enabled):
         return None
     return IngressTls(
         True,
-        own.tls_min_version or all_of_them.tls_min_version,
-        own.tls_max_version or all_of_them.tls_max_version,
-        own.cipher_suites or all_of_them.cipher_suites,
+        listener_tls.tls_min_version or gateway_tls.tls_min_version,
+        listener_tls.tls_max_version or gateway_tls.tls_max_version,
+        listener_tls.cipher_suites or gateway_tls.cipher_suites,
     )
 
 
@@ -166,12 +166,12 @@ INGRESS_GATEWAY = Kind(
     destination_fields=("Listeners.Services.Name",),
     page=Page(
         label="Ingress gateway",
-        what="Consul's predecessor of the API gateway: listeners and the services behind them.",
+        description="Consul's predecessor of the API gateway: listeners and the services behind them.",
         fields={
             "Listeners": "Port, Protocol (tcp, http, http2 or grpc), Services",
             "Services": "Name (* for all with the listener's protocol) and Hosts, which defaults to NAME.ingress.*",
             "TLS.Enabled": "serve HTTPS with a certificate from the mesh CA",
         },
-        fresh={"Listeners": [{"Port": 8080, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["*"]}]}]},
+        template={"Listeners": [{"Port": 8080, "Protocol": "http", "Services": [{"Name": "web", "Hosts": ["*"]}]}]},
     ),
 )

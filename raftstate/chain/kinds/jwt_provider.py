@@ -14,13 +14,13 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from raftstate.chain.form import Duration, Entry, Part, Problems, count
+from raftstate.chain.form import Duration, Entry, Part, Problems, count_problems
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.header_names import folded_name
 from raftstate.model.input_warnings import warn
 from raftstate.model.jwt import DEFAULT_LOCATIONS, JwtForwarding, JwtLocation
-from raftstate.model.levels import NOTHING, Needed
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.model.private_keys import JWK_PRIVATE_MEMBERS
 from raftstate.model.wire import Wire
 
@@ -180,9 +180,9 @@ class ProviderEntry(Entry, frozen=True):
         """Whether the JWKS endpoint is found through the issuer."""
         return self.key_source.remote is not None and not self.key_source.remote.uri
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Return the feature level that the entry needs."""
-        return Needed(2, "OIDC discovery") if self.uses_discovery else NOTHING
+        return RequiredLevel(2, "OIDC discovery") if self.uses_discovery else NO_LEVEL
 
     def problems(self) -> Problems:
         if (self.key_source.local is None) == (self.key_source.remote is None):
@@ -192,7 +192,7 @@ class ProviderEntry(Entry, frozen=True):
                 "JSONWebKeySet",
                 "must have either Local or Remote.URI, unless Issuer is a URL such as https://login.example.com",
             )
-        yield from count(self.locations, "Locations")
+        yield from count_problems(self.locations, "Locations")
         for number, location in enumerate(self.locations):
             provided = [item for item in (location.header, location.query_param, location.cookie) if item is not None]
             if len(provided) != 1:
@@ -205,9 +205,9 @@ class ProviderEntry(Entry, frozen=True):
     def input_problems(self) -> Problems:
         for number, location in enumerate(self.locations):
             if location.header is not None:
-                yield from _header_name(location.header.name, f"Locations[{number}].Header.Name")
+                yield from _header_name_problems(location.header.name, f"Locations[{number}].Header.Name")
         if self.forwarding is not None:
-            yield from _forwarding(self.forwarding)
+            yield from _forwarding_problems(self.forwarding)
 
 
 def token_locations(entry: Mapping[str, Any]) -> tuple[JwtLocation, ...]:
@@ -227,9 +227,9 @@ def key_set_text(jwks: str) -> str:
     text = jwks.strip()
     if text.startswith("{"):
         return text
-    plain = "".join(text.split()).rstrip("=").replace("-", "+").replace("_", "/")
+    encoded = "".join(text.split()).rstrip("=").replace("-", "+").replace("_", "/")
     try:
-        return base64.b64decode(plain + "=" * (-len(plain) % 4), validate=True).decode()
+        return base64.b64decode(encoded + "=" * (-len(encoded) % 4), validate=True).decode()
     except (binascii.Error, UnicodeDecodeError):
         raise ValueError("is not valid base64") from None
 
@@ -242,12 +242,12 @@ def _is_url(text: str) -> bool:
         return False
 
 
-def _header_name(name: str, at: str) -> Problems:
+def _header_name_problems(name: str, at: str) -> Problems:
     if name and not TOKEN.fullmatch(name):
         yield at, f"{name[:80]!r} is not a valid header name"
 
 
-def _forwarding(forwarding: JwtForwarding) -> Problems:
+def _forwarding_problems(forwarding: JwtForwarding) -> Problems:
     if not forwarding.header_name and not forwarding.claim_headers:
         yield "Forwarding", "must have a HeaderName for all claims, or ClaimHeaders for individual ones"
     names = [("Forwarding.HeaderName", forwarding.header_name)] if forwarding.header_name else []
@@ -255,22 +255,22 @@ def _forwarding(forwarding: JwtForwarding) -> Problems:
         names.append((f"Forwarding.ClaimHeaders[{number}].Name", header.name))
         if not header.path or not all(header.path):
             yield f"Forwarding.ClaimHeaders[{number}].Path", 'must name a claim, such as ["sub"]'
-    taken: dict[str, str] = {}
+    used: dict[str, str] = {}
     for at, name in names:
         folded = folded_name(name)
         conflict = ""
         if folded in _RESERVED_HEADERS or folded.startswith("x-forwarded-"):
             conflict = f"{name!r} cannot be used because proxies set it: choose another name, such as X-Claims"
-        elif folded in taken:
+        elif folded in used:
             conflict = f"{name!r} is used twice: give each header its own name"
         if not name:
             yield at, "must not be empty"
-        elif conflict and "." in name + taken.get(folded, ""):
+        elif conflict and "." in name + used.get(folded, ""):
             warn(f"{at}: some apps read a dot in a header name as a hyphen, and for those {conflict}")
         elif conflict:
             yield at, conflict
-        taken[folded] = name
-        yield from _header_name(name, at)
+        used[folded] = name
+        yield from _header_name_problems(name, at)
 
 
 JWT_PROVIDER = Kind(
@@ -281,7 +281,7 @@ JWT_PROVIDER = Kind(
     level=1,
     page=Page(
         label="JWT provider",
-        what="An issuer of JWTs. Intentions, listeners and routes require its tokens through their JWT field.",
+        description="An issuer of JWTs. Intentions, listeners and routes require its tokens through their JWT field.",
         fields={
             "JSONWebKeySet": "the keys: Remote.URI, Local.Filename, or Local.JWKS in base64; default: from Issuer",
             "Issuer": "the required iss claim",
@@ -289,7 +289,7 @@ JWT_PROVIDER = Kind(
             "Locations": "where the token is; defaults to Authorization: Bearer and the access_token parameter",
             "Forwarding": "headers that pass the claims to the application",
         },
-        fresh={
+        template={
             "Issuer": "https://login.example.com",
             "JSONWebKeySet": {"Remote": {"URI": "https://login.example.com/keys"}},
         },

@@ -12,17 +12,17 @@ from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.normalization import ESCAPED_SLASH_ACTIONS, UNDERSCORE_ACTIONS, RequestNormalization
 from raftstate.model.wire import Wire
 
-_NO_TRANSPARENCY = "transparent proxy mode is not supported: applications call their sidecar's upstreams"
+_NO_TRANSPARENT_PROXY = "transparent proxy mode is not supported: applications call their sidecar's upstreams"
 _TLS = "sidecars always use TLS 1.3 with each other"
 _DEFAULT = "IMPLEMENTATION_SPECIFIC_DEFAULT"
 
 
-class Transparency(Part, frozen=True):
+class TransparentProxy(Part, frozen=True):
     """``TransparentProxy``"""
 
     mesh_destinations_only: bool = False
 
-    unsupported_fields = {"MeshDestinationsOnly": (_NO_TRANSPARENCY, ())}
+    unsupported_fields = {"MeshDestinationsOnly": (_NO_TRANSPARENT_PROXY, ())}
 
 
 class DirectionalTls(Part, frozen=True):
@@ -93,7 +93,7 @@ class Peering(Part, frozen=True):
 class MeshEntry(Entry, frozen=True):
     """``mesh``"""
 
-    transparent_proxy: Transparency | None = None
+    transparent_proxy: TransparentProxy | None = None
     allow_enabling_permissive_mutual_tls: bool = msgspec.field(default=False, name="AllowEnablingPermissiveMutualTLS")
     validate_clusters: bool = False
     tls: Tls | None = None
@@ -134,8 +134,10 @@ MESH = Kind(
     only_name="mesh",
     page=Page(
         label="Mesh",
-        what="Mesh-wide settings. Request normalization can be changed; other settings must match what Lictor does.",
+        description=(
+            "Mesh-wide settings. Request normalization can be changed; other settings must match what Lictor does."
+        ),
         fields={"TLS.Incoming.TLSMinVersion": "up to TLSv1_3, which all sidecars use"},
-        fresh={"TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}},
+        template={"TLS": {"Incoming": {"TLSMinVersion": "TLSv1_3"}}},
     ),
 )

@@ -10,7 +10,7 @@ import msgspec
 from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.form import Entry, Part, Problems
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.chain.unsupported import BALANCED, NO_LOCALITY, PROXY_FIELDS, is_non_default
+from raftstate.chain.unsupported import CONNECTION_BALANCE, NO_LOCALITY, PROXY_FIELDS, is_non_default
 from raftstate.model.plan import PROTOCOLS
 from raftstate.model.sidecar import settings_of
 
@@ -44,14 +44,14 @@ class AccessLogs(Part, frozen=True):
     text_format: str = ""
 
     def input_problems(self) -> Problems:
-        kind, form = self.type or "stdout", self.json_format
+        kind, json_format = self.type or "stdout", self.json_format
         if kind not in ("stdout", "stderr", "file"):
             yield "Type", f"{kind[:80]!r} is not one of stdout, stderr, file"
         elif (kind == "file") != bool(self.path):
             yield "Path", "must be set if Type is file, and only then"
-        if form and self.text_format:
+        if json_format and self.text_format:
             yield "TextFormat", "cannot be combined with JSONFormat"
-        elif form and not (_is_json(form) and form.lstrip().startswith("{")):
+        elif json_format and not (_is_json(json_format) and json_format.lstrip().startswith("{")):
             yield "JSONFormat", "is not a JSON object"
 
 
@@ -88,8 +88,8 @@ class GlobalEntry(Entry, frozen=True):
                 yield at, f"is not supported; known: {', '.join(_CONFIG)}"
             if key in _JSON and value and not _is_json(value):
                 yield at, "is not valid JSON"
-            if key == "balance_inbound_connections" and is_non_default(value, BALANCED[1]):
-                yield at, BALANCED[0]
+            if key == "balance_inbound_connections" and is_non_default(value, CONNECTION_BALANCE[1]):
+                yield at, CONNECTION_BALANCE[0]
             if key in _NUMBERS and not _is_number(value):
                 yield at, f"{value!r} is not a non-negative number"
 
@@ -117,11 +117,13 @@ PROXY_DEFAULTS = Kind(
     write="mesh",
     only_name="global",
     accepts_mode=True,
-    always_shown=("TransparentProxy", "MeshGateway", "Expose"),
+    always_included=("TransparentProxy", "MeshGateway", "Expose"),
     page=Page(
         label="Proxy defaults",
-        what="Defaults for all services, which each service can override. There is only one entry, named global.",
+        description=(
+            "Defaults for all services, which each service can override. There is only one entry, named global."
+        ),
         fields={"Config.protocol": "tcp, http, http2 or grpc"},
-        fresh={"Config": {"protocol": "http"}},
+        template={"Config": {"protocol": "http"}},
     ),
 )

@@ -20,11 +20,11 @@ class Page:
     """The help that the web UI's editor shows for a kind."""
 
     label: str
-    what: str
+    description: str
     """What an entry of this kind is for."""
     fields: Mapping[str, str]
     """The usual fields, each with its meaning."""
-    fresh: Mapping[str, Any]
+    template: Mapping[str, Any]
     """The template for a new entry. ``$NAME`` is replaced with the entry's name."""
 
 
@@ -50,11 +50,11 @@ class Kind:
     """Why the service with the entry's name must use HTTP; empty if it need not."""
     only_name: str = ""
     """The only name that an entry may have; empty allows any."""
-    refused_names: Mapping[str, str] = field(default_factory=dict)
+    reserved_names: Mapping[str, str] = field(default_factory=dict)
     """Names that a new entry may not have, each with its error message."""
     accepts_mode: bool = False
     """Whether the entry's ``Meta`` may set the intentions mode."""
-    always_shown: tuple[str, ...] = ()
+    always_included: tuple[str, ...] = ()
     """Objects that Consul's responses include even when they are empty."""
     stored: bool = True
     """Whether it is stored as an entry. Intentions are separate rows, of which the entry is only a view."""
@@ -66,18 +66,18 @@ class Kind:
     def located_references(self, entry: Entry) -> Iterator[tuple[str, str]]:
         """Yield the services that an entry routes to, each after the path of its field."""
         for path in self.destination_fields:
-            yield from _named(entry, "", *path.split("."))
+            yield from _service_names(entry, "", *path.split("."))
 
 
-def _named(value: Any, at: str, *path: str) -> Iterator[tuple[str, str]]:
+def _service_names(value: Any, at: str, *path: str) -> Iterator[tuple[str, str]]:
     """Yield the service names at a path of an entry, which need not be valid. The wildcard ``*`` is skipped."""
     if isinstance(value, list | tuple):
         for position, item in enumerate(value):
-            yield from _named(item, f"{at}[{position}]", *path)
+            yield from _service_names(item, f"{at}[{position}]", *path)
     elif path and path[0] == "*" and isinstance(value, Mapping):
         for key, item in value.items():
-            yield from _named(item, f"{at}[{key!r}]", *path[1:])
+            yield from _service_names(item, f"{at}[{key!r}]", *path[1:])
     elif path and isinstance(value, Mapping):
-        yield from _named(value.get(path[0]), f"{at}.{path[0]}" if at else path[0], *path[1:])
+        yield from _service_names(value.get(path[0]), f"{at}.{path[0]}" if at else path[0], *path[1:])
     elif not path and isinstance(value, str) and value not in ("", "*"):
         yield at, value

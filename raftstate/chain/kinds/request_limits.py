@@ -9,7 +9,7 @@ from __future__ import annotations
 from raftstate.chain.form import Entry, Problems
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.chain.kinds.service_router import Matching
+from raftstate.chain.kinds.service_router import RequestSelector
 from raftstate.chain.rate_limits import PER_SECOND_MAX
 from raftstate.model.request_limits import CLAIM, HEADER, PER, RequestLimit, RequestLimits
 
@@ -17,7 +17,7 @@ LIMITS_MAX = 32
 PER_SECOND_MIN = 1 / 3600
 
 
-class LimitPart(Matching, frozen=True):
+class LimitPart(RequestSelector, frozen=True):
     """One of ``Limits``."""
 
     requests_per_second: float = 0.0
@@ -79,15 +79,15 @@ REQUEST_LIMITS = Kind(
     write="service",
     level=1,
     needs_http="rate limits apply only to HTTP requests",
-    refused_names={"*": "must name one service or gateway"},
+    reserved_names={"*": "must name one service or gateway"},
     page=Page(
         label="Request limits",
-        what="Rate limits that all instances of a service or gateway share.",
+        description="Rate limits that all instances of a service or gateway share.",
         fields={
             "RequestsPerSecond": "the sustained rate; RequestsMaxBurst is the burst size",
             "Per": "client, caller, header or claim: each gets its own limit; omit to count all requests together",
             "Match.HTTP": "PathPrefix, PathExact, PathRegex, Methods, Header: which requests count",
         },
-        fresh={"Limits": [{"Per": "client", "RequestsPerSecond": 10, "RequestsMaxBurst": 20}]},
+        template={"Limits": [{"Per": "client", "RequestsPerSecond": 10, "RequestsMaxBurst": 20}]},
     ),
 )

@@ -9,10 +9,10 @@ from typing import Any
 
 from raftstate.chain.form import Duration, Entry, Problems
 from raftstate.chain.kinds.record import Kind, Page
-from raftstate.chain.kinds.service_router import Matching
+from raftstate.chain.kinds.service_router import RequestSelector
 from raftstate.model.durations import parse_duration_s
 from raftstate.model.request_tests import Fault, Mirror, RequestTests
-from raftstate.model.times import read_time, time_of
+from raftstate.model.times import format_time, parse_time
 
 PARTS_MAX = 32
 DELAY_S_MAX = 300.0
@@ -20,7 +20,7 @@ DURATION_S_MAX = 30 * 86_400.0
 _UNTIL_FORMAT = "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m or 48h"
 
 
-class FaultPart(Matching, frozen=True):
+class FaultPart(RequestSelector, frozen=True):
     """One of ``Faults``."""
 
     percent: float = 100.0
@@ -29,7 +29,7 @@ class FaultPart(Matching, frozen=True):
     callers: tuple[str, ...] = ()
 
     def input_problems(self) -> Problems:
-        yield from _share(self.percent)
+        yield from _percent_problems(self.percent)
         if parse_duration_s(self.delay) > DELAY_S_MAX:
             yield "Delay", f"{self.delay!r} is more than 5 minutes"
         if self.status and not 400 <= self.status <= 599:
@@ -38,7 +38,7 @@ class FaultPart(Matching, frozen=True):
             yield "", "needs a Delay, a Status or both"
 
 
-class MirrorPart(Matching, frozen=True):
+class MirrorPart(RequestSelector, frozen=True):
     """One of ``Mirrors``."""
 
     service: str = ""
@@ -47,7 +47,7 @@ class MirrorPart(Matching, frozen=True):
     def input_problems(self) -> Problems:
         if not self.service or self.service == "*":
             yield "Service", "must name the service that receives the mirrored requests"
-        yield from _share(self.percent)
+        yield from _percent_problems(self.percent)
 
 
 class TestsEntry(Entry, frozen=True):
@@ -59,11 +59,11 @@ class TestsEntry(Entry, frozen=True):
 
     def input_problems(self) -> Problems:
         try:
-            lasts_s = _parse_until(self.until, 0.0) if self.until else 0.0
+            duration_s = _parse_until(self.until, 0.0) if self.until else 0.0
         except ValueError:
             yield "Until", f"{self.until[:80]!r} is not {_UNTIL_FORMAT}"
             return
-        if not self.until or (lasts_s <= 0 and "T" not in self.until):
+        if not self.until or (duration_s <= 0 and "T" not in self.until):
             yield "Until", f"must specify when the entry expires: {_UNTIL_FORMAT}"
         if not self.faults and not self.mirrors:
             yield "", "needs Faults or Mirrors: to stop them all, delete the entry"
@@ -72,7 +72,7 @@ class TestsEntry(Entry, frozen=True):
                 yield field, f"has {len(parts)} items; the maximum is {PARTS_MAX}"
 
 
-def _share(percent: float) -> Problems:
+def _percent_problems(percent: float) -> Problems:
     if not 0 < percent <= 100:
         yield "Percent", f"{percent:g} must be greater than 0 and at most 100"
 
@@ -84,14 +84,14 @@ def tests_of(name: str, form: TestsEntry) -> RequestTests:
         for fault in form.faults
     )
     try:
-        until = read_time(form.until)
+        until = parse_time(form.until)
     except ValueError:
         until = 0.0  # validation rejects this on write
     mirrors = (Mirror(mirror.service, mirror.percent, mirror.http) for mirror in form.mirrors)
     return RequestTests(f"request-tests {name!r}", until, tuple(faults), tuple(mirrors), name)
 
 
-def with_end(entry: dict[str, Any], now: float) -> dict[str, Any]:
+def with_absolute_until(entry: dict[str, Any], now: float) -> dict[str, Any]:
     """Return a validated entry with ``Until`` as an absolute time. ``now`` is in seconds since the epoch.
 
     Raises ValueError.
@@ -99,13 +99,13 @@ def with_end(entry: dict[str, Any], now: float) -> dict[str, Any]:
     until = _parse_until(str(entry["Until"]), now)
     if until > now + DURATION_S_MAX:
         raise ValueError(f"{REQUEST_TESTS.name}: Until: {entry['Until']} is more than 30 days away")
-    return {**entry, "Until": time_of(until)}
+    return {**entry, "Until": format_time(until)}
 
 
 def _parse_until(text: str, now: float) -> float:
     """Raises ValueError."""
     try:
-        return read_time(text)
+        return parse_time(text)
     except ValueError:
         return now + parse_duration_s(text)
 
@@ -118,10 +118,10 @@ REQUEST_TESTS = Kind(
     level=1,
     destination_fields=("Mirrors.Service",),
     needs_http="faults and mirrors apply only to HTTP requests",
-    refused_names={"*": "must name one service"},
+    reserved_names={"*": "must name one service"},
     page=Page(
         label="Request tests",
-        what="Injects faults into a service's requests, or mirrors them to another service, until a set time.",
+        description="Injects faults into a service's requests, or mirrors them to another service, until a set time.",
         fields={
             "Until": "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m",
             "Faults": "Percent of the requests, with a Delay, a Status or both",
@@ -129,6 +129,6 @@ REQUEST_TESTS = Kind(
             "Callers": "the calling services that a fault affects; defaults to all",
             "Match.HTTP": "PathPrefix, PathExact, PathRegex, Methods, Header: which requests are affected",
         },
-        fresh={"Until": "30m", "Faults": [{"Percent": 10, "Delay": "2s"}]},
+        template={"Until": "30m", "Faults": [{"Percent": 10, "Delay": "2s"}]},
     ),
 )

@@ -11,7 +11,7 @@ from raftstate.chain.exposed import exposed_problems
 from raftstate.chain.form import Duration, Entry, Form, Part, Problems
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.chain.rate_limits import rate_limit_problems
-from raftstate.chain.unsupported import BALANCED, GATEWAY, PROXY_FIELDS
+from raftstate.chain.unsupported import CONNECTION_BALANCE, MESH_GATEWAY, PROXY_FIELDS
 from raftstate.model.plan import PROTOCOLS
 
 _LAMBDA = "serverless.consul.hashicorp.com/"
@@ -62,7 +62,7 @@ class UpstreamPart(Form, frozen=True):
     mesh_gateway: dict[str, Any] | None = None
     balance_outbound_connections: str = ""
 
-    unsupported_fields = {"MeshGateway": GATEWAY, "BalanceOutboundConnections": BALANCED}
+    unsupported_fields = {"MeshGateway": MESH_GATEWAY, "BalanceOutboundConnections": CONNECTION_BALANCE}
 
     def problems(self) -> Problems:
         if self.protocol not in ("", *PROTOCOLS):
@@ -109,7 +109,7 @@ class DefaultsEntry(Entry, frozen=True):
 
     unsupported_fields = {
         **PROXY_FIELDS,
-        "BalanceInboundConnections": BALANCED,
+        "BalanceInboundConnections": CONNECTION_BALANCE,
         "MaxRequestHeadersKB": ("is not supported: request headers are always limited to 64 KB", ()),
         "ExternalSNI": ("is not supported: set the service's SNI in a terminating-gateway", ()),
     }
@@ -150,12 +150,12 @@ SERVICE_DEFAULTS = Kind(
     read="service",
     write="service",
     declares_service=True,
-    refused_names={"*": "must name one service; for all services, use proxy-defaults 'global'"},
+    reserved_names={"*": "must name one service; for all services, use proxy-defaults 'global'"},
     accepts_mode=True,
-    always_shown=("TransparentProxy", "MeshGateway", "Expose"),
+    always_included=("TransparentProxy", "MeshGateway", "Expose"),
     page=Page(
         label="Service defaults",
-        what="A service's protocol, limits and timeouts.",
+        description="A service's protocol, limits and timeouts.",
         fields={
             "Protocol": "tcp, http, http2 or grpc",
             "MaxInboundConnections": "maximum concurrent connections; 0 is unlimited",
@@ -164,6 +164,6 @@ SERVICE_DEFAULTS = Kind(
             "UpstreamConfig": "limits for its outbound calls",
             "Destination": "Addresses and Port of an external service",
         },
-        fresh={"Protocol": "http"},
+        template={"Protocol": "http"},
     ),
 )

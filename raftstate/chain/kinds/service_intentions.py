@@ -15,13 +15,13 @@ from typing import ClassVar
 import msgspec
 
 from raftstate.chain.form import Entry, Form, Part, Problems
-from raftstate.chain.http_parts import METHODS, warn_of_repeated_methods
+from raftstate.chain.http_parts import METHODS, warn_about_duplicate_methods
 from raftstate.chain.jwt import denial_problems
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.chain.unsupported import NO_PEERING
 from raftstate.model.intention import DENY, HTTPMatch
 from raftstate.model.jwt import JwtRequirement
-from raftstate.model.levels import NOTHING, Needed
+from raftstate.model.levels import NO_LEVEL, RequiredLevel
 
 
 class PermissionPart(Part, frozen=True):
@@ -31,16 +31,16 @@ class PermissionPart(Part, frozen=True):
     http: HTTPMatch | None = None
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
-        return NOTHING if self.jwt is None else Needed(1, "JWT")
+        return NO_LEVEL if self.jwt is None else RequiredLevel(1, "JWT")
 
     def input_problems(self) -> Problems:
         yield from denial_problems(self.jwt, self.action)
         if self.http is None or self.http == HTTPMatch():
             yield "HTTP", 'must specify which requests match; to match all, set PathPrefix = "/"'
             return
-        warn_of_repeated_methods(self.http.methods)
+        warn_about_duplicate_methods(self.http.methods)
         for position, method in enumerate(self.http.methods):
             if method.upper() not in METHODS:
                 yield f"HTTP.Methods[{position}]", f"{method[:80]!r} is not an HTTP method"
@@ -85,9 +85,9 @@ class IntentionsEntry(Entry, frozen=True):
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     hash: int = 0
 
-    def needed_level(self) -> Needed:
+    def needed_level(self) -> RequiredLevel:
         """Return the feature level that ``JWT`` requires. Every release accepts the key with null."""
-        return NOTHING if self.jwt is None else Needed(1, "JWT")
+        return NO_LEVEL if self.jwt is None else RequiredLevel(1, "JWT")
 
     def input_problems(self) -> Problems:
         if not self.sources:
@@ -114,7 +114,7 @@ SERVICE_INTENTIONS = Kind(
     stored=False,
     page=Page(
         label="Service intentions",
-        what="All intentions of one destination service. They are the same ones as in the Intentions view.",
+        description="All intentions of one destination service. They are the same ones as in the Intentions view.",
         fields={
             "Sources": "the callers, in any order",
             "Name": "the calling service, or * for all",
@@ -122,6 +122,6 @@ SERVICE_INTENTIONS = Kind(
             "Permissions": "rules for HTTP requests by path and method, instead of an Action",
             "JWT": "Providers whose tokens are required; in a permission, only for its requests",
         },
-        fresh={"Sources": [{"Name": "web", "Action": "allow"}]},
+        template={"Sources": [{"Name": "web", "Action": "allow"}]},
     ),
 )

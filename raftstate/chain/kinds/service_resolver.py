@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import Duration, Entry, Form, Part, Problems, count
+from raftstate.chain.form import Duration, Entry, Form, Part, Problems, count_problems
 from raftstate.chain.http_parts import TOKEN
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.chain.unsupported import NO_LOCALITY, NO_PEERING
@@ -63,7 +63,7 @@ class Failover(Form, frozen=True):
             yield "Targets", "cannot be combined with Service, ServiceSubset or Datacenters"
         if not (self.targets or self.service or self.service_subset or self.datacenters):
             yield "", "is empty: set Service, ServiceSubset or Targets"
-        yield from count(self.targets, "Targets")
+        yield from count_problems(self.targets, "Targets")
 
 
 class CookieConfig(Part, frozen=True):
@@ -109,7 +109,7 @@ class RingConfig(Wire, frozen=True):
     maximum_ring_size: int = 8_388_608
 
 
-class LeastConfig(Wire, frozen=True):
+class LeastRequestConfig(Wire, frozen=True):
     """``LeastRequestConfig``"""
 
     choice_count: int = 2
@@ -120,7 +120,7 @@ class LoadBalancer(Part, frozen=True):
 
     policy: str = ""
     ring_hash_config: RingConfig | None = None
-    least_request_config: LeastConfig | None = None
+    least_request_config: LeastRequestConfig | None = None
     hash_policies: tuple[HashPart, ...] | None = None
 
     def problems(self) -> Problems:
@@ -156,16 +156,16 @@ class ResolverEntry(Entry, frozen=True):
 
     def problems(self) -> Problems:
         subsets = self.subsets or {}
-        yield from count(subsets, "Subsets")
+        yield from count_problems(subsets, "Subsets")
         for subset in subsets:
             if not re.fullmatch(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?", subset):
                 yield f"Subsets[{subset[:80]!r}]", "a subset's name must be a DNS label: a-z, 0-9 and '-'"
         if (name := self.default_subset) and name not in subsets:
             yield "DefaultSubset", f"{name!r} is not one of the Subsets ({', '.join(subsets) or 'none are defined'})"
-        if (to := self.redirect) is not None:
-            if not (to.service or to.service_subset or to.datacenter):
+        if (redirect := self.redirect) is not None:
+            if not (redirect.service or redirect.service_subset or redirect.datacenter):
                 yield "Redirect", "is empty: set Service or ServiceSubset"
-            conflicting = {"Subsets": subsets and to.service, "DefaultSubset": name, "Failover": self.failover}
+            conflicting = {"Subsets": subsets and redirect.service, "DefaultSubset": name, "Failover": self.failover}
             for field in (field for field, value in conflicting.items() if value):
                 yield field, "cannot be combined with Redirect"
         for subset in self.failover or {}:
@@ -182,7 +182,7 @@ SERVICE_RESOLVER = Kind(
     destination_fields=("Redirect.Service", "Failover.*.Service", "Failover.*.Targets.Service"),
     page=Page(
         label="Service resolver",
-        what="Defines subsets of a service's instances, and where traffic fails over when none is healthy.",
+        description="Defines subsets of a service's instances, and where traffic fails over when none is healthy.",
         fields={
             "Subsets": "a filter for each subset name",
             "DefaultSubset": "the subset for calls that specify none",
@@ -190,7 +190,7 @@ SERVICE_RESOLVER = Kind(
             "Redirect": "sends all calls to another service",
             "LoadBalancer": "Policy: least_request, round_robin, random, ring_hash, maglev",
         },
-        fresh={
+        template={
             "DefaultSubset": "v1",
             "Subsets": {
                 "v1": {"Filter": "Service.Meta.version == v1"},

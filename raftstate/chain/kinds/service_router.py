@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from raftstate.chain.form import Duration, Entry, Form, Part, Problems, count
+from raftstate.chain.form import Duration, Entry, Form, Part, Problems, count_problems
 from raftstate.chain.http_parts import (
-    retries,
     retry_input_problems,
-    rewritten_path,
+    retry_problems,
+    rewrite_path_problems,
 )
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.plan import HeaderChange, Match
@@ -19,7 +19,7 @@ class MatchPart(Wire, frozen=True):
     http: Match | None = None
 
 
-class Matching(Part, frozen=True):
+class RequestSelector(Part, frozen=True):
     """A part of an entry that applies to the requests that its ``Match`` selects."""
 
     match: MatchPart | None = None
@@ -46,14 +46,14 @@ class Destination(Form, frozen=True):
     response_headers: HeaderChange | None = None
 
     def problems(self) -> Problems:
-        yield from rewritten_path(self.prefix_rewrite, "PrefixRewrite")
-        yield from retries(self)
+        yield from rewrite_path_problems(self.prefix_rewrite, "PrefixRewrite")
+        yield from retry_problems(self)
 
     def input_problems(self) -> Problems:
         return retry_input_problems(self)
 
 
-class RoutePart(Matching, frozen=True):
+class RoutePart(RequestSelector, frozen=True):
     """One of a router's ``Routes``."""
 
     destination: Destination | None = None
@@ -70,7 +70,7 @@ class RouterEntry(Entry, frozen=True):
     routes: tuple[RoutePart, ...] = ()
 
     def problems(self) -> Problems:
-        return count(self.routes, "Routes")
+        return count_problems(self.routes, "Routes")
 
 
 SERVICE_ROUTER = Kind(
@@ -82,13 +82,13 @@ SERVICE_ROUTER = Kind(
     destination_fields=("Routes.Destination.Service",),
     page=Page(
         label="Service router",
-        what="Routes HTTP requests to services by path, method and header.",
+        description="Routes HTTP requests to services by path, method and header.",
         fields={
             "Routes": "evaluated in order; the first match wins",
             "Match.HTTP": "PathPrefix, PathExact, PathRegex, Methods, Header",
             "Destination": "Service, ServiceSubset, PrefixRewrite, RequestTimeout, NumRetries",
         },
-        fresh={
+        template={
             "Routes": [
                 {
                     "Match": {"HTTP": {"PathPrefix": "/admin"}},

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from raftstate.chain.form import Entry, Form, Problems, count, repeated
+from raftstate.chain.form import Entry, Form, Problems, count_problems, duplicate_indexes
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.plan import HeaderChange
 
@@ -27,13 +27,13 @@ class SplitterEntry(Entry, frozen=True):
     splits: tuple[SplitPart, ...] = ()
 
     def problems(self) -> Problems:
-        yield from count(self.splits, "Splits")
+        yield from count_problems(self.splits, "Splits")
         if not self.splits:
             yield "Splits", "must not be empty"
         total = sum(round(split.weight * 100) for split in self.splits)
         if total != 10_000:
             yield "Splits", f"the weights add up to {total / 100:g}, not to 100"
-        for number in repeated((split.service, split.service_subset) for split in self.splits):
+        for number in duplicate_indexes((split.service, split.service_subset) for split in self.splits):
             yield f"Splits[{number}]", "an earlier split has the same service and subset"
 
 
@@ -47,12 +47,12 @@ SERVICE_SPLITTER = Kind(
     needs_http="only HTTP requests can be split",
     page=Page(
         label="Service splitter",
-        what="Splits a service's traffic by weight, such as 10 % to a new version.",
+        description="Splits a service's traffic by weight, such as 10 % to a new version.",
         fields={
             "Splits": "weights that sum to 100",
             "ServiceSubset": "a subset defined in the service's resolver",
             "Service": "another service",
         },
-        fresh={"Splits": [{"Weight": 90, "Service": "$NAME"}, {"Weight": 10, "Service": "$NAME-next"}]},
+        template={"Splits": [{"Weight": 90, "Service": "$NAME"}, {"Weight": 10, "Service": "$NAME-next"}]},
     ),
 )

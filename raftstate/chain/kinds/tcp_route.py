@@ -19,7 +19,7 @@ class TcpService(Form, frozen=True):
         "TLS": ("per-service TLS is not supported: set the certificates on the gateway's listener", ())
     }
 
-    needed = ("Name",)
+    required_fields = ("Name",)
 
 
 class TcpRouteEntry(StatusEntry, frozen=True):
@@ -42,8 +42,8 @@ TCP_ROUTE = Kind(
     destination_fields=("Services.Name",),
     page=Page(
         label="TCP route",
-        what="Routes TCP connections from a gateway to a service.",
+        description="Routes TCP connections from a gateway to a service.",
         fields={"Parents": "Kind (api-gateway), Name, and SectionName for one listener", "Services": "one Name"},
-        fresh={"Parents": [{"Kind": "api-gateway", "Name": "gateway"}], "Services": [{"Name": "$NAME"}]},
+        template={"Parents": [{"Kind": "api-gateway", "Name": "gateway"}], "Services": [{"Name": "$NAME"}]},
     ),
 )

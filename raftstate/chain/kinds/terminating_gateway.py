@@ -6,7 +6,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.chain.form import Entry, Form, Problems, count, repeated
+from raftstate.chain.form import Entry, Form, Problems, count_problems, duplicate_indexes
 from raftstate.chain.kinds.record import Kind, Page
 from raftstate.model.clean import clean_host
 
@@ -28,7 +28,7 @@ class LinkedService(Form, frozen=True):
 
     unsupported_fields = {"Credential": _NO_CREDENTIALS}
 
-    needed = ("Name",)
+    required_fields = ("Name",)
 
     def problems(self) -> Problems:
         if bool(self.cert_file) != bool(self.key_file):
@@ -50,9 +50,9 @@ class TerminatingEntry(Entry, frozen=True):
     unsupported_fields = {"CredentialInjection": _NO_CREDENTIALS}
 
     def problems(self) -> Problems:
-        yield from count(self.services, "Services")
+        yield from count_problems(self.services, "Services")
         services = self.services or ()
-        for number in repeated(service.name.lower() for service in services):
+        for number in duplicate_indexes(service.name.lower() for service in services):
             text = f"{services[number].name!r} is listed twice: merge its settings into one item"
             yield f"Services[{number}].Name", text
 
@@ -66,13 +66,13 @@ TERMINATING_GATEWAY = Kind(
     destination_fields=("Services.Name",),
     page=Page(
         label="Terminating gateway",
-        what="Forwards mesh traffic to external services, which have no sidecar.",
+        description="Forwards mesh traffic to external services, which have no sidecar.",
         fields={
             "Services": "the registered Name of each; * for all services without a sidecar",
             "SNI": "originate TLS with this server name",
             "CAFile": "originate TLS, and trust the CAs in this file on the gateway's host",
             "DisableAutoHostRewrite": "keep the caller's Host header",
         },
-        fresh={"Services": [{"Name": "database"}]},
+        template={"Services": [{"Name": "database"}]},
     ),
 )

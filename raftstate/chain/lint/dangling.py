@@ -23,7 +23,7 @@ from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.lint.view import ClusterView, did_you_mean
 from raftstate.chain.references import EntryKey
 from raftstate.model.intention import WILDCARD, Intention
-from raftstate.model.jwt import ProviderUse
+from raftstate.model.jwt import ProviderRef
 from raftstate.model.similar import nearest
 
 _GATEWAYS = (API_GATEWAY.name, INGRESS_GATEWAY.name, TERMINATING_GATEWAY.name)
@@ -50,7 +50,7 @@ def dangling_in_intention(view: ClusterView, intention: Intention) -> Problems:
 
 def _in_parts(view: ClusterView, whole: Any) -> Problems:
     for at, part in parts_of(whole):
-        if isinstance(part, ProviderUse):
+        if isinstance(part, ProviderRef):
             yield from missing_entry(view, at, (JWT_PROVIDER.name, part.name))
         elif isinstance(part, CertificateRef):
             yield from _missing_certificate(view, at, part)

@@ -8,7 +8,7 @@ from functools import cached_property
 from itertools import chain, islice
 
 from raftstate.chain.form import Problems
-from raftstate.chain.gateway_routes import ROUTES, covers, hosts_of
+from raftstate.chain.gateway_routes import ROUTES, common_hosts, covers
 from raftstate.chain.gateway_rules import compiled_match
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, Listener
 from raftstate.chain.kinds.http_route import HTTP_ROUTE, Parent, RouteMatch
@@ -96,7 +96,7 @@ class GatewayRoutes:
         for number, host in enumerate(self._view.form(key).hostnames):
             if any(self._hosts_at(gateway, listener, (host,)) for gateway, listener in pairs):
                 continue
-            if any(hosts_of(listener.hostname, (host,)) for _, listener in pairs):
+            if any(common_hosts(listener.hostname, (host,)) for _, listener in pairs):
                 text = f"requests for {host!r} go to a listener with a more specific Hostname: attach the route to it"
             else:
                 served = sorted({listener.hostname for _, listener in pairs})
@@ -165,7 +165,9 @@ class GatewayRoutes:
                 selector = f"{key[0]}/{parent.section_name}:{parent.port}"  # stands for the unknown listeners
                 yield from ((parent.name, selector, host.lower()) for host in hostnames or ("*",))
             for listener in self._listeners(key[0], parent):
-                yield from ((parent.name, listener.name, h.lower()) for h in hosts_of(listener.hostname, hostnames))
+                yield from (
+                    (parent.name, listener.name, h.lower()) for h in common_hosts(listener.hostname, hostnames)
+                )
 
     def _parents(self, key: EntryKey) -> tuple[Parent, ...]:
         parents: tuple[Parent, ...] = self._view.form(key).parents
@@ -185,5 +187,5 @@ class GatewayRoutes:
             if other.port == listener.port and other.host_pattern not in ("", listener.host_pattern)
             if covers(listener.host_pattern or "*", other.host_pattern)
         ]
-        hosts = hosts_of(listener.hostname, hostnames)
+        hosts = common_hosts(listener.hostname, hostnames)
         return [host for host in hosts if not any(covers(pattern, host) for pattern in narrower)]

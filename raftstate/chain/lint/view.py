@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import Any
 
-from raftstate.chain.checks import own_fields, read_entry
+from raftstate.chain.checks import body_fields, read_entry
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.record import Entry
 from raftstate.chain.references import EntryKey
@@ -36,7 +36,7 @@ class ClusterView:
     def form(self, key: EntryKey) -> Any:
         """Return an entry, decoded into its kind's schema."""
         if key not in self._forms:
-            self._forms[key] = read_entry(*key, own_fields(self.entries[key]))
+            self._forms[key] = read_entry(*key, body_fields(self.entries[key]))
         return self._forms[key]
 
     def names(self, kind: str) -> list[str]:

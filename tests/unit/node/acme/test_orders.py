@@ -23,7 +23,7 @@ from node.server.gateway_keys import key_problem
 from node.server.token_secrets import TokenSecrets
 from node.verbs import RenewAcmeCertificate
 from raftstate.errors import RaftError
-from raftstate.model.acme import AcmeCertificate, issued_name
+from raftstate.model.acme import AcmeCertificate, certificate_key_name
 from raftstate.state.acme_certificates import AcmeAccounts, AcmeCertificates
 from raftstate.state.commands import DeleteConfigEntry, SetAcmeCertificate, SetConfigEntry
 from tests.support.key_pairs import Pair
@@ -117,7 +117,7 @@ async def test_a_certificate_is_ordered_kept_and_replaced(leader: Leader) -> Non
         first = leader.row
         assert not first.problem
         assert not first.challenges
-        assert key_problem(first.certificate, SECRETS.decrypt(issued_name("shop"), first.sealed_key)) == ""
+        assert key_problem(first.certificate, SECRETS.decrypt(certificate_key_name("shop"), first.sealed_key)) == ""
         assert parse_timestamp(first.renew_at) < parse_timestamp(first.expires_at)
         leader.want("shop.example", "www.shop.example")
         await eventually(lambda: leader.row.certificate != first.certificate)

@@ -17,11 +17,11 @@ from node.acme.schedule import (
 from node.errors import NodeError
 from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.model.acme import AcmeCertificate
-from raftstate.model.times import time_of
+from raftstate.model.times import format_time
 from tests.support.gateways import certificate_for
 
 ENTRY = AcmeEntry(hosts=("shop.example",))
-HELD = AcmeCertificate("shop", "PEM", ordered=order_parameters(ENTRY), renew_at=time_of(5000), tried_index=7)
+HELD = AcmeCertificate("shop", "PEM", ordered=order_parameters(ENTRY), renew_at=format_time(5000), tried_index=7)
 DAY_S = 86_400
 REFUSED = OrderError("shop.example: no answer", rejected=True)
 
@@ -35,9 +35,9 @@ REFUSED = OrderError("shop.example: no answer", rejected=True)
         (replace(ENTRY, hosts=("SHOP.example",)), 8, HELD, 5000),
         (replace(ENTRY, hosts=("shop.example", "b.example")), 8, HELD, 0),
         (replace(ENTRY, key_type="rsa2048"), 8, HELD, 0),
-        (ENTRY, 7, replace(HELD, retry_at=time_of(9000)), 9000),
-        (ENTRY, 8, replace(HELD, retry_at=time_of(9000)), 5000),
-        (ENTRY, 8, AcmeCertificate("shop", retry_at=time_of(9000), tried_index=7), 0),
+        (ENTRY, 7, replace(HELD, retry_at=format_time(9000)), 9000),
+        (ENTRY, 8, replace(HELD, retry_at=format_time(9000)), 5000),
+        (ENTRY, 8, AcmeCertificate("shop", retry_at=format_time(9000), tried_index=7), 0),
     ],
 )
 def test_when_a_certificate_is_due(entry: AcmeEntry, index: int, row: AcmeCertificate, due: float) -> None:
@@ -49,7 +49,7 @@ def test_it_is_renewed_after_two_thirds_of_its_life_or_a_little_earlier() -> Non
     (latest, ends), (earliest, _) = renewal_and_expiry(chain, 0), renewal_and_expiry(chain, 1)
     assert ends - latest == pytest.approx(30 * DAY_S, abs=5)
     assert ends - earliest == pytest.approx(34.5 * DAY_S, abs=5)
-    assert parse_timestamp(time_of(1_700_000_000)) == 1_700_000_000
+    assert parse_timestamp(format_time(1_700_000_000)) == 1_700_000_000
 
 
 def test_pauses_grow_and_stay_within_what_authorities_allow() -> None:

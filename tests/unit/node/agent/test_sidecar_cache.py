@@ -18,7 +18,7 @@ from node.backend import Contact, ViewEvent
 from node.errors import NoLeader
 from node.server.gateway_keys import GatewayKeys
 from node.verbs import OpenKeys, decode_verb
-from raftstate.model.acme import AcmeCertificate, issued_name
+from raftstate.model.acme import AcmeCertificate, certificate_key_name
 from raftstate.model.sidecar import ListenerCertificate
 from raftstate.state import commands
 from tests.support.gateways import certificate_for
@@ -113,7 +113,7 @@ async def store(node: Node, servers: Servers, kind: str = "inline-certificate") 
         await node.put("/v1/config", {"Kind": kind, "Name": "site", **pem})
     else:
         await node.put("/v1/config", {"Kind": kind, "Name": "site", "Hosts": ["shop.example"], "TermsAgreed": True})
-        sealed = servers.secrets.seal(issued_name("site"), made.private_key)
+        sealed = servers.secrets.seal(certificate_key_name("site"), made.private_key)
         await servers.apply(commands.SetAcmeCertificate(AcmeCertificate("site", made.certificate, sealed)))
     tls = {"Certificates": [{"Kind": kind, "Name": "site"}]}
     listener = {"Name": "web", "Port": 8443, "Protocol": "http", "TLS": tls}

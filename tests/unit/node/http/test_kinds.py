@@ -11,7 +11,7 @@ import pytest
 
 from cli.main import main
 from node.http.ui.files import KINDS_FILE, files
-from raftstate.chain.kinds import ABSENT, KINDS
+from raftstate.chain.kinds import KINDS, UNSUPPORTED_KINDS
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node, serving
 from tests.support.newer import KIND, new_kind
@@ -33,7 +33,7 @@ async def put(node: Node, entry: object, token: str = "") -> tuple[int, str]:
 
 
 def test_no_kind_is_both_there_and_absent() -> None:
-    assert ABSENT.keys().isdisjoint(KINDS)
+    assert UNSUPPORTED_KINDS.keys().isdisjoint(KINDS)
 
 
 async def test_it_is_checked(tmp_path: Path) -> None:

@@ -10,7 +10,7 @@ from typing import Any
 
 from node.backend import Contact, QueryResult
 from node.errors import NoLeader
-from raftstate.model.traffic import CallerCounts, SeenRequest, SidecarTraffic
+from raftstate.model.traffic import CallerCounts, ObservedRequest, SidecarTraffic
 from tests.support.acl import ROOT, ask, guarded, token_with
 from tests.support.http_api import Node, SigningBackend, TestCa, eventually, serving
 from tests.support.promises import PATIENCE_S
@@ -83,7 +83,7 @@ async def test_what_a_sidecar_reports_is_shown(tmp_path: Path) -> None:
 
 async def test_the_effects_of_a_change_are_told_to_each_by_what_it_may_read(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
-        requests = (SeenRequest("GET", "/a", 2e9), SeenRequest("GET", "/b", 2e9))
+        requests = (ObservedRequest("GET", "/a", 2e9), ObservedRequest("GET", "/b", 2e9))
         callers = (
             CallerCounts("web", "http", calls=2, last_call=2e9, requests=requests),
             CallerCounts("cart", calls=1, last_call=2e9),

@@ -11,7 +11,7 @@ from node.mesh.merge import time_text
 from proxy.authz import Request, compile_policy
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission
-from raftstate.model.jwt import JwtRequirement, ProviderUse
+from raftstate.model.jwt import JwtRequirement, ProviderRef
 from raftstate.state.intentions import PERMISSIONS_MAX
 
 NOW = 1_800_000_000.0
@@ -105,7 +105,7 @@ def test_intentions_for_services_that_do_not_count_calls_stay() -> None:
     ]
 
 
-JWT = JwtRequirement((ProviderUse("login"),))
+JWT = JwtRequirement((ProviderRef("login"),))
 
 
 @pytest.mark.parametrize("source", ["web", "*"])

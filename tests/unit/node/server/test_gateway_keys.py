@@ -23,7 +23,7 @@ from raftstate.chain.kinds.acme_certificate import AcmeEntry
 from raftstate.chain.kinds.api_gateway import CertificateRef, GatewayEntry, Listener, ListenerTls
 from raftstate.chain.kinds.certificates import SEALED
 from raftstate.chain.listener_name import ACME_LISTENER
-from raftstate.model.acme import AcmeCertificate, AcmeChallenge, issued_name
+from raftstate.model.acme import AcmeCertificate, AcmeChallenge, certificate_key_name
 from raftstate.model.catalog import Node, ServiceInstance
 from raftstate.model.sidecar import ClientValidation, ListenerCertificate
 from raftstate.state.commands import CatalogRegister, SetAcmeCertificate, SetConfigEntry
@@ -108,7 +108,7 @@ async def test_gateways_show_what_the_leader_has_ordered(tmp_path: Path) -> None
         challenges = GatewayChallenges(held)
         for number in range(2):
             leaf, asked = TestCA().leaf("site"), AcmeChallenge("site.example", f"t{number}", "answer")
-            sealed = secrets.seal(issued_name("site"), leaf.private_key_pem)
+            sealed = secrets.seal(certificate_key_name("site"), leaf.private_key_pem)
             row = AcmeCertificate("site", leaf.cert_pem, sealed, challenges=(asked,), **held_long)
             await leader.duties.write(SetAcmeCertificate(row))
             await write(one, {"Listeners": [web]}, "api-gateway", "edge")  # nothing is ordered any more

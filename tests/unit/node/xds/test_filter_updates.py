@@ -9,7 +9,7 @@ from node.xds import rbac, types
 from node.xds.filter_updates import REMOVAL_DELAY_S
 from node.xds.session import Session
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
-from raftstate.model.jwt import JwtRequirement, ProviderUse, SidecarJwtProvider
+from raftstate.model.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider
 from raftstate.model.sidecar import SidecarUpdate
 from tests.support.xds import make_snapshot
 from tests.unit.node.xds.test_rejections import ALLOW, OTHER, WEB, Envoy
@@ -63,7 +63,7 @@ def test_old_and_new_headers_are_joined_while_rbac_is_updated() -> None:
 @pytest.mark.parametrize("known", [False, True])
 def test_a_jwt_may_be_missing_only_once_its_provider_is_known(known: bool) -> None:
     def policies(*, allow_missing: bool) -> object:
-        required = JwtRequirement((ProviderUse("login"),), allow_missing=allow_missing)
+        required = JwtRequirement((ProviderRef("login"),), allow_missing=allow_missing)
         intention = Intention("web", "backend", permissions=(Permission("allow", jwt=required),))
         providers = (SidecarJwtProvider("login"),) if known else ()
         return rbac.access(make_snapshot(with_jwt(intention, None), jwt_providers=providers)).policies

@@ -19,8 +19,8 @@ from raftstate.model.jwt import (
     JwtForwarding,
     JwtLocation,
     JwtRequirement,
-    PlainLocation,
-    ProviderUse,
+    NamedLocation,
+    ProviderRef,
     SidecarJwtProvider,
     VerifyClaim,
 )
@@ -28,7 +28,7 @@ from tests.support.provider import Signer
 
 SIGNER = Signer()
 ISSUER = "https://login.example.com"
-ASKED = (JwtRequirement((ProviderUse("okta"),)),)
+ASKED = (JwtRequirement((ProviderRef("okta"),)),)
 
 
 def provider(*signers: Signer, **fields: Any) -> SidecarJwtProvider:
@@ -126,7 +126,7 @@ def test_claims_are_compared_by_path_in_lists_and_scopes() -> None:
         (("realm", "off"), "true", False),
         (("roles", "admin"), "true", False),
     ):
-        asked = (JwtRequirement((ProviderUse("okta", (VerifyClaim(path, value),)),)),)
+        asked = (JwtRequirement((ProviderRef("okta", (VerifyClaim(path, value),)),)),)
         if holds:
             made.verify(request(token), asked)
         else:
@@ -137,15 +137,15 @@ def test_claims_are_compared_by_path_in_lists_and_scopes() -> None:
 def test_any_of_several_providers_will_do_and_the_nearest_miss_is_told() -> None:
     other = Signer()
     made = tokens(provider(), provider(other, name="google", issuer="https://google"))
-    asked = (JwtRequirement((ProviderUse("okta", (VerifyClaim(("sub",), "al"),)), ProviderUse("google"))),)
+    asked = (JwtRequirement((ProviderRef("okta", (VerifyClaim(("sub",), "al"),)), ProviderRef("google"))),)
     made.verify(request(other.token(iss="https://google")), asked)
     assert refusal(made, request(SIGNER.token(iss=ISSUER)), asked)[0] == 403
-    both = (*ASKED, JwtRequirement((ProviderUse("google"),)))
+    both = (*ASKED, JwtRequirement((ProviderRef("google"),)))
     assert refusal(made, request(SIGNER.token(iss=ISSUER)), both)[0] == 401
 
 
 def test_a_request_without_a_token_may_pass_but_not_one_with_a_wrong_token() -> None:
-    made, asked = tokens(), (JwtRequirement((ProviderUse("okta"),), allow_missing=True),)
+    made, asked = tokens(), (JwtRequirement((ProviderRef("okta"),), allow_missing=True),)
     made.verify(request(), asked)
     assert refusal(made, request("x"), asked)[0] == 401
 
@@ -156,8 +156,8 @@ def test_the_app_gets_claims_and_no_token_unless_it_is_to_be_forwarded() -> None
     )
     locations = (
         JwtLocation(header=HeaderLocation("X-Token")),
-        JwtLocation(query_param=PlainLocation("t")),
-        JwtLocation(cookie=PlainLocation("session")),
+        JwtLocation(query_param=NamedLocation("t")),
+        JwtLocation(cookie=NamedLocation("session")),
     )
     made, token = tokens(provider(forwarding=forwarding, locations=locations)), SIGNER.token(iss=ISSUER, b="a\nb")
     for asked, target in (
@@ -213,7 +213,7 @@ def test_a_cached_token_is_checked_against_each_requirement_and_the_current_keys
     made.verify(again := request(token), ASKED)
     assert again.claims["sub"] == "jo"
     assert "has several tokens" in refusal(made, Request("GET", "/?access_token=x", again.headers))[1]
-    stricter = (JwtRequirement((ProviderUse("okta", (VerifyClaim(("sub",), "al"),)),)),)
+    stricter = (JwtRequirement((ProviderRef("okta", (VerifyClaim(("sub",), "al"),)),)),)
     assert refusal(made, request(token), stricter)[0] == 403
     made.use([provider(Signer())])
     assert refusal(made, request(token))[0] == 401
@@ -224,6 +224,6 @@ def test_a_cached_token_is_checked_against_each_requirement_and_the_current_keys
 
 
 def test_allow_missing_does_not_admit_a_token_of_a_foreign_issuer() -> None:
-    made, optional = tokens(provider()), (JwtRequirement((ProviderUse("okta"),), allow_missing=True),)
+    made, optional = tokens(provider()), (JwtRequirement((ProviderRef("okta"),), allow_missing=True),)
     made.verify(request(), optional)
     assert refusal(made, request(SIGNER.token(iss="https://elsewhere")), optional)[0] == 401

@@ -13,7 +13,7 @@ from proxy.authz import JwtVerifier, Policy, Request, compile_policy, refusal_of
 from proxy.message.headers import headers_of
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
-from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderUse, VerifyClaim
+from raftstate.model.jwt import ClaimHeader, JwtForwarding, JwtRequirement, ProviderRef, VerifyClaim
 from raftstate.model.sidecar import SidecarSelf
 from tests.support.http_filter import App, rig
 from tests.support.promises import PATIENCE_S
@@ -21,8 +21,8 @@ from tests.support.sidecars import Mesh, until
 from tests.unit.proxy.admission.test_permissions_change import SOURCES, silent
 from tests.unit.proxy.authz.test_jwt import ISSUER, SIGNER, provider
 
-JWT = JwtRequirement((ProviderUse("okta"),))
-ADMIN = JwtRequirement((ProviderUse("okta", (VerifyClaim(("role",), "admin"),)),))
+JWT = JwtRequirement((ProviderRef("okta"),))
+ADMIN = JwtRequirement((ProviderRef("okta", (VerifyClaim(("role",), "admin"),)),))
 WHOLE = with_jwt(Intention("web", "api", action="allow"), JWT)
 BY_PATH = with_jwt(
     Intention(

@@ -9,14 +9,14 @@ from proxy.authz import Request, compile_policy
 from proxy.limits.rate_limiter import RequestLimiter
 from raftstate.model.identity import Identity
 from raftstate.model.intention import HTTPMatch, Intention, Permission, with_jwt
-from raftstate.model.jwt import JwtRequirement, ProviderUse
+from raftstate.model.jwt import JwtRequirement, ProviderRef
 from raftstate.model.normalization import RequestNormalization
 from raftstate.model.plan import Match
 from raftstate.model.request_limits import RequestLimit, RequestLimits
 from tests.unit.proxy.filters.stage import INGRESS, every_role_and_version, stage
 
 GET_NEEDS_JWT = Permission(
-    "allow", HTTPMatch(path_prefix="/admin", methods=("GET",)), JwtRequirement((ProviderUse("okta"),))
+    "allow", HTTPMatch(path_prefix="/admin", methods=("GET",)), JwtRequirement((ProviderRef("okta"),))
 )
 ALLOW_ALL = Permission("allow", HTTPMatch(path_prefix="/"))
 AS_HEAD = {"x-http-method-override": "HEAD"}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from raftstate.chain.http_parts import header_changes
-from raftstate.chain.kinds.jwt_provider import _forwarding
+from raftstate.chain.http_parts import header_change_problems
+from raftstate.chain.kinds.jwt_provider import _forwarding_problems
 from raftstate.model.input_warnings import WarningsTo
 from raftstate.model.jwt import JwtForwarding
 from raftstate.model.plan import HeaderChange
@@ -16,7 +16,7 @@ def test_other_spellings_of_reserved_headers(separator: str, errors: int, warnin
     warned: list[str] = []
     with WarningsTo(warned.append):
         problems = [
-            *header_changes(HeaderChange(remove=(f"Content{separator}Length",))),
-            *_forwarding(JwtForwarding(header_name=f"X{separator}Forwarded-User")),
+            *header_change_problems(HeaderChange(remove=(f"Content{separator}Length",))),
+            *_forwarding_problems(JwtForwarding(header_name=f"X{separator}Forwarded-User")),
         ]
     assert (len(problems), len(warned)) == (errors, warnings)

@@ -8,7 +8,7 @@ import pytest
 
 from raftstate.chain import BadEntry, check_entry, check_new_entry
 from raftstate.chain.flat_plan import flat_plan
-from raftstate.chain.gateway_routes import covers, hosts_of
+from raftstate.chain.gateway_routes import common_hosts, covers
 from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode
 from tests.support.gateways import listener_plan
 
@@ -184,5 +184,5 @@ def test_a_tcp_route_leads_a_listeners_connections() -> None:
 def test_a_route_takes_the_hosts_that_it_has_in_common_with_the_listener(
     listener: str, route: list[str], hosts: list[str]
 ) -> None:
-    assert hosts_of(listener, route) == hosts
+    assert common_hosts(listener, route) == hosts
     assert covers("*.Example", "A.example")

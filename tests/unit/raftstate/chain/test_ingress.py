@@ -8,7 +8,7 @@ import pytest
 
 from raftstate.chain import BadEntry, check_new_entry
 from raftstate.chain.gateway_status import services_behind
-from raftstate.chain.ingress import certified_hosts, listeners_of
+from raftstate.chain.ingress import certificate_hosts, listeners_of
 from raftstate.chain.ingress_paths import ingress_paths
 from raftstate.model.plan import Plan
 from tests.support.gateways import listener_plan
@@ -80,16 +80,16 @@ def test_a_listener_with_tls_shows_the_gateways_own_certificate() -> None:
     older = {"TLSMinVersion": "TLSv1_2", "TLSMaxVersion": "TLSv1_2"}
     one_of_two = {"TLS": older, "Listeners": [{**web, "TLS": {"Enabled": True, "TLSMaxVersion": "TLSv1_3"}}, plain]}
     entry = check_new_entry(KIND, "edge", one_of_two)
-    assert certified_hosts(entry) == ("shop.example",)
+    assert certificate_hosts(entry) == ("shop.example",)
     secure, other = listeners_of("edge", entry)["Listeners"]
     assert (secure["TLS"]["MinVersion"], secure["TLS"]["MaxVersion"]) == ("TLSv1_2", "TLSv1_3")
     assert secure["TLS"]["Certificates"] == [{"Kind": KIND, "Name": "edge"}]
     assert "TLS" not in other
     ways = list(ingress_paths({(KIND, "edge"): entry}, list))
     assert {(way.port, way.protocol, way.missing) for way in ways} == {(8443, "https", ()), (8080, "http", ())}
-    assert certified_hosts(check_new_entry(KIND, "edge", {"Listeners": [plain]})) is None
+    assert certificate_hosts(check_new_entry(KIND, "edge", {"Listeners": [plain]})) is None
     everywhere = check_new_entry(KIND, "edge", {"TLS": {"Enabled": "true"}, "Listeners": [web, plain]})
-    assert certified_hosts(everywhere) == ("plain.example", "shop.example")
+    assert certificate_hosts(everywhere) == ("plain.example", "shop.example")
 
 
 def test_neutral_fields_are_taken() -> None:

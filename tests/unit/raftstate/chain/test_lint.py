@@ -17,7 +17,7 @@ from raftstate.chain import KINDS
 from raftstate.chain.lint import WARNINGS_MAX, ClusterView, warnings_about
 from raftstate.chain.lint.matches import includes
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission
-from raftstate.model.jwt import JwtRequirement, ProviderUse
+from raftstate.model.jwt import JwtRequirement, ProviderRef
 from raftstate.model.plan import Match, QueryCondition
 
 Entry = dict[str, Any]
@@ -178,7 +178,7 @@ def test_gateway_change_reports_only_the_routes_that_it_breaks() -> None:
 
 def test_intention_row() -> None:
     everything = Permission("deny", HTTPMatch(path_prefix="/"))
-    row = Intention("web", "shpo", permissions=(everything, everything), jwt=JwtRequirement((ProviderUse("sso"),)))
+    row = Intention("web", "shpo", permissions=(everything, everything), jwt=JwtRequirement((ProviderRef("sso"),)))
     found = warnings_about(ClusterView({}, SERVICES), {}, [row])
     assert [text.split(": ")[1] for text in found] == ["Destination", "JWT.Providers[0]", "Permissions[1]"]
 

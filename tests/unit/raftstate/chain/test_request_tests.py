@@ -11,7 +11,7 @@ from node.input.given_entries import stored_entry
 from raftstate.chain import BadEntry
 from raftstate.chain.kinds.request_tests import TestsEntry as Entry
 from raftstate.chain.kinds.request_tests import tests_of as read_tests
-from raftstate.chain.kinds.request_tests import with_end
+from raftstate.chain.kinds.request_tests import with_absolute_until
 from raftstate.model.plan import Match
 from raftstate.model.request_tests import Fault
 
@@ -33,10 +33,13 @@ def test_faults_as_people_write_them() -> None:
 
 def test_a_duration_becomes_the_time_when_it_is_over() -> None:
     entry = {"Until": "30m", "Faults": [SLOW]}
-    assert with_end(entry, 1_000_000_000.0)["Until"] == "2001-09-09T02:16:40Z"
-    assert with_end({"Until": "2001-09-09T03:46:40+01:00"}, 1_000_000_000.0)["Until"] == "2001-09-09T02:46:40Z"
-    assert with_end({"Until": "2001-09-10"}, 1_000_000_000.0)["Until"] == "2001-09-11T00:00:00Z"
-    found = read_tests("api", msgspec.convert(with_end(entry, 1_000_000_000.0), Entry))
+    assert with_absolute_until(entry, 1_000_000_000.0)["Until"] == "2001-09-09T02:16:40Z"
+    assert (
+        with_absolute_until({"Until": "2001-09-09T03:46:40+01:00"}, 1_000_000_000.0)["Until"]
+        == "2001-09-09T02:46:40Z"
+    )
+    assert with_absolute_until({"Until": "2001-09-10"}, 1_000_000_000.0)["Until"] == "2001-09-11T00:00:00Z"
+    found = read_tests("api", msgspec.convert(with_absolute_until(entry, 1_000_000_000.0), Entry))
     assert found.until == 1_000_001_800.0
     said = "100 % of the requests are delayed by 2s until 2001-09-09T02:16:40Z, as configured by request-tests 'api'"
     assert (found.description(1_000_001_799.0), found.description(1_000_001_800.0)) == (said, "")

@@ -9,7 +9,7 @@ import pytest
 from raftstate.chain.checks import check_new_entry, read_entry
 from raftstate.chain.form import BadEntry
 from raftstate.model.input_warnings import WarningsTo
-from raftstate.model.levels import newest_part
+from raftstate.model.levels import level_required_by_value
 from tests.support.gateways import listener_plan, to_all
 
 
@@ -41,7 +41,7 @@ def test_invalid_filters_are_rejected(filters: dict[str, Any], field: str) -> No
 )
 def test_only_new_filters_need_upgraded_servers(filters: dict[str, Any], level: int) -> None:
     entry = check_new_entry("http-route", "r", {"Rules": [{"Filters": filters}]})
-    assert newest_part(read_entry("http-route", "r", entry)).level == level
+    assert level_required_by_value(read_entry("http-route", "r", entry)).level == level
 
 
 def test_a_parent_selects_listeners_by_port() -> None:

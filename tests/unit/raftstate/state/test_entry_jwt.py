@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftstate.model.intention import Intention
-from raftstate.model.jwt import JwtRequirement, ProviderUse
+from raftstate.model.jwt import JwtRequirement, ProviderRef
 from raftstate.state import commands as c
 from raftstate.state.entry_jwt import EntryJwts
 from tests.support.state_log import Log
@@ -18,7 +18,7 @@ APP, BATCH = {"Name": "app", "Action": "allow"}, {"Name": "batch", "Action": "al
 
 
 def requiring(provider: str) -> JwtRequirement:
-    return JwtRequirement((ProviderUse(provider),))
+    return JwtRequirement((ProviderRef(provider),))
 
 
 def entry(*sources: dict[str, Any], jwt: dict[str, Any] | None = PEOPLE) -> c.SetConfigEntry:

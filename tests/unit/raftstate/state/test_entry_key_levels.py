@@ -12,7 +12,7 @@ import pytest
 
 from raftstate.chain import KINDS
 from raftstate.chain.form import shape_of
-from raftstate.model.levels import LEVEL, NOTHING, Needed, newest_key
+from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys
 from raftstate.state.commands import Batch, BatchChange, SetConfigEntry
 from raftstate.state.levels import needed_by
 from tests.support.released import RELEASES, command, released
@@ -48,7 +48,7 @@ def test_exactly_the_keys_added_since_the_last_release_declare_the_new_level(tmp
     current = smallest_entries([sys.executable, "-c", SMALLEST_ENTRIES])
     assert [one for one in known if one not in current] == []
     for kind, entry in current:
-        level = max(KINDS[kind].level, newest_key(entry, shape_of(KINDS[kind].form)).level)
+        level = max(KINDS[kind].level, level_required_by_keys(entry, shape_of(KINDS[kind].form)).level)
         if [kind, entry] in known:
             assert level <= RELEASES[-1].level, (kind, entry)
         else:
@@ -74,9 +74,9 @@ def route(**rule: Any) -> dict[str, Any]:
 )
 def test_a_new_key_with_its_default_value_needs_the_level(kind: str, entry: dict[str, Any], key: str) -> None:
     write = SetConfigEntry(kind, "site", entry)
-    assert needed_by(write) == needed_by(Batch((BatchChange(write),))) == Needed(2, f"{key} of {kind}")
+    assert needed_by(write) == needed_by(Batch((BatchChange(write),))) == RequiredLevel(2, f"{key} of {kind}")
 
 
 def test_a_key_that_every_release_accepts_as_null_needs_no_level() -> None:
     source = {"Name": "api", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": None}]}
-    assert needed_by(SetConfigEntry("service-intentions", "web", {"Sources": [source], "JWT": None})) == NOTHING
+    assert needed_by(SetConfigEntry("service-intentions", "web", {"Sources": [source], "JWT": None})) == NO_LEVEL

@@ -11,7 +11,7 @@ import pytest
 
 from raftstate.chain import KINDS
 from raftstate.chain.kinds.service_defaults import DefaultsEntry
-from raftstate.model.levels import NOTHING, Needed, newest_part
+from raftstate.model.levels import NO_LEVEL, RequiredLevel, level_required_by_value
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 from raftstate.state.levels import KEY, level_of, needed_by
@@ -42,16 +42,18 @@ def made_up_kind() -> Iterator[None]:
 
 
 def test_a_value_needs_the_highest_level_of_its_parts() -> None:
-    assert newest_part(OldCommand((Row("web"),))) == NOTHING
-    assert newest_part(OldCommand((Row("web"), Row("api", peer="eu")))) == Needed(1, "Peer")
-    assert newest_part(OldCommand((Row("api", peer="eu", zones={"a": "b"}),))) == Needed(2, "Zones")
-    assert newest_part(NewCommand()) == Needed(1, "NewCommand")
+    assert level_required_by_value(OldCommand((Row("web"),))) == NO_LEVEL
+    assert level_required_by_value(OldCommand((Row("web"), Row("api", peer="eu")))) == RequiredLevel(1, "Peer")
+    assert level_required_by_value(OldCommand((Row("api", peer="eu", zones={"a": "b"}),))) == RequiredLevel(
+        2, "Zones"
+    )
+    assert level_required_by_value(NewCommand()) == RequiredLevel(1, "NewCommand")
 
 
 def test_a_transaction_of_more_operations_than_the_last_release_takes_needs_a_level() -> None:
     operations = tuple(c.TxnKV("get", str(number)) for number in range(65))
-    assert needed_by(c.Txn(operations[:64])) == NOTHING
-    assert needed_by(c.Txn(operations)) == Needed(1, "a transaction of more than 64 operations")
+    assert needed_by(c.Txn(operations[:64])) == NO_LEVEL
+    assert needed_by(c.Txn(operations)) == RequiredLevel(1, "a transaction of more than 64 operations")
     refused = "too-large", "Transaction contains too many operations (65 > 64): split it"
     assert Log(level=0).refused(c.Txn(operations)) == refused, "as replicas of the last release remember it"
 
@@ -62,7 +64,7 @@ def test_a_level_for_a_field_that_is_not_there_is_a_mistake() -> None:
         peer: str = ""
 
     with pytest.raises(TypeError, match=r"Misspelt\.field_levels names pear"):
-        newest_part(Misspelt())
+        level_required_by_value(Misspelt())
 
 
 def test_what_the_last_release_can_write_needs_no_level() -> None:
@@ -74,13 +76,13 @@ def test_what_the_last_release_can_write_needs_no_level() -> None:
         c.SetConfigEntry("service-splitter", "web", {"no": "such field"}),
         c.SetConfigEntry("nonsense", "web", {}),
     ):
-        assert needed_by(command) == NOTHING, command
+        assert needed_by(command) == NO_LEVEL, command
 
 
 @pytest.mark.usefixtures("made_up_kind")
 def test_a_new_kind_needs_its_level_alone_and_in_a_batch() -> None:
     entry = c.SetConfigEntry(KIND, "edge", {})
-    assert needed_by(entry) == Needed(1, "the kind made-up-gateway")
+    assert needed_by(entry) == RequiredLevel(1, "the kind made-up-gateway")
     assert needed_by(c.Batch((c.BatchChange(c.KVSet("a")), c.BatchChange(entry)))) == needed_by(entry)
 
 
@@ -91,9 +93,9 @@ class Defaults(DefaultsEntry, frozen=True):
 
 def test_a_new_field_of_an_entry_needs_its_level_however_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(KINDS, "service-defaults", replace(KINDS["service-defaults"], form=Defaults))
-    assert needed_by(c.SetConfigEntry("service-defaults", "web", {"protocol": "http"})) == NOTHING
+    assert needed_by(c.SetConfigEntry("service-defaults", "web", {"protocol": "http"})) == NO_LEVEL
     asks = c.SetConfigEntry("service-defaults", "web", {"protocol": "http", "made_up": True})
-    assert needed_by(asks) == Needed(1, "MadeUp of service-defaults")
+    assert needed_by(asks) == RequiredLevel(1, "MadeUp of service-defaults")
 
 
 @pytest.mark.usefixtures("made_up_kind")
