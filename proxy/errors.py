@@ -44,7 +44,7 @@ class MuxError(ProxyError):
 
 
 class StreamClosed(ProxyError):
-    """The stream has ended: reset by the peer, cut by policy, or its session was lost."""
+    """The stream has ended: reset by the peer, terminated by policy, or its session was lost."""
 
 
 class StreamRefused(ProxyError):

@@ -41,7 +41,7 @@ class EnvoyCalls:
         self._counts: dict[str, CallerCounts] = {}
         self._connections: OrderedDict[str, None] = OrderedDict()
         self._cached_policy: tuple[Snapshot, Policy] | None = None
-        self._verifier = JwtVerifier(unable=UNKNOWN_JWT_FAILURE)
+        self._verifier = JwtVerifier(unavailable_reason=UNKNOWN_JWT_FAILURE)
         self._unknown_keys = False
 
     def report(self) -> SidecarTraffic:
@@ -77,7 +77,7 @@ class EnvoyCalls:
     def _count(self, common: Any, request: Request | None, *, refused: bool) -> None:
         caller, snapshot = _caller(common), self._snapshot()
         failure = jwt.failure(common.metadata)
-        self._verifier.unable = failure or UNKNOWN_JWT_FAILURE
+        self._verifier.unavailable_reason = failure or UNKNOWN_JWT_FAILURE
         self._unknown_keys |= failure.startswith(jwt.UNKNOWN_KEY)
         if caller is None or snapshot is None:
             return

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any
 
 from node.xds.types import DENIED, JWT_AUTHN_TYPE, Rule, all_of, any_of, in_metadata, metadata_matcher, negated
-from proxy.authz.claims import SPACED
+from proxy.authz.claims import SPACE_SEPARATED_CLAIMS
 from raftstate.model.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider, VerifyClaim
 
 FILTER = "envoy.filters.http.jwt_authn"
@@ -123,7 +123,7 @@ def _claim_rules(use: ProviderRef) -> Iterator[Rule]:
 def _values(claim: VerifyClaim) -> list[Rule]:
     """Return the matchers for a claim's value: as a string, and as a number or boolean if it parses as one."""
     values: list[Rule] = [{"string_match": {"exact": claim.value}}]
-    if claim.path[-1] in SPACED:
+    if claim.path[-1] in SPACE_SEPARATED_CLAIMS:
         values.append({"string_match": {"safe_regex": {"regex": rf"(?:.* )?{re.escape(claim.value)}(?: .*)?"}}})
     if claim.value in ("true", "false"):
         values.append({"bool_match": claim.value == "true"})

@@ -34,11 +34,11 @@ class Authorizer:
         """Keyed by source service and instance rather than by certificate, because certificates are renewed often."""
         self._policy_version = -1
         self._records_requests = False
-        self._any_request = False
+        self._saw_request = False
         self._log = LimitedLog(log)
 
     @property
-    def audits(self) -> bool:
+    def in_audit_mode(self) -> bool:
         """Whether audit mode is on, which allows calls that the policy denies."""
         config = self._config
         return config.mode == AUDIT and config.policy is not None and config.registered
@@ -49,7 +49,7 @@ class Authorizer:
         if self._policy_version != config.policy_version:
             self._decisions.clear()
             self._policy_version = config.policy_version
-            self._follow_mode()
+            self._apply_mode()
         source = (identity.service, identity.instance)
         decision = self._decisions.get(source)
         if decision is None:
@@ -58,7 +58,7 @@ class Authorizer:
             if not config.registered:
                 return _DEREGISTERED
             decision = config.policy.decide(identity, config.self.service, config.self.service_id)
-            if self.audits and decision.permissions and config.self.protocol not in HTTP_PROTOCOLS:
+            if self.in_audit_mode and decision.permissions and config.self.protocol not in HTTP_PROTOCOLS:
                 # The service is not declared as HTTP, so parsing its traffic could break the connection.
                 reason = "its requests cannot be authorized: set the service's protocol to http"
                 decision = Decision(False, decision.intention, reason)
@@ -82,19 +82,19 @@ class Authorizer:
         policy, me = self._config.policy, self._config.self
         if policy is None or me is None:
             return _UNKNOWN
-        self._any_request = True
+        self._saw_request = True
         decision = policy.decide_request(identity, me.service, me.service_id, request)
         if self._records_requests:
-            audits = self.audits
+            audits = self.in_audit_mode
             if decision.allowed or audits:
-                self._callers.seen.note(identity.service, request, time.time())
+                self._callers.recorder.record(identity.service, request, time.time())
             if audits:
                 if not decision.allowed:
                     self.audit(identity, decision, request)
                 # Without permissions, the request is forwarded unchanged.
                 return Decision(True, decision.intention, decision.reason, edit=decision.edit)
         if not decision.allowed and decision.key_wait is None:
-            self._callers.refused_request(identity.service, decision, request, time.time())
+            self._callers.record_denied_request(identity.service, decision, request, time.time())
         return decision
 
     def audit(self, identity: Identity, decision: Decision, request: Request | None = None) -> None:
@@ -104,9 +104,9 @@ class Authorizer:
         self._metrics.count("lictor_audited_total", direction="inbound", source=identity.service)
         self._log.warning(f"audit {text}", f"audit mode: allowed a call that would be denied: {text}")
 
-    def _follow_mode(self) -> None:
+    def _apply_mode(self) -> None:
         self._records_requests = self._config.mode != ENFORCE
         if not self._records_requests:
             self._callers.recording_since = None
         elif self._callers.recording_since is None:
-            self._callers.recording_since = time.time() if self._any_request else 0.0
+            self._callers.recording_since = time.time() if self._saw_request else 0.0

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from proxy.admission.seen_requests import SeenRequests
+from proxy.admission.seen_requests import RequestRecorder
 from proxy.authz import Decision, Request, refusal_of
 from proxy.http.counters import FAILED_GRPC, HttpCounters
 from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
@@ -36,7 +36,7 @@ from raftstate.model.traffic import (
 REQUEST_TEXT_MAX = 200
 REJECTION_ORIGINS = frozenset(("denied", RATE_LIMITED))
 """The origins of responses to rejected requests."""
-NONE: Mapping[str, int] = {}
+NO_COUNTS: Mapping[str, int] = {}
 
 
 class _Failure(NamedTuple):
@@ -77,30 +77,30 @@ class Callers:
     """Rejections and failures by calling service, and the last report for each."""
 
     def __init__(self) -> None:
-        self.seen = SeenRequests()
+        self.recorder = RequestRecorder()
         self.recording_since: float | None = None
-        """Unix time since which all requests are recorded in ``seen``; None if they are not recorded."""
+        """Unix time since which all requests are recorded in ``recorder``; None if they are not recorded."""
         self._errors: dict[str, _CallerErrors] = {}
         self._reported: dict[str, CallerCounts] = {}
-        self._failed: dict[str, Counter[_Failure]] = {}
+        self._failure_counts: dict[str, Counter[_Failure]] = {}
         """By calling service: the failure counts at the last report, by kind of failure."""
         self._reported_at = 0.0
 
-    def refused_connection(self, source: str, decision: Decision, now: float) -> None:
+    def record_denied_connection(self, source: str, decision: Decision, now: float) -> None:
         """Count a rejected connection. ``now`` is Unix time."""
         if (errors := self._counts_for(source)) is not None:
             errors.refusals += 1
             errors.last_refusal, errors.decision, errors.request = now, decision, ""
             errors.limited_by = None
 
-    def refused_request(self, source: str, decision: Decision, request: Request, now: float) -> None:
+    def record_denied_request(self, source: str, decision: Decision, request: Request, now: float) -> None:
         """Record why a request was denied. :class:`HttpCounters` counts it."""
         if (errors := self._counts_for(source)) is not None:
             errors.last_refusal, errors.decision, errors.limited_by = now, decision, None
             per_request = decision.permissions or decision.jwt_error
             errors.request = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if per_request else ""
 
-    def limited_request(self, source: str, destination: str, reply: LocalReply, now: float) -> None:
+    def record_limited_request(self, source: str, destination: str, reply: LocalReply, now: float) -> None:
         """Record the rate limit that rejected a request. :class:`HttpCounters` counts it."""
         if (errors := self._counts_for(source)) is not None:
             text = f"{source} makes too many requests to {destination}: the limit is {reply.message}."
@@ -110,18 +110,18 @@ class Callers:
     def audited(self, source: str, destination: str, decision: Decision, request: Request | None, now: float) -> str:
         """Count a call that only audit mode allowed, and return why it would be denied."""
         request_line = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
-        by = refusal_of(
+        refusal = refusal_of(
             decision, request_line if decision.permissions or decision.jwt_error else "", source, destination
         )
         if request is None and decision.intention is not None and decision.intention.permissions:
             text = f"The intention for {source} has HTTP permissions, but {destination} has no declared protocol."
-            by = Refusal(by.reason, by.intention_id, text)
+            refusal = Refusal(refusal.reason, refusal.intention_id, text)
         if (errors := self._counts_for(source)) is not None:
             errors.audited += 1
-            errors.last_audited, errors.audited_by = now, by
-        return by.text
+            errors.last_audited, errors.audited_by = now, refusal
+        return refusal.text
 
-    def failed_connection(self, source: str, reason: str = "") -> None:
+    def record_failed_connection(self, source: str, reason: str = "") -> None:
         """Count a failed connection to the app."""
         if (errors := self._counts_for(source)) is not None:
             errors.failures += 1
@@ -141,7 +141,7 @@ class Callers:
         http: Mapping[str, HttpCounters],
         now: float,
         instance: str = "",
-        unanswered: Mapping[str, int] = NONE,
+        unanswered: Mapping[str, int] = NO_COUNTS,
     ) -> tuple[CallerCounts, ...]:
         """Return the counts of every caller.
 
@@ -151,10 +151,10 @@ class Callers:
         connections = dict(pairs)
         for source in list({**connections, **self._errors})[:CALLERS_MAX]:
             errors = self._errors.get(source) or _CallerErrors()
-            seen, waiting = http.get(source), unanswered.get(source, 0)
-            counts = self._count(destination, protocol, source, connections.get(source), seen, waiting, now)
+            requests, waiting = http.get(source), unanswered.get(source, 0)
+            counts = self._count(destination, protocol, source, connections.get(source), requests, waiting, now)
             if counts.calls or counts.refusals:
-                failed = _failed(seen) if seen is not None else Counter[_Failure]()
+                failed = _failure_counts(requests) if requests is not None else Counter[_Failure]()
                 failed[_INCOMPLETE] += waiting  # when they end, they move to the regular counters
                 failed[_connect_failed(errors.failure)] = errors.failures
                 self._reported[source] = self._with_failures(counts, failed, instance or destination, now)
@@ -181,7 +181,7 @@ class Callers:
                 protocol = "grpc" if http.grpc_calls else "http"
             recorded = self.recording_since is not None and self.recording_since <= self._reported_at
             if not recorded and calls > before.calls:
-                self.seen.miss(source, now)
+                self.recorder.record_gap(source, now)
         return CallerCounts(
             source=source,
             protocol=protocol,
@@ -196,7 +196,7 @@ class Callers:
             audited=errors.audited,
             last_audited=errors.last_audited,
             audited_by=errors.audited_by,
-            requests=self.seen.of(source),
+            requests=self.recorder.requests_from(source),
         )
 
     def _last_reported(self, source: str) -> CallerCounts:
@@ -206,10 +206,10 @@ class Callers:
         self, counts: CallerCounts, failed: Counter[_Failure], instance: str, now: float
     ) -> CallerCounts:
         """Add the failed calls to ``counts``, with the most common failure since the last report."""
-        before, known = self._last_reported(counts.source), self._failed.get(counts.source, Counter())
-        self._failed[counts.source] = failed
+        before, previous = self._last_reported(counts.source), self._failure_counts.get(counts.source, Counter())
+        self._failure_counts[counts.source] = failed
         counts = msgspec.structs.replace(counts, errors=failed.total())
-        if new := (failed - known).most_common(1):
+        if new := (failed - previous).most_common(1):
             failure = new[0][0]
             at, text, reason = now, f"{instance} {failure.text}", failure.reason
         else:
@@ -232,7 +232,7 @@ def _classify(code: int, origin: str) -> _Failure:
     return _Failure(SERVER_ERROR, f"answered {code}") if code else _INCOMPLETE
 
 
-def _failed(http: HttpCounters) -> Counter[_Failure]:
+def _failure_counts(http: HttpCounters) -> Counter[_Failure]:
     """Count the failed requests by kind of failure. Rejected requests are not failures."""
     found: Counter[_Failure] = Counter()
     for (_, code, origin), count in http.requests.items():
@@ -250,33 +250,33 @@ def merged(reports: Iterable[Iterable[CallerCounts]]) -> tuple[CallerCounts, ...
     for report in reports:
         for counts in report:
             key = (counts.source, counts.destination)
-            known = found.get(key)
-            found[key] = counts if known is None else _sum(known, counts)
+            previous = found.get(key)
+            found[key] = counts if previous is None else _sum(previous, counts)
     return tuple(found.values())
 
 
-def _sum(one: CallerCounts, other: CallerCounts) -> CallerCounts:
-    latest = one if one.last_refusal >= other.last_refusal else other
-    failed = one if one.last_error >= other.last_error else other
-    audited = one if one.last_audited >= other.last_audited else other
+def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
+    latest = first if first.last_refusal >= second.last_refusal else second
+    failed = first if first.last_error >= second.last_error else second
+    audited = first if first.last_audited >= second.last_audited else second
     return msgspec.structs.replace(
-        one,
-        protocol=one.protocol if one.latency or not other.latency else other.protocol,
-        calls=one.calls + other.calls,
-        errors=one.errors + other.errors,
-        refusals=one.refusals + other.refusals,
-        active=one.active + other.active,
-        latency=tuple(a + b for a, b in zip(one.latency, other.latency, strict=True))
-        if one.latency and other.latency
-        else one.latency or other.latency,
-        last_call=max(one.last_call, other.last_call),
+        first,
+        protocol=first.protocol if first.latency or not second.latency else second.protocol,
+        calls=first.calls + second.calls,
+        errors=first.errors + second.errors,
+        refusals=first.refusals + second.refusals,
+        active=first.active + second.active,
+        latency=tuple(a + b for a, b in zip(first.latency, second.latency, strict=True))
+        if first.latency and second.latency
+        else first.latency or second.latency,
+        last_call=max(first.last_call, second.last_call),
         last_refusal=latest.last_refusal,
         refused_by=latest.refused_by,
         refusal_cause=latest.refusal_cause,
-        audited=one.audited + other.audited,
+        audited=first.audited + second.audited,
         last_audited=audited.last_audited,
         audited_by=audited.audited_by,
-        requests=merge_requests((one.requests, other.requests)),
+        requests=merge_requests((first.requests, second.requests)),
         last_error=failed.last_error,
         failed_by=failed.failed_by,
         failure_reason=failed.failure_reason,
@@ -284,5 +284,5 @@ def _sum(one: CallerCounts, other: CallerCounts) -> CallerCounts:
 
 
 def ended(counts: Iterable[CallerCounts]) -> tuple[CallerCounts, ...]:
-    """Return the counts that remain valid after their process has exited."""
+    """Return the counts of a process that has exited, with no calls active."""
     return tuple(msgspec.structs.replace(count, active=0) for count in counts)

@@ -47,7 +47,7 @@ class InboundCalls:
         self._mode = config.mode
         self._metrics = metrics
         self._log = LimitedLog(log)
-        self._last_calls: asyncio.TimerHandle | None = None
+        self._grace_timer: asyncio.TimerHandle | None = None
         """Timer that closes the remaining calls after our instance is deregistered."""
 
     @property
@@ -58,20 +58,20 @@ class InboundCalls:
     def tick(self, now: float) -> None:
         """Reject the calls whose connect timeout has expired, and sweep the pools. Called every second."""
         self.live.tick(now)
-        http = self.service.http_if_used
+        http = self.service.existing_http
         if isinstance(http, ExternalHttp):
             http.tick(now)
 
     def drain(self) -> None:
         """Stop admitting calls. HTTP connections close after the request in flight."""
         self.draining = True
-        if (http := self.service.http_if_used) is not None:
+        if (http := self.service.existing_http) is not None:
             http.drain()
 
     def close(self) -> None:
         """Drop the remaining connections to the app."""
-        if self._last_calls is not None:
-            self._last_calls.cancel()
+        if self._grace_timer is not None:
+            self._grace_timer.cancel()
         self.close_pools()
         for app in list(self.service.apps):
             app.abort()
@@ -79,7 +79,7 @@ class InboundCalls:
 
     def close_pools(self) -> None:
         """Drop the pooled connections of an external service."""
-        http = self.service.http_if_used
+        http = self.service.existing_http
         if isinstance(http, ExternalHttp):
             http.cluster.close()
 
@@ -89,18 +89,18 @@ class InboundCalls:
         """Admit or reject a stream that a peer opened."""
         self.was_called = True
         identity, service = session.identity, self.service
-        tried = probed_service(stream.service)
+        probed = probed_service(stream.service)
         if (
             self.external_services
-            and (found := self.external_services.get((tried or stream.service).lower())) is not None
+            and (found := self.external_services.get((probed or stream.service).lower())) is not None
         ):
             found.admit_stream(session, stream)
             return
-        if tried:
-            service.tasks.spawn(self._answer_probe(stream, identity, tried))
+        if probed:
+            service.tasks.spawn(self._respond_to_probe(stream, identity, probed))
             return
-        if (refusal := self._refusal(identity, stream.service)) is not None:
-            code, text = refusal
+        if (rejection := self._rejection(identity, stream.service)) is not None:
+            code, text = rejection
             stream.refuse(code, text)
             return
         decision = service.authorizer.authorize(identity)
@@ -112,14 +112,14 @@ class InboundCalls:
         stream.owner = call
         call.start()
 
-    async def _answer_probe(self, stream: MuxStream, identity: Identity, tried: str) -> None:
+    async def _respond_to_probe(self, stream: MuxStream, identity: Identity, probed: str) -> None:
         """Report whether a call would succeed, without involving the app.
 
         A probe is not counted or logged, because it does not come from the caller's app.
         """
-        service, refusal = self.service, self._check(identity, tried)
-        if refusal is not None and not (refusal[2] is not None and service.authorizer.audits):
-            stream.refuse(*refusal[:2])
+        service, rejection = self.service, self._check(identity, probed)
+        if rejection is not None and not (rejection[2] is not None and service.authorizer.in_audit_mode):
+            stream.refuse(*rejection[:2])
             return
         try:
             async with asyncio.timeout(min(service.connect_timeout_s, APP_ACCEPT_S)):
@@ -131,7 +131,7 @@ class InboundCalls:
 
     def admit_connection(self, channel: SocketChannel, identity: Identity, certificate_sha256: str) -> Call | None:
         """Admit a TLS connection without mux, or close it and return None."""
-        if self._refusal(identity, "") is not None:
+        if self._rejection(identity, "") is not None:
             channel.abort()
             return None
         service = self.service
@@ -139,18 +139,18 @@ class InboundCalls:
         call.start()
         return call
 
-    def _refusal(self, identity: Identity, service: str) -> tuple[int, str] | None:
+    def _rejection(self, identity: Identity, service: str) -> tuple[int, str] | None:
         """Return the code and message for a call that must be rejected, and record the rejection."""
         found = self._check(identity, service)
         if found is None:
             return None
         code, text, decision = found
-        if decision is not None and self.service.authorizer.audits:
+        if decision is not None and self.service.authorizer.in_audit_mode:
             if not self.service.authorizer.needs_http(decision):  # otherwise each request is audited
                 self.service.authorizer.audit(identity, decision)
             return None
         if decision is not None:
-            self.service.traffic.callers.refused_connection(identity.service, decision, time.time())
+            self.service.traffic.callers.record_denied_connection(identity.service, decision, time.time())
         cause = frames.CODE_NAMES[code]
         self.service.traffic.connection_ended(identity, cause, 0, 0.0)
         caller = f"{identity.service} ({identity.instance or 'no instance'})"
@@ -198,11 +198,11 @@ class InboundCalls:
         After our instance is deregistered no call is allowed, but those in flight get :data:`GRACE_PERIOD_S`.
         """
         if self._config.registered:
-            if self._last_calls is not None:
-                self._last_calls.cancel()
-                self._last_calls = None
-        elif self._last_calls is None:
-            self._last_calls = asyncio.get_running_loop().call_later(GRACE_PERIOD_S, self._terminate_denied_calls)
+            if self._grace_timer is not None:
+                self._grace_timer.cancel()
+                self._grace_timer = None
+        elif self._grace_timer is None:
+            self._grace_timer = asyncio.get_running_loop().call_later(GRACE_PERIOD_S, self._terminate_denied_calls)
             return
         self._terminate_denied_calls()
 
@@ -212,17 +212,19 @@ class InboundCalls:
         On an HTTP connection each request in flight is authorized separately, and the allowed ones continue.
         """
         sources: set[tuple[str, str]] = set()
-        switched, self._mode = self._mode != self._config.mode, self._config.mode
+        mode_changed, self._mode = self._mode != self._config.mode, self._config.mode
         for call in list(self.live.all):
             decision = self.service.authorizer.authorize(call.identity)
             before, call.decision = call.decision, decision
-            if not decision.allowed and not self.service.authorizer.audits:
+            if not decision.allowed and not self.service.authorizer.in_audit_mode:
                 self._terminate(call, decision.reason)
-            elif call.http and (switched or (decision.permissions and decision.permissions != before.permissions)):
+            elif call.http and (
+                mode_changed or (decision.permissions and decision.permissions != before.permissions)
+            ):
                 sources.add((call.identity.service, call.identity.instance))
             elif not call.http and decision.permissions and decision.permissions != before.permissions:
                 self._terminate(call, f"its requests cannot be authorized: {decision.reason}")
-        http = self.service.http_if_used
+        http = self.service.existing_http
         if sources and http is not None and (ended := http.manager.recheck(sources)):
             self._metrics.count("lictor_cut_total", ended, direction="inbound", reason="denied")
             services = ", ".join(sorted({service for service, _ in sources}))

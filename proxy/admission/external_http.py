@@ -34,10 +34,10 @@ class ExternalHttp(AppHttp):
     def route(self, client: EgressClient) -> None:
         """Serve a client through the router."""
 
-        def begin(http2: bool) -> None:
+        def on_detected(http2: bool) -> None:
             (EgressHttp2Connection if http2 else EgressHttp1Connection)(self.manager, client, self._router)
 
-        self._detect(client, begin)
+        self._detect(client, on_detected)
 
     def tick(self, now: float) -> None:
         """Close connections that are stale, or have been idle for too long. Called every second."""

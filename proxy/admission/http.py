@@ -33,30 +33,30 @@ class AppHttp:
         if address != self._app_address:
             self._app_address = address
             for connection in list(self.manager.connections):
-                _leave_old_app(connection)
+                _stop_reusing_app(connection)
 
     def serve(self, client: AppClient, app: Channel, app_early: EarlyBuffer) -> None:
         """Serve a client. ``app`` is an existing connection to the app, and ``app_early`` is its current peer."""
         address = self._app_address
 
-        def begin(http2: bool) -> None:
+        def on_detected(http2: bool) -> None:
             connection = (
                 AppHttp2Connection(self.manager, client) if http2 else AppHttp1Connection(self.manager, client)
             )
             connection.adopt(app)
             app_early.release(app.peer)
             if address != self._app_address:
-                _leave_old_app(connection)
+                _stop_reusing_app(connection)
 
-        self._detect(client, begin, app)
+        self._detect(client, on_detected, app)
 
-    def _detect(self, client: Client, begin: Callable[[bool], None], app: Channel | None = None) -> None:
-        """Call ``begin`` with whether the client speaks HTTP/2. ``app`` is aborted if the client is lost first."""
+    def _detect(self, client: Client, on_detected: Callable[[bool], None], app: Channel | None = None) -> None:
+        """Pass ``on_detected`` whether the client speaks HTTP/2. ``app`` is aborted if the client is lost first."""
         channel = client.channel
 
-        def detected(http2: bool) -> None:
+        def handle_detected(http2: bool) -> None:
             del self._detecting[channel]
-            begin(http2)
+            on_detected(http2)
 
         def end(error: Exception | None) -> None:
             if self._detecting.pop(channel, None) is not None:
@@ -66,7 +66,7 @@ class AppHttp:
                     client.on_close()
 
         self._detecting[channel] = end
-        ProtocolDetector(channel, detected, end)
+        ProtocolDetector(channel, handle_detected, end)
 
     def abandoned(self, since: float) -> Iterator[str]:
         """Yield the calling service of each request from before ``since`` whose caller has given up on it."""
@@ -90,7 +90,7 @@ class AppHttp:
             end(None)
 
 
-def _leave_old_app(connection: DownstreamConnection) -> None:
+def _stop_reusing_app(connection: DownstreamConnection) -> None:
     if isinstance(connection, AppHttp1Connection):
         connection.app_moved()
     elif isinstance(connection, AppHttp2Connection):

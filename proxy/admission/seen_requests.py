@@ -13,33 +13,33 @@ from raftstate.model.traffic import CALLERS_MAX, REQUESTS_MAX, UNRECORDED, Obser
 PATH_MAX: Final = 512
 
 
-class SeenRequests:
+class RequestRecorder:
     """When each request was last seen."""
 
     def __init__(self) -> None:
-        self._seen: dict[str, dict[tuple[str, str], float]] = {}
+        self._last_seen: dict[str, dict[tuple[str, str], float]] = {}
 
-    def note(self, source: str, request: Request, now: float) -> None:
+    def record(self, source: str, request: Request, now: float) -> None:
         """Record a request from the service ``source``. ``now`` is Unix time."""
         key = UNRECORDED
         if not request.ambiguity:  # no permission covers an ambiguous path
             path = request.forward_target.partition("?")[0]
             if len(path) <= PATH_MAX:
                 key = request.method, path
-        self._put(source, key, now)
+        self._store(source, key, now)
 
-    def miss(self, source: str, now: float) -> None:
+    def record_gap(self, source: str, now: float) -> None:
         """Record that ``source`` sent requests while recording was off."""
-        self._put(source, UNRECORDED, now)
+        self._store(source, UNRECORDED, now)
 
-    def _put(self, source: str, key: tuple[str, str], now: float) -> None:
-        seen = self._seen.get(source)
+    def _store(self, source: str, key: tuple[str, str], now: float) -> None:
+        seen = self._last_seen.get(source)
         if seen is None:
-            if len(self._seen) >= CALLERS_MAX:
+            if len(self._last_seen) >= CALLERS_MAX:
                 return
-            seen = self._seen[source] = {}
+            seen = self._last_seen[source] = {}
         seen[key if key in seen or len(seen) < REQUESTS_MAX else UNRECORDED] = now
 
-    def of(self, source: str) -> tuple[ObservedRequest, ...]:
+    def requests_from(self, source: str) -> tuple[ObservedRequest, ...]:
         """Return the requests of one service."""
-        return tuple(ObservedRequest(*key, last) for key, last in self._seen.get(source, {}).items())
+        return tuple(ObservedRequest(*key, last) for key, last in self._last_seen.get(source, {}).items())

@@ -38,7 +38,7 @@ from raftstate.model.traffic import CallerCounts
 
 APP_CONNECT_TIMEOUT_S: Final = 5.0
 ABANDONED_S: Final = 1.0
-"""Age at which a request without a response counts as failed if its caller has half-closed."""
+"""If the caller has half-closed, a request counts as failed after this long without a response."""
 
 
 class AppService:
@@ -59,7 +59,7 @@ class AppService:
         """Set before the first call, as are ``tracer`` and ``mirrors``."""
         self.tracer: Tracer | None = None
         self.mirrors: Mirrors | None = None
-        self.http_if_used: AppHttp | None = None
+        self.existing_http: AppHttp | None = None
         self._config = config
         self._metrics = metrics
 
@@ -99,14 +99,14 @@ class AppService:
     @property
     def http(self) -> AppHttp:
         """The service's HTTP connections, set up on first use."""
-        http = self.http_if_used
+        http = self.existing_http
         if http is None:
             manager, cluster = ConnectionManager(HttpOptions(), memory=self.memory), self.cluster
             if isinstance(cluster, ExternalConnector):
                 http = ExternalHttp(manager, cluster, self.tasks, self._metrics)
             else:
                 http = AppHttp(manager)
-            self.http_if_used = http
+            self.existing_http = http
             self.configure_http()
         return http
 
@@ -120,9 +120,9 @@ class AppService:
         config, me = self._config, self._config.self
         if self.mirrors is not None:
             self.mirrors.use(config.tests)
-        if self.http_if_used is None:
+        if self.existing_http is None:
             return
-        manager, service = self.http_if_used.manager, me.service if me is not None else ""
+        manager, service = self.existing_http.manager, me.service if me is not None else ""
         options = HttpOptions(
             service=service,
             head_bytes_max=HEAD_BYTES_MAX + HEAD_BYTES_ALLOWANCE,
@@ -130,9 +130,9 @@ class AppService:
             response_timeout_s=self.request_timeout_s,
             dial_timeout_s=self.connect_timeout_s,
         )
-        self.http_if_used.configure(options)
+        self.existing_http.configure(options)
         if me is not None:
-            self.http_if_used.use_app_address((me.local_address, me.local_port))
+            self.existing_http.use_app_address((me.local_address, me.local_port))
         context = FilterContext(
             service,
             me,
@@ -153,7 +153,7 @@ class AppService:
 
     @property
     def config_error(self) -> str:
-        """Which part of the configuration cannot be applied, and why; empty if all of it is."""
+        """Which part of the configuration cannot be applied, and why; empty if there is no error."""
         me = self._config.self
         if self._config.limiter is None or me is None or not me.local_port or me.protocol in HTTP_PROTOCOLS:
             return ""  # without a port, it is a gateway or accepts no calls
@@ -176,7 +176,7 @@ class AppService:
         for app in self.apps:
             if app.http_counter is not None and (count := app.unanswered(since)):
                 abandoned[app.http_counter.source] = abandoned.get(app.http_counter.source, 0) + count
-        if self.http_if_used is not None:
-            for source in self.http_if_used.abandoned(since):
+        if self.existing_http is not None:
+            for source in self.existing_http.abandoned(since):
                 abandoned[source] = abandoned.get(source, 0) + 1
         return self.traffic.report(abandoned)

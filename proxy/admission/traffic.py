@@ -55,7 +55,7 @@ class InboundTraffic:
 
     def rate_limited(self, exchange: Exchange, reply: LocalReply) -> None:
         """Record which limit rejected a request."""
-        self.callers.limited_request(exchange.client.identity.service, self._service, reply, time.time())
+        self.callers.record_limited_request(exchange.client.identity.service, self._service, reply, time.time())
 
     def bad_response(self, source: str, failure: str) -> None:
         """Record that the app sent no valid response to the most recent request from ``source``."""
@@ -86,7 +86,7 @@ class InboundTraffic:
             yield (("direction", "inbound"), ("source", source), ("destination", self._service)), counters
 
     def failures(self) -> Iterable[FailureStreak]:
-        """Yield the current failures of requests."""
+        """Yield the ongoing streaks of failed requests."""
         for source, counters in self.requests.items():
             yield from counters.failures.streaks(counters.latency_count, time.time(), INBOUND, source, self._service)
 

@@ -9,7 +9,7 @@ import msgspec
 
 from raftstate.model.jwt import ProviderRef, VerifyClaim
 
-SPACED: Final = ("scope", "scp")
+SPACE_SEPARATED_CLAIMS: Final = ("scope", "scp")
 """Claims whose value is a space-separated list (RFC 8693, section 4.2)."""
 
 
@@ -44,23 +44,23 @@ def as_header(value: Any) -> bytes:
     return b"" if any(character < " " or character == "\x7f" for character in text) else text.strip().encode()
 
 
-def unmet(use: ProviderRef, claims: dict[str, Any]) -> str:
+def claims_error(use: ProviderRef, claims: dict[str, Any]) -> str:
     """Return why the claims do not meet the conditions; empty if they do."""
     for condition in use.verify_claims:
-        if not _holds(condition, claims):
+        if not _is_satisfied(condition, claims):
             name = ".".join(condition.path)
             claim = claim_at(claims, condition.path)
-            has = f"is {_text(claim)[:200]}" if claim is not None else "is missing"
-            return f"the token's claim {name} {has}, and this request needs {condition.value!r}"
+            actual = f"is {_text(claim)[:200]}" if claim is not None else "is missing"
+            return f"the token's claim {name} {actual}, and this request needs {condition.value!r}"
     return ""
 
 
-def _holds(condition: VerifyClaim, claims: dict[str, Any]) -> bool:
+def _is_satisfied(condition: VerifyClaim, claims: dict[str, Any]) -> bool:
     claim = claim_at(claims, condition.path)
     if claim is None:
         return False
     if isinstance(claim, list):
         return any(_text(item) == condition.value for item in claim)
-    if isinstance(claim, str) and condition.path[-1] in SPACED and condition.value in claim.split():
+    if isinstance(claim, str) and condition.path[-1] in SPACE_SEPARATED_CLAIMS and condition.value in claim.split():
         return True
     return _text(claim) == condition.value

@@ -79,9 +79,9 @@ class _Rule:
     def strictness(self) -> int:
         return 0 if not self.connection.allowed else 1 if self.connection.permissions else 2
 
-    def first_covering(self, request: Request) -> CompiledPermission | None:
+    def first_match(self, request: Request) -> CompiledPermission | None:
         for permission in self.permissions:
-            if permission.covers(request):
+            if permission.matches(request):
                 return permission
         return None
 
@@ -96,7 +96,7 @@ class _Rule:
         if not self.by_method or request.method != "HEAD" or permission.methods:
             return requirements
         as_get = request.read_as("GET")
-        return self._requirements_up_to(self.first_covering(as_get), as_get, requirements)
+        return self._requirements_up_to(self.first_match(as_get), as_get, requirements)
 
     def _requirements_up_to(
         self, last: CompiledPermission | None, request: Request, requirements: tuple[JwtRequirement, ...]
@@ -105,7 +105,7 @@ class _Rule:
         the request. Otherwise ``/;x/admin`` would skip the permission for ``/admin`` and its JWT.
         """
         for permission in self.permissions:
-            if permission is last or permission.guards(request):
+            if permission is last or permission.may_require_jwt(request):
                 requirements += tuple([item for item in permission.requirements if item not in requirements])
             if permission is last:
                 break
@@ -118,13 +118,15 @@ class _Rule:
 class Policy:
     """An immutable set of compiled intentions, created by :func:`compile_policy`."""
 
-    def __init__(self, rules: dict[SideKey, dict[SideKey, _Rule]], default_allow: bool, tokens: JwtVerifier) -> None:
+    def __init__(
+        self, rules: dict[SideKey, dict[SideKey, _Rule]], default_allow: bool, verifier: JwtVerifier
+    ) -> None:
         self.default_allow = default_allow
-        self._tokens = tokens
+        self._verifier = verifier
         self._rules = rules
-        self._asked: tuple[Identity, str, str] | None = None
+        self._last_query: tuple[Identity, str, str] | None = None
         """The source, service and instance of the last lookup."""
-        self._found: _Rule | None = None
+        self._last_rule: _Rule | None = None
         """The result of the last lookup."""
         self._default = Decision(
             default_allow,
@@ -158,7 +160,7 @@ class Policy:
             )
         if rule.by_path and request.ambiguity:
             return rule.ambiguous
-        permission = rule.first_covering(request)
+        permission = rule.first_match(request)
         if permission is None or not permission.allow:
             return rule.denial_by(permission)
         overrides = overriding_methods(request.method, request.headers) if rule.by_method else []
@@ -184,7 +186,7 @@ class Policy:
             request.read_as(method, path) for method in [request.method, *overrides] for path in paths
         ]
         for position, interpretation in enumerate(interpretations):
-            permission = rule.first_covering(interpretation)
+            permission = rule.first_match(interpretation)
             if permission is None or not permission.allow:
                 return rule.denial_by(permission) if position < len(overrides) else rule.ambiguous
             requirements += tuple(
@@ -195,7 +197,7 @@ class Policy:
     def _with_token(self, allowed: Decision, requirements: tuple[JwtRequirement, ...], request: Request) -> Decision:
         """Return the decision for a request that is allowed if its JWT meets the requirements."""
         try:
-            edit = self._tokens.verify(request, requirements)
+            edit = self._verifier.verify(request, requirements)
         except JwtRejected as error:
             reason = f"{allowed.reason}, but {error}"
             return Decision(False, allowed.intention, reason, allowed.permissions, error.reply(), key_wait=error.wait)
@@ -204,11 +206,11 @@ class Policy:
         )
 
     def _find(self, source: Identity, service: str, instance: str) -> _Rule | None:
-        requested = self._asked
-        if requested is not None and requested[0] is source and requested[1] == service and requested[2] == instance:
-            return self._found  # consecutive requests often come from the same caller
+        last = self._last_query
+        if last is not None and last[0] is source and last[1] == service and last[2] == instance:
+            return self._last_rule  # consecutive requests often come from the same caller
         found = self._look_up(source, service, instance)
-        self._asked, self._found = (source, service, instance), found
+        self._last_query, self._last_rule = (source, service, instance), found
         return found
 
     def _look_up(self, source: Identity, service: str, instance: str) -> _Rule | None:
@@ -226,10 +228,12 @@ class Policy:
         return None
 
 
-def compile_policy(intentions: Iterable[Intention], default_allow: bool, tokens: JwtVerifier | None = None) -> Policy:
+def compile_policy(
+    intentions: Iterable[Intention], default_allow: bool, verifier: JwtVerifier | None = None
+) -> Policy:
     """Compile ``intentions``; ``default_allow`` applies when none matches.
 
-    ``tokens`` verifies the JWTs that intentions require; without it, no JWT is accepted. Invalid input denies: an
+    ``verifier`` verifies the JWTs that intentions require; without it, no JWT is accepted. Invalid input denies: an
     intention without a valid action, or a permission that cannot be compiled. The state machine stores one intention
     per pair of sides; if there were two, the stricter one would apply.
     """
@@ -241,7 +245,9 @@ def compile_policy(intentions: Iterable[Intention], default_allow: bool, tokens:
         other = by_source.get(key)
         if other is None or rule.strictness < other.strictness:
             by_source[key] = rule
-    return Policy(rules, default_allow, tokens or JwtVerifier(unable="JWT verification is not available here"))
+    return Policy(
+        rules, default_allow, verifier or JwtVerifier(unavailable_reason="JWT verification is not available here")
+    )
 
 
 def _key(name: str, service: str) -> SideKey:
@@ -253,37 +259,37 @@ def _side(name: str, service: str) -> str:
 
 
 def _compile(intention: Intention) -> _Rule:
-    named = (
+    label = (
         f"{_side(intention.source_name, intention.source_service)} => "
         f"{_side(intention.destination_name, intention.destination_service)} "
         f"(ID: {intention.id}, Precedence: {precedence(intention)})"
     )
     permissions: tuple[CompiledPermission, ...] = ()
     if intention.action in (ALLOW, ALLOW_JWT) and intention.jwt is not None and not intention.permissions:
-        return _compile_for_all(intention, intention.jwt, named)
+        return _compile_jwt_only(intention, intention.jwt, label)
     if intention.permissions:
         if intention.action == DENY:
-            connection = Decision(False, intention, f"invalid intention, denied: action and permissions: {named}")
+            connection = Decision(False, intention, f"invalid intention, denied: action and permissions: {label}")
         else:
             permissions = tuple(compile_permission(permission, intention.jwt) for permission in intention.permissions)
             connection = Decision(
-                True, intention, f"matched L7 intention: {named}: each request is decided", intention.permissions
+                True, intention, f"matched L7 intention: {label}: each request is decided", intention.permissions
             )
     elif intention.action in (ALLOW, DENY):
         connection = Decision(
-            intention.action == ALLOW, intention, f"matched intention: {intention.action.upper()} {named}"
+            intention.action == ALLOW, intention, f"matched intention: {intention.action.upper()} {label}"
         )
     else:
-        connection = Decision(False, intention, f"invalid intention, denied: action {intention.action!r}: {named}")
+        connection = Decision(False, intention, f"invalid intention, denied: action {intention.action!r}: {label}")
     if not permissions:
         return _Rule(connection, connection, (), connection, connection, connection, connection, connection)
-    problems = "; ".join(permission.problem for permission in permissions if permission.problem)
+    errors = "; ".join(permission.problem for permission in permissions if permission.problem)
 
     matches = [permission.http for permission in intention.permissions]
     by_path = any(match.path_exact or match.path_prefix or match.path_regex for match in matches)
 
-    def request(allowed: bool, what: str, ambiguous: bool = False) -> Decision:
-        reason = f"matched L7 intention: {named}: {what}"
+    def request(allowed: bool, outcome: str, ambiguous: bool = False) -> Decision:
+        reason = f"matched L7 intention: {label}: {outcome}"
         return Decision(allowed, intention, reason, intention.permissions, by_path=by_path, ambiguous=ambiguous)
 
     return _Rule(
@@ -294,20 +300,22 @@ def _compile(intention: Intention) -> _Rule:
         denied=request(False, "a permission denies the request"),
         unmatched=request(False, "no permission covers the request"),
         ambiguous=request(False, "denied: the request's path is ambiguous", True),
-        invalid=request(False, f"denied: the permission is invalid: {problems}"),
+        invalid=request(False, f"denied: the permission is invalid: {errors}"),
         by_path=by_path,
         by_method=any(match.methods for match in matches),
         by_jwt=any(permission.requirements for permission in permissions),
     )
 
 
-def _compile_for_all(intention: Intention, jwt: JwtRequirement, named: str) -> _Rule:
+def _compile_jwt_only(intention: Intention, jwt: JwtRequirement, label: str) -> _Rule:
     """Return the decisions of an intention that allows every request with a valid JWT."""
     permissions = (Permission(ALLOW_JWT, jwt=jwt),)
-    item = Decision(True, intention, f"matched intention: ALLOW {named}: each request with its token", permissions)
+    accepted = Decision(
+        True, intention, f"matched intention: ALLOW {label}: each request with its token", permissions
+    )
     denied = Decision(
-        False, intention, f"matched intention: {named}: denied: it needs an HTTP request with a token", permissions
+        False, intention, f"matched intention: {label}: denied: it needs an HTTP request with a token", permissions
     )
     # No permission matches on the path, so it is forwarded unchanged.
-    allowed = Decision(True, intention, f"matched intention: ALLOW {named}")
-    return _Rule(item, denied, (), allowed, denied, denied, denied, denied, requirements=(jwt,))
+    allowed = Decision(True, intention, f"matched intention: ALLOW {label}")
+    return _Rule(accepted, denied, (), allowed, denied, denied, denied, denied, requirements=(jwt,))

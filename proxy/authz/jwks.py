@@ -134,8 +134,8 @@ def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
         raise BadSignature(f"the token's algorithm {algorithm!r} is not accepted: sign it with RS256 or ES256")
     if "crit" in header:
         raise BadSignature("the token requires unsupported extensions (crit)")
-    named = [key for key in keys if not id or key.id in ("", id)]
-    for item in named:
+    candidates = [key for key in keys if not id or key.id in ("", id)]
+    for item in candidates:
         if algorithm in item.algorithms:
             try:
                 found: dict[str, Any] = jwt.decode(
@@ -144,7 +144,7 @@ def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
             except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
                 continue  # try the next key
             return found
-    if id and not named:
+    if id and not candidates:
         text = f"the token is signed by a key that its issuer does not publish (key id {id[:80]!r})"
         raise BadSignature(text, unknown_key=True)
     raise BadSignature("the token's signature does not match any key that its issuer publishes", unknown_key=not id)

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from proxy.authz.claims import as_header, claim_at, normalized_audience, unmet
+from proxy.authz.claims import as_header, claim_at, claims_error, normalized_audience
 from proxy.authz.jwks import BadKeySet, BadSignature, SigningKey, claims_of, key_id_of, read_key_set, verified_claims
 from proxy.authz.jwt_locations import HeadEdit, TokenLocation
 from proxy.authz.key_refresh import KeyRefreshes, KeyWait, UnknownKey
@@ -31,9 +31,9 @@ CACHED_TOKENS_MAX: Final = 10_000
 CACHED_BYTES_MAX: Final = 8 << 20
 """Maximum total size of those tokens."""
 _MISSING: Final = 0
-_FOREIGN: Final = 1
-_UNREADABLE: Final = 2
-_UNSIGNED: Final = 3
+_WRONG_ISSUER: Final = 1
+_AMBIGUOUS: Final = 2
+_UNVERIFIED: Final = 3
 _INVALID: Final = 4
 _CLAIMS: Final = 5
 """The stage at which verification failed. With several providers, the error from the latest stage is reported."""
@@ -42,11 +42,9 @@ _CLAIMS: Final = 5
 class JwtRejected(Exception):
     """A request's JWT was rejected. The message is meant for the client's developer."""
 
-    def __init__(
-        self, text: str, reached: int, status: int = UNAUTHORIZED, *, unknown_key: str | None = None
-    ) -> None:
+    def __init__(self, text: str, stage: int, status: int = UNAUTHORIZED, *, unknown_key: str | None = None) -> None:
         super().__init__(text)
-        self.reached = reached
+        self.stage = stage
         self.status = status
         self.unknown_key = unknown_key
         """The ID of the token's key, if refreshing the provider's keys may help."""
@@ -66,7 +64,7 @@ class JwtRejected(Exception):
         text = str(self)
         if self.status != UNAUTHORIZED:
             return LocalReply(self.status, JWT_REJECTED, text)
-        if self.reached == _MISSING:
+        if self.stage == _MISSING:
             return LocalReply(UNAUTHORIZED, JWT_MISSING, text, headers_of([(b"www-authenticate", b"Bearer")]))
         quoted = "".join([item if " " <= item <= "~" and item not in '"\\' else "'" for item in text])
         challenge = b'Bearer error="invalid_token", error_description="%b"' % quoted.encode()
@@ -76,10 +74,10 @@ class JwtRejected(Exception):
 class _Verified:
     """A token with a verified signature and valid claims."""
 
-    def __init__(self, claims: dict[str, Any], begins: float, ends: float, added: Headers) -> None:
+    def __init__(self, claims: dict[str, Any], not_before: float, expires_at: float, added: Headers) -> None:
         self.claims = claims
-        self.begins = begins
-        self.ends = ends
+        self.not_before = not_before
+        self.expires_at = expires_at
         self.added = added
         """The claim headers for the app."""
 
@@ -87,32 +85,32 @@ class _Verified:
 class _Provider:
     """One JWT provider, with its cache of verified tokens."""
 
-    def __init__(self, provided: SidecarJwtProvider, clock: Callable[[], float]) -> None:
-        self.given = provided
-        self.locations = [TokenLocation(location) for location in provided.locations]
+    def __init__(self, config: SidecarJwtProvider, clock: Callable[[], float]) -> None:
+        self.config = config
+        self.locations = [TokenLocation(location) for location in config.locations]
         self.claim_headers = HeaderNames(self.claim_header_names())
-        self._audiences = {normalized_audience(audience) for audience in provided.audiences}
+        self._audiences = {normalized_audience(audience) for audience in config.audiences}
         self._clock = clock
-        self._kept: dict[bytes, _Verified] = {}
-        self._kept_bytes = 0
-        self._kept_max = provided.cache_size or CACHED_TOKENS_MAX
+        self._cache: dict[bytes, _Verified] = {}
+        self._cache_bytes = 0
+        self._cache_max = config.cache_size or CACHED_TOKENS_MAX
         self._keys: list[SigningKey] = []
         self._has_accepted = False
         self._previous: _Provider | None = None
         """The last version that accepted a token. It only explains rejections, and never admits a request."""
         self._changed_at = 0.0
-        self.problem = provided.problem
-        if provided.key_set:
+        self.key_error = config.problem
+        if config.key_set:
             try:
-                self._keys = read_key_set(provided.key_set)
-                self.problem = ""
+                self._keys = read_key_set(config.key_set)
+                self.key_error = ""
             except BadKeySet as error:
-                self.problem = str(error)
+                self.key_error = str(error)
 
-    def follow(self, replaced: _Provider) -> None:
+    def remember_previous(self, replaced: _Provider) -> None:
         """Remember the version that this one replaces, without its cached tokens."""
         if replaced._has_accepted:
-            self._previous, self._changed_at = _Provider(replaced.given, self._clock), self._clock()
+            self._previous, self._changed_at = _Provider(replaced.config, self._clock), self._clock()
         else:
             self._previous, self._changed_at = replaced._previous, replaced._changed_at
 
@@ -141,7 +139,7 @@ class _Provider:
         for location in self.locations:
             for token in location.find(request):
                 if found and found != token:
-                    raise JwtRejected("the request has several tokens: send one", _UNREADABLE)
+                    raise JwtRejected("the request has several tokens: send one", _AMBIGUOUS)
                 found = token
                 locations.append(location)
         return found
@@ -149,47 +147,49 @@ class _Provider:
     def verified(self, token: bytes, *, in_flight: bool) -> _Verified:
         """Verify a token. Raises JwtRejected. ``in_flight``: it was valid when its request began."""
         now = self._clock()
-        known = self._kept.get(token)
-        if known is None:
-            known = self._verify(token)
-            if known.ends > now:
-                self._keep(token, known)
-        if in_flight or known.begins <= now < known.ends:
-            return known
-        skew = self.given.clock_skew_s
-        if now < known.begins:
-            raise JwtRejected(f"the token is not valid before {_moment(known.begins + skew)}", _INVALID)
-        self._drop(token)
-        raise JwtRejected(f"the token has expired: it was valid until {_moment(known.ends - skew)}", _INVALID)
+        verified = self._cache.get(token)
+        if verified is None:
+            verified = self._verify(token)
+            if verified.expires_at > now:
+                self._add_to_cache(token, verified)
+        if in_flight or verified.not_before <= now < verified.expires_at:
+            return verified
+        skew = self.config.clock_skew_s
+        if now < verified.not_before:
+            raise JwtRejected(f"the token is not valid before {_format_time(verified.not_before + skew)}", _INVALID)
+        self._evict(token)
+        raise JwtRejected(
+            f"the token has expired: it was valid until {_format_time(verified.expires_at - skew)}", _INVALID
+        )
 
-    def _keep(self, token: bytes, verified: _Verified) -> None:
+    def _add_to_cache(self, token: bytes, verified: _Verified) -> None:
         self._has_accepted = True
-        self._kept[token] = verified
-        self._kept_bytes += len(token)
-        while len(self._kept) > self._kept_max or self._kept_bytes > CACHED_BYTES_MAX:
-            self._drop(next(iter(self._kept)))  # the oldest
+        self._cache[token] = verified
+        self._cache_bytes += len(token)
+        while len(self._cache) > self._cache_max or self._cache_bytes > CACHED_BYTES_MAX:
+            self._evict(next(iter(self._cache)))  # the oldest
 
-    def _drop(self, token: bytes) -> None:
-        if self._kept.pop(token, None) is not None:
-            self._kept_bytes -= len(token)
+    def _evict(self, token: bytes) -> None:
+        if self._cache.pop(token, None) is not None:
+            self._cache_bytes -= len(token)
 
     def _verify(self, token: bytes) -> _Verified:
-        provided = self.given
+        config = self.config
         try:
             issuer = claims_of(token).get("iss")
-            if provided.issuer and issuer != provided.issuer:
+            if config.issuer and issuer != config.issuer:
                 found = f"{str(issuer)[:200]!r}" if issuer else "missing"
-                raise JwtRejected(f"the token's issuer is {found}, but must be {provided.issuer!r}", _FOREIGN)
+                raise JwtRejected(f"the token's issuer is {found}, but must be {config.issuer!r}", _WRONG_ISSUER)
             if not self._keys:
-                reason = self.problem or "they have not been fetched yet"
+                reason = self.key_error or "they have not been fetched yet"
                 text = f"cannot verify the token: its issuer's keys are unavailable: {reason}"
-                raise JwtRejected(text, _UNSIGNED, UNAVAILABLE, unknown_key=key_id_of(token))
+                raise JwtRejected(text, _UNVERIFIED, UNAVAILABLE, unknown_key=key_id_of(token))
             claims = verified_claims(token, self._keys)
         except BadSignature as error:
             raise JwtRejected(
-                str(error), _UNSIGNED, unknown_key=key_id_of(token) if error.unknown_key else None
+                str(error), _UNVERIFIED, unknown_key=key_id_of(token) if error.unknown_key else None
             ) from None
-        if provided.audiences:
+        if config.audiences:
             aud: Any = claims.get("aud")
             audiences: list[Any] = aud if isinstance(aud, list) else [aud]
             if not any(
@@ -197,15 +197,18 @@ class _Provider:
                 for audience in audiences
             ):
                 actual = ", ".join(repr(str(audience)[:200]) for audience in audiences[:5] if audience) or "nobody"
-                expected = " or ".join(map(repr, provided.audiences))
+                expected = " or ".join(map(repr, config.audiences))
                 raise JwtRejected(f"the token is for {actual} (aud), and must be for {expected}", _INVALID)
-        skew = provided.clock_skew_s
-        begins, ends = _time(claims, "nbf", 0.0) - skew, _time(claims, "exp", float("inf")) + skew
-        return _Verified(claims, begins, ends, headers_of(self._claim_headers(token, claims)))
+        skew = config.clock_skew_s
+        not_before, expires_at = (
+            _time_claim(claims, "nbf", 0.0) - skew,
+            _time_claim(claims, "exp", float("inf")) + skew,
+        )
+        return _Verified(claims, not_before, expires_at, headers_of(self._claim_headers(token, claims)))
 
     def _claim_headers(self, token: bytes, claims: dict[str, Any]) -> list[Field]:
         """Return the claim headers for a token."""
-        forwarding = self.given.forwarding
+        forwarding = self.config.forwarding
         added: list[Field] = []
         if forwarding.header_name:
             payload = token.split(b".")[1]
@@ -220,10 +223,10 @@ class _Provider:
 
     def claim_header_names(self) -> set[bytes]:
         """Return the names of the claim headers, with ``_`` replaced by ``-``."""
-        return {folded(name.encode()) for name in self.given.forwarding.header_names}
+        return {folded(name.encode()) for name in self.config.forwarding.header_names}
 
 
-def _time(claims: dict[str, Any], name: str, default: float) -> float:
+def _time_claim(claims: dict[str, Any], name: str, default: float) -> float:
     value = claims.get(name)
     if value is None:
         return default
@@ -232,7 +235,7 @@ def _time(claims: dict[str, Any], name: str, default: float) -> float:
     raise JwtRejected(f"the token's {name} claim is not a valid time", _INVALID)
 
 
-def _moment(seconds: float) -> str:
+def _format_time(seconds: float) -> str:
     rendered = datetime.datetime.fromtimestamp(min(max(seconds, 0.0), 253402300799.0), datetime.UTC)
     return rendered.strftime("%Y-%m-%d %H:%M:%S UTC")
 
@@ -245,11 +248,14 @@ class JwtVerifier:
     """Verifies JWTs against the current providers."""
 
     def __init__(
-        self, clock: Callable[[], float] = _no_clock, *, unable: str = "", assumes_valid: bool = False
+        self, clock: Callable[[], float] = _no_clock, *, unavailable_reason: str = "", assumes_valid: bool = False
     ) -> None:
-        """``unable``: why no token can be verified. ``assumes_valid``: skip verification, to evaluate the rest."""
+        """``unavailable_reason``: why no token can be verified.
+
+        ``assumes_valid``: skip verification, so that the rest of the policy can be evaluated.
+        """
         self._clock = clock
-        self.unable = unable
+        self.unavailable_reason = unavailable_reason
         self._assumes_valid = assumes_valid
         self._providers: dict[str, _Provider] = {}
         self.claim_header_names: frozenset[bytes] = frozenset()
@@ -262,18 +268,18 @@ class JwtVerifier:
     def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Replace the providers. Unchanged ones keep their cached tokens."""
         before, self._providers = self._providers, {}
-        built: set[bytes] = set()
+        names: set[bytes] = set()
         for provider in providers:
-            provided = replace(provider, refreshes=0)
-            existing = before.get(provided.name)
-            if existing is None or existing.given != provided:
-                replacement = _Provider(provided, self._clock)
+            config = replace(provider, refreshes=0)
+            existing = before.get(config.name)
+            if existing is None or existing.config != config:
+                replacement = _Provider(config, self._clock)
                 if existing is not None:
-                    replacement.follow(existing)
+                    replacement.remember_previous(existing)
                 existing = replacement
-            self._providers[provided.name] = existing
-            built |= existing.claim_header_names()
-        self.claim_header_names = frozenset(built)
+            self._providers[config.name] = existing
+            names |= existing.claim_header_names()
+        self.claim_header_names = frozenset(names)
         self._refreshes.use(providers)
 
     def unknown_keys(self) -> tuple[str, ...]:
@@ -281,47 +287,47 @@ class JwtVerifier:
         found, self._unknown = tuple(self._unknown), set()
         return found
 
-    def verify(self, request: Request, asked: Sequence[JwtRequirement]) -> HeadEdit:
+    def verify(self, request: Request, requirements: Sequence[JwtRequirement]) -> HeadEdit:
         """Verify a request's token, and return the edits to apply to the request. Raises JwtRejected.
 
         The verified claims are stored in :attr:`Request.claims`.
         """
         if self._assumes_valid:
             return HeadEdit()
-        if self.unable:
-            raise JwtRejected(self.unable, _UNSIGNED, UNAVAILABLE)
+        if self.unavailable_reason:
+            raise JwtRejected(self.unavailable_reason, _UNVERIFIED, UNAVAILABLE)
         edit = HeadEdit()
         claims: dict[str, Any] = {}
-        for item in asked:
+        for item in requirements:
             verified = self._verify_any(request, item, edit)
             if verified is not None:
                 claims = claims | verified.claims if claims else verified.claims
         request.claims = claims
         return edit
 
-    def _verify_any(self, request: Request, asked: JwtRequirement, edit: HeadEdit) -> _Verified | None:
-        refused: JwtRejected | None = None
+    def _verify_any(self, request: Request, requirement: JwtRequirement, edit: HeadEdit) -> _Verified | None:
+        rejection: JwtRejected | None = None
         unknown: tuple[UnknownKey, ...] = ()
-        for use in asked.providers:
+        for use in requirement.providers:
             try:
                 found = self._verify_with(request, use, edit)
             except JwtRejected as error:
                 if error.unknown_key is not None and not request.in_flight:
                     unknown = (*unknown, (use.name, error.unknown_key))
                     self._request_refresh(use.name)
-                if refused is None or error.reached > refused.reached:
-                    refused = error
+                if rejection is None or error.stage > rejection.stage:
+                    rejection = error
                 continue
             return found
-        if refused is None:
-            refused = JwtRejected("no JWT provider is specified", _UNSIGNED, UNAVAILABLE)
-        if refused.reached == _MISSING and asked.allow_missing:
+        if rejection is None:
+            rejection = JwtRejected("no JWT provider is specified", _UNVERIFIED, UNAVAILABLE)
+        if rejection.stage == _MISSING and requirement.allow_missing:
             return None
-        if unknown and refused.reached == _UNSIGNED:
-            refused.wait = self._refreshes.wait_for(unknown)
-        if refused.reached != _CLAIMS and refused.wait is None and not request.in_flight:
-            refused.changed_provider = self._changed_provider(request, asked)
-        raise refused
+        if unknown and rejection.stage == _UNVERIFIED:
+            rejection.wait = self._refreshes.wait_for(unknown)
+        if rejection.stage != _CLAIMS and rejection.wait is None and not request.in_flight:
+            rejection.changed_provider = self._changed_provider(request, requirement)
+        raise rejection
 
     def _changed_provider(self, request: Request, requirement: JwtRequirement) -> str:
         for use in requirement.providers:
@@ -339,13 +345,13 @@ class JwtVerifier:
     def _verify_with(self, request: Request, use: ProviderRef, edit: HeadEdit) -> _Verified:
         provider = self._providers.get(use.name)
         if provider is None:
-            raise JwtRejected(f"the JWT provider {use.name!r} is not known yet", _UNSIGNED, UNAVAILABLE)
+            raise JwtRejected(f"the JWT provider {use.name!r} is not known yet", _UNVERIFIED, UNAVAILABLE)
         locations: list[TokenLocation] = []
         token = provider.find(request, locations)
         if not token:
-            raise JwtRejected(f"this request needs a token: send {provider.locations[0].described()}", _MISSING)
+            raise JwtRejected(f"this request needs a token: send {provider.locations[0].describe()}", _MISSING)
         verified = provider.verified(token, in_flight=request.in_flight)
-        if use.verify_claims and (failed := unmet(use, verified.claims)):
+        if use.verify_claims and (failed := claims_error(use, verified.claims)):
             raise JwtRejected(failed, _CLAIMS, FORBIDDEN)
         for location in locations:
             if not location.forward:

@@ -59,7 +59,7 @@ class TokenLocation:
         elif location.cookie is not None:
             self.kind, self.name, self.forward = "cookie", location.cookie.name.encode(), location.cookie.forward
 
-    def described(self) -> str:
+    def describe(self) -> str:
         """Describe how a client should send a token in this location."""
         name = self.name.decode("latin-1")
         if self.kind == "header":

@@ -12,7 +12,7 @@ from collections.abc import Callable, Sequence
 from raftstate.model.jwt import SidecarJwtProvider
 
 WAITING_MAX = 256
-ABSENT_S, ABSENT_MAX = 10.0, 1024
+NEGATIVE_TTL_S, NEGATIVE_CACHE_MAX = 10.0, 1024
 """TTL and size of the negative cache of keys that a refresh did not find."""
 
 UnknownKey = tuple[str, str]
@@ -47,11 +47,11 @@ class KeyRefreshes:
         awaited = [key for key in keys if key[0] in self._versions and self._absent_until.get(key, 0.0) <= now]
         return KeyWait(self, awaited) if awaited and len(self.listeners) < WAITING_MAX else None
 
-    def note_awaited(self, key: UnknownKey) -> None:
+    def record_wait_ended(self, key: UnknownKey) -> None:
         """Record that the wait for a key has ended. If the key is still unknown, it is cached as absent."""
         self._absent_until.pop(key, None)
-        self._absent_until[key] = self._clock() + ABSENT_S
-        if len(self._absent_until) > ABSENT_MAX:
+        self._absent_until[key] = self._clock() + NEGATIVE_TTL_S
+        if len(self._absent_until) > NEGATIVE_CACHE_MAX:
             del self._absent_until[next(iter(self._absent_until))]
 
 
@@ -64,18 +64,18 @@ class KeyWait:
         self._listener: Callable[[], None] | None = None
 
     @property
-    def is_over(self) -> bool:
+    def is_done(self) -> bool:
         """Whether all awaited providers have been refreshed."""
         return all(self._refreshes.version(name) != version for (name, _), version in self._versions.items())
 
-    def begin(self, listener: Callable[[], None]) -> None:
-        """Call ``listener`` whenever `is_over` may have changed, until `end`."""
+    def subscribe(self, listener: Callable[[], None]) -> None:
+        """Call ``listener`` whenever `is_done` may have changed, until `unsubscribe`."""
         self._listener = listener
         self._refreshes.listeners.add(listener)
 
-    def end(self, *, completed: bool) -> None:
+    def unsubscribe(self, *, completed: bool) -> None:
         """Stop waiting. ``completed`` is false if the client disconnected first."""
         if self._listener is not None:
             self._refreshes.listeners.discard(self._listener)
         for key in self._versions if completed else ():
-            self._refreshes.note_awaited(key)
+            self._refreshes.record_wait_ended(key)

@@ -41,7 +41,7 @@ class CompiledPermission:
     loose_conditions: tuple[Condition, ...] = ()
     """Set if it has JWT requirements: its conditions, each satisfied by any one interpretation of a request."""
 
-    def guards(self, request: Request) -> bool:
+    def may_require_jwt(self, request: Request) -> bool:
         """Return whether it has JWT requirements, and an app may read the request as one that it matches."""
         if not self.requirements or (self.methods and request.method not in self.methods):
             return False
@@ -50,7 +50,7 @@ class CompiledPermission:
                 return False
         return True
 
-    def covers(self, request: Request) -> bool:
+    def matches(self, request: Request) -> bool:
         """Return whether the permission matches this request."""
         if self.methods and request.method not in self.methods:
             return False
@@ -62,23 +62,23 @@ class CompiledPermission:
         return True
 
 
-def compile_permission(permission: Permission, of_all: JwtRequirement | None = None) -> CompiledPermission:
+def compile_permission(permission: Permission, intention_jwt: JwtRequirement | None = None) -> CompiledPermission:
     """Compile a permission. An invalid one denies every request that reaches it.
 
-    ``of_all``: the JWT requirements of the permission's intention.
+    ``intention_jwt``: the JWT requirements of the permission's intention.
     """
-    requirements = tuple(item for item in (of_all, permission.jwt) if item is not None)
+    requirements = tuple(item for item in (intention_jwt, permission.jwt) if item is not None)
     try:
         if permission.action not in (ALLOW, DENY, ALLOW_JWT) or (permission.action == ALLOW_JWT and not requirements):
             raise InvalidPermission(f"action {permission.action!r} is neither allow nor deny")
         allow = permission.action != DENY
-        conditions = _conditions(permission.http, every=allow, allow=allow)
+        conditions = _conditions(permission.http, match_all=allow, allow=allow)
     except ValueError as error:
         return CompiledPermission(False, frozenset(), (), problem=str(error))
     methods = frozenset(method.upper() for method in permission.http.methods)
     if not (allow and requirements):
         return CompiledPermission(allow, methods, conditions)
-    loose = _conditions(permission.http, every=False, allow=True)
+    loose = _conditions(permission.http, match_all=False, allow=True)
     return CompiledPermission(allow, methods, conditions, requirements=requirements, loose_conditions=loose)
 
 
@@ -87,20 +87,20 @@ def check_permission(permission: Permission) -> str:
     return compile_permission(permission).problem
 
 
-def _conditions(http: HTTPMatch, *, every: bool, allow: bool) -> tuple[Condition, ...]:
-    path = _path_condition(http, every=every)
-    headers = tuple([_header_condition(match, every=every, allow=allow) for match in http.header])
+def _conditions(http: HTTPMatch, *, match_all: bool, allow: bool) -> tuple[Condition, ...]:
+    path = _path_condition(http, match_all=match_all)
+    headers = tuple([_header_condition(match, match_all=match_all, allow=allow) for match in http.header])
     return ((path,) if path else ()) + headers
 
 
-def _path_condition(http: HTTPMatch, *, every: bool) -> Condition | None:
-    """``every``: all interpretations of a path must match, rather than any one."""
+def _path_condition(http: HTTPMatch, *, match_all: bool) -> Condition | None:
+    """``match_all``: all interpretations of a path must match, rather than any one."""
     provided = [name for name in ("path_exact", "path_prefix", "path_regex") if getattr(http, name)]
     if len(provided) > 1:
         raise InvalidPermission(f"only one of {', '.join(provided)} can be set")
     if http.path_exact:
         exact = http.path_exact if http.path_exact == "*" else _rule_path(http.path_exact)
-        if every or ";" in exact:
+        if match_all or ";" in exact:
             return lambda request: request.path == exact
         return lambda request: request.path == exact or request.bare_path == exact
     if http.path_prefix == "/":
@@ -109,7 +109,7 @@ def _path_condition(http: HTTPMatch, *, every: bool) -> Condition | None:
         prefix = _rule_path(http.path_prefix)
         if ";" in prefix:
             return lambda request: request.path.startswith(prefix)
-        if every:
+        if match_all:
             return lambda request: (
                 request.path.startswith(prefix) and (not request.bare_path or request.bare_path.startswith(prefix))
             )
@@ -118,7 +118,7 @@ def _path_condition(http: HTTPMatch, *, every: bool) -> Condition | None:
         fullmatch = full_match(http.path_regex)
         if ";" in http.path_regex:
             return lambda request: fullmatch(request.path)
-        if every:
+        if match_all:
             return lambda request: fullmatch(request.path) and (not request.bare_path or fullmatch(request.bare_path))
         return lambda request: fullmatch(request.path) or (bool(request.bare_path) and fullmatch(request.bare_path))
     return None
@@ -141,7 +141,7 @@ def _with_elements(values: list[bytes]) -> list[bytes]:
     return values + [element.strip() for value in values if b"," in value for element in value.split(b",")]
 
 
-def _header_condition(match: HeaderMatch, *, every: bool, allow: bool) -> Condition:
+def _header_condition(match: HeaderMatch, *, match_all: bool, allow: bool) -> Condition:
     kinds = [kind for kind in ("exact", "prefix", "suffix", "contains", "regex") if getattr(match, kind)]
     if match.present:
         kinds.append("present")
@@ -160,8 +160,8 @@ def _header_condition(match: HeaderMatch, *, every: bool, allow: bool) -> Condit
             f"header {match.name!r}: ignore_case cannot be combined with regex: use (?i) in the regex"
         )
     test = value_test(match)
-    combine = all if every else any
-    by_element = every is invert  # a match can only restrict access
+    combine = all if match_all else any
+    by_element = match_all is invert  # a match can only restrict access
 
     def condition(request: Request) -> bool:
         values = request.values(name)

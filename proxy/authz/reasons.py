@@ -15,20 +15,20 @@ def refusal_of(decision: Decision | None, request: str, source: str, destination
     if intention is None:
         text = f"No intention covers calls from {source} to {destination}, and the default is to deny."
         return Refusal("denied", "", text)
-    named = f"The intention from {_side(intention, 'source')} to {_side(intention, 'destination')}"
+    subject = f"The intention from {_side(intention, 'source')} to {_side(intention, 'destination')}"
     if decision.jwt_error:
-        text = f"{named} requires a token for {request or 'requests'}, and {decision.jwt_error}."
+        text = f"{subject} requires a token for {request or 'requests'}, and {decision.jwt_error}."
         return Refusal("token", intention.id, text)
     if not intention.permissions:
         text = (
-            f"{named} denies the call."
+            f"{subject} denies the call."
             if intention.action == DENY
-            else f"{named} is invalid, so it denies all calls."
+            else f"{subject} is invalid, so it denies all calls."
         )
     elif not request:
-        text = f"{named} has HTTP permissions, but this call was not an HTTP request."
+        text = f"{subject} has HTTP permissions, but this call was not an HTTP request."
     else:
-        text = f"{named} has no permission that allows {request}."
+        text = f"{subject} has no permission that allows {request}."
     return Refusal("denied", intention.id, text)
 
 

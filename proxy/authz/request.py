@@ -47,7 +47,7 @@ _LEGAL = re.compile(r"[A-Za-z0-9._~!$&'()*+,;=:@/%\"<>\[\]^`{|}\-]*")
 _BROKEN_ESCAPE = re.compile(r"%(?![0-9A-Fa-f]{2})")
 _ESCAPE = re.compile(r"%([0-9A-Fa-f]{2})")
 _ESCAPED_SLASH = re.compile(r"%(?:2[fF]|5[cC])")
-_TWICE = re.compile(r"%(?:2[eEfF]|5[cC])")
+_DOUBLE_ESCAPED = re.compile(r"%(?:2[eEfF]|5[cC])")
 _PARAMETERS = re.compile(r";[^/]*")
 _SLASHES = re.compile(r"/{2,}")
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
@@ -114,18 +114,18 @@ def normalize_path(path: str) -> tuple[str, str]:
         raise AmbiguousPath("path does not decode to UTF-8") from error
     if _CONTROL.search(decoded):
         raise AmbiguousPath("path has an escaped control character")
-    if _TWICE.search(decoded):
+    if _DOUBLE_ESCAPED.search(decoded):
         raise AmbiguousPath("path has a dot, slash or backslash that is escaped twice")
     return decoded, encoded
 
 
 def _literal(path: str) -> str:
     """Decode a path in the same way as a rule's path, without normalizing its segments."""
-    kept = _ESCAPED_SLASH.sub(_escape_again, path)
-    return unquote_to_bytes(kept.encode("latin-1", "replace")).decode(errors="replace")
+    escaped = _ESCAPED_SLASH.sub(_double_escape, path)
+    return unquote_to_bytes(escaped.encode("latin-1", "replace")).decode(errors="replace")
 
 
-def _escape_again(match: re.Match[str]) -> str:
+def _double_escape(match: re.Match[str]) -> str:
     return "%25" + str(match[0])[1:].upper()
 
 
@@ -152,7 +152,7 @@ class Request:
         self._matched: str | None = None
         self._bare = ""
         self._normalized = target
-        self._problem = ""
+        self._ambiguity = ""
 
     @classmethod
     def of(cls, method: str, target: str, headers: Mapping[str, str] | None = None) -> Request:
@@ -163,7 +163,7 @@ class Request:
     def __repr__(self) -> str:
         return f"Request({self.method!r}, {self.target!r})"
 
-    def _read(self) -> None:
+    def _parse(self) -> None:
         length = plain_path_length(self.target)
         if length:
             self._matched = self.target[:length]
@@ -180,26 +180,26 @@ class Request:
             self._matched = _literal(path)
             return
         if settings is not None and settings.escaped_slashes == KEEP_UNCHANGED and _ESCAPED_SLASH.search(path):
-            self._read_every_way(path)
+            self._parse_all_interpretations(path)
             return
         try:
             self._matched, encoded = normalize_path(path)
         except AmbiguousPath as error:
-            self._matched, self._problem = "", str(error)
+            self._matched, self._ambiguity = "", str(error)
         else:
             self._normalized = encoded + mark + query
             if ";" in self._matched:
                 self._bare = _SLASHES.sub("/", _PARAMETERS.sub("", self._matched))
 
-    def _read_every_way(self, path: str) -> None:
+    def _parse_all_interpretations(self, path: str) -> None:
         self._matched = ""
         if escapes_prefix("/", path[1:]):
-            self._problem = "path climbs above the root"
+            self._ambiguity = "path climbs above the root"
             return
         try:
             self._other_paths = tuple(sorted(decoded_path_interpretations(path)))
         except TooManyInterpretations as error:
-            self._problem = str(error)
+            self._ambiguity = str(error)
         else:
             self._matched = _literal(path)
 
@@ -213,7 +213,7 @@ class Request:
     def other_paths(self) -> tuple[str, ...]:
         """Other interpretations of :attr:`path` that must also be allowed when escaped slashes are kept."""
         if self._matched is None:
-            self._read()
+            self._parse()
         return self._other_paths
 
     @property
@@ -229,28 +229,28 @@ class Request:
         It is ``*`` for a server-wide request, and empty for an ambiguous path or a CONNECT to a host.
         """
         if self._matched is None:
-            self._read()
+            self._parse()
         return self._matched or ""
 
     @property
     def bare_path(self) -> str:
         """The path without its segment parameters, as some apps interpret it; empty if it has none."""
         if self._matched is None:
-            self._read()
+            self._parse()
         return self._bare
 
     @property
     def ambiguity(self) -> str:
         """Why the path is ambiguous; empty when it is not."""
         if self._matched is None:
-            self._read()
-        return self._problem
+            self._parse()
+        return self._ambiguity
 
     @property
     def forward_target(self) -> str:
         """The target with its path normalized. Undefined if the path is ambiguous."""
         if self._matched is None:
-            self._read()
+            self._parse()
         return self._normalized
 
     def values(self, name: bytes) -> list[bytes]:

@@ -1,6 +1,6 @@
 """TLS connections to and from other proxies, before it is known what they carry.
 
-That is either a mux session with another Lictor proxy, or one call of a foreign peer such as Envoy or Consul's
+That is either a mux session with another Lictor proxy, or one call of a non-Lictor peer such as Envoy or Consul's
 built-in proxy.
 """
 
@@ -80,15 +80,15 @@ class NonMuxChannel(PeerChannel):
     def __init__(self) -> None:
         super().__init__()
         self.pool: dict[NonMuxChannel, tuple[Key, PeerProof]] = {}
-        self.at: CacheKey | None = None
-        self.resumable: SessionCache | None = None
-        """Receives the TLS session when the connection ends, for the next connection to :attr:`at`."""
+        self.cache_key: CacheKey | None = None
+        self.session_cache: SessionCache | None = None
+        """Receives the TLS session when the connection ends, for the next connection to :attr:`cache_key`."""
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.pool.pop(self, None)
-        if self.resumable is not None and self.at is not None:
-            self.resumable.ended(self.at, self)
-            self.resumable = None
+        if self.session_cache is not None and self.cache_key is not None:
+            self.session_cache.ended(self.cache_key, self)
+            self.session_cache = None
         super().connection_lost(exc)
 
     def is_stale(self) -> bool:

@@ -22,12 +22,12 @@ class AppChannelOwner(Protocol):
 
 
 class AppChannel(SocketChannel):
-    """A connection to the app. It is in ``opened`` for as long as it is open."""
+    """A connection to the app. It is in ``open_channels`` for as long as it is open."""
 
     def __init__(
         self,
         stats: PairStats,
-        opened: set[AppChannel],
+        open_channels: set[AppChannel],
         owner: AppChannelOwner | None = None,
         waiter: asyncio.Future[None] | None = None,
     ) -> None:
@@ -36,13 +36,13 @@ class AppChannel(SocketChannel):
         self.http_counter: PassiveHttpCounter | None = None
         """Counts the requests of a relayed call, as long as it may carry HTTP."""
         self._stats = stats
-        self._opened = opened
+        self._open_channels = open_channels
         self._owner = owner
         self._waiter = waiter
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
-        self._opened.add(self)
+        self._open_channels.add(self)
         if self._owner is not None:
             self._owner.app_connected(self)
         elif self._waiter is not None and not self._waiter.done():
@@ -75,7 +75,7 @@ class AppChannel(SocketChannel):
     def on_closed(self) -> None:
         if self.http_counter is not None:
             self.http_counter.ended()
-        self._opened.discard(self)
+        self._open_channels.discard(self)
         self._stats.bytes_in += self.received
         self._stats.bytes_out += self.sent
         if self._waiter is not None and not self._waiter.done():

@@ -4,7 +4,7 @@ healthy    none of the instance's checks is critical in the catalog
 ejected    calls from this proxy to the instance failed recently; it is skipped until its ejection time ends
 avoided    the instance recently rejected a call by policy; it is used only when no other is left
 panic      too few instances are healthy and not ejected, so both are ignored (neither a faulty check nor a local
-           fault may take a service down)
+           failure may take a service down)
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ POLICIES = (LEAST_REQUEST, ROUND_ROBIN, RANDOM, RING_HASH, MAGLEV)
 AVOID_S = 1.0
 TIMEOUTS_TO_EJECT = 5
 """Consecutive requests without a response after which an instance is ejected."""
-OVERFLOW = 1.4
-"""While at least 1/1.4 (71%) of the near instances are usable, they get all calls. Below that, calls spill over."""
+OVERPROVISIONING_FACTOR = 1.4
+"""While at least 1/1.4 (71%) of the nearby instances are usable, they get all calls. Below that, calls spill over."""
 SLOW_START_MIN_WEIGHT = 0.1
 """The fraction of its weight with which a new instance begins slow start."""
 
@@ -54,7 +54,7 @@ class Instance:
         """Consecutive ejections, which lengthen the next one."""
         self.ejected_until = 0.0
         self.avoid_until = 0.0
-        self.picks = 0.0
+        self.current_weight = 0.0
         """Running weight for smooth weighted round robin."""
 
 
@@ -116,12 +116,12 @@ class Balancer:
         self._healthy: list[Instance] = []
         self._degraded_until = 0.0
         """Latest end of an ejection or avoidance; before it, pick() examines each instance."""
-        self._warming_until = 0.0
-        self._even = True
+        self._slow_start_until = 0.0
+        self._equal_weights = True
         """Whether all instances have the same weight."""
         self._table: Ring[Instance] | Maglev[Instance] | None = None
         """For the hashing policies: all instances by hash. Created when first needed."""
-        self._table_of: tuple[object, ...] = ()
+        self._table_options: tuple[object, ...] = ()
 
     def update(self, endpoints: Sequence[Endpoint], now: float = 0.0) -> list[Instance]:
         """Apply a new list of endpoints, keeping the state of those that remain. Return the removed instances.
@@ -133,33 +133,33 @@ class Balancer:
         changes = difference(before, endpoints)
         if len(self.instances) != len(before):  # duplicate keys: examine all instances
             changes = [(0, len(before), endpoints)]
-        left: dict[Key, Instance] = {}
-        for at, drop, _ in changes:
-            for endpoint in before[at : at + drop]:
-                gone = self.instances.pop(key_of(endpoint), None)
-                if gone is not None:
-                    left[gone.key] = gone
-        for _, _, put in changes:
-            for endpoint in put:
+        detached: dict[Key, Instance] = {}
+        for at, removed_count, _ in changes:
+            for endpoint in before[at : at + removed_count]:
+                removed = self.instances.pop(key_of(endpoint), None)
+                if removed is not None:
+                    detached[removed.key] = removed
+        for _, _, inserted in changes:
+            for endpoint in inserted:
                 key = key_of(endpoint)
-                instance = left.pop(key, None) or self.instances.get(key)
+                instance = detached.pop(key, None) or self.instances.get(key)
                 if instance is None:
                     # Instances in the initial list skip slow start.
                     instance = Instance(endpoint, self, float("-inf") if first else now)
-                    self._warming_until = max(self._warming_until, instance.since + self.options.slow_start_s)
+                    self._slow_start_until = max(self._slow_start_until, instance.since + self.options.slow_start_s)
                     self._table = None
                 elif endpoint.healthy and not instance.endpoint.healthy:
                     instance.since = now
-                    self._warming_until = max(self._warming_until, now + self.options.slow_start_s)
+                    self._slow_start_until = max(self._slow_start_until, now + self.options.slow_start_s)
                 if endpoint.weight != instance.endpoint.weight:
                     self._table = None
                 instance.endpoint = endpoint
                 self.instances[key] = instance
-        if left:
+        if detached:
             self._table = None
         self._healthy = [i for i in self.instances.values() if i.endpoint.healthy and i.endpoint.weight > 0]
-        self._even = len({instance.endpoint.weight for instance in self.instances.values()}) <= 1
-        return list(left.values())
+        self._equal_weights = len({instance.endpoint.weight for instance in self.instances.values()}) <= 1
+        return list(detached.values())
 
     def has_usable_instance(self, now: float, exclude: Collection[Key] = ()) -> bool:
         """Whether an instance outside ``exclude`` is healthy and not ejected."""
@@ -184,15 +184,15 @@ class Balancer:
             usable = self._available_instances(usable, now)
         options = self.options
         if hashed is not None and options.policy in (RING_HASH, MAGLEV):
-            return self._hashed(usable, hashed)
+            return self._pick_by_hash(usable, hashed)
         if options.prefer_node or options.prefer_zone:
-            usable = self._near(usable)
+            usable = self._nearest(usable)
         if len(usable) <= 1:
             return usable[0] if usable else None
-        warming = now if now < self._warming_until and options.slow_start_s else None
+        slow_start_now = now if now < self._slow_start_until and options.slow_start_s else None
         if options.policy == ROUND_ROBIN:
-            return self._next_in_turn(usable, warming)
-        if self._even and warming is None and options.choice_count == 2:
+            return self._round_robin(usable, slow_start_now)
+        if self._equal_weights and slow_start_now is None and options.choice_count == 2:
             # The usual case, in constant time.
             count = len(usable)
             at = int(self._random() * count)
@@ -202,10 +202,10 @@ class Balancer:
             candidate = int(self._random() * (count - 1))
             second = usable[candidate + 1 if candidate >= at else candidate]
             return first if first.active <= second.active else second
-        first = self._weighted(usable, warming)
+        first = self._pick_weighted(usable, slow_start_now)
         if options.policy != LEAST_REQUEST:
             return first
-        return self._least(usable, first, warming)
+        return self._least_loaded(usable, first, slow_start_now)
 
     def find(self, key: Key) -> Instance | None:
         """Return the instance with this key."""
@@ -220,8 +220,8 @@ class Balancer:
         options = self.options
         working = [i for i in usable if i.ejected_until <= now]
         if options.panic_threshold:
-            left = sum(1 for instance in self._healthy if instance.ejected_until <= now)
-            if left <= options.panic_threshold * len(self.instances):
+            remaining = sum(1 for instance in self._healthy if instance.ejected_until <= now)
+            if remaining <= options.panic_threshold * len(self.instances):
                 working = usable
         if not working and usable:
             if not options.passive_health_check:
@@ -312,13 +312,13 @@ class Balancer:
         instance.avoid_until = now + AVOID_S
         self._degraded_until = max(self._degraded_until, instance.avoid_until)
 
-    def _hashed(self, usable: list[Instance], hashed: int) -> Instance | None:
+    def _pick_by_hash(self, usable: list[Instance], hashed: int) -> Instance | None:
         """Return the usable instance for a hash. The table holds all instances, so only the calls of unusable ones
         move."""
         options = self.options
         wanted = (options.policy, options.ring_size_min, options.ring_size_max)
-        if self._table is None or self._table_of != wanted:
-            self._table_of = wanted
+        if self._table is None or self._table_options != wanted:
+            self._table_options = wanted
             members = [(i, "|".join(map(str, i.key)), max(1, i.endpoint.weight)) for i in self.instances.values()]
             members.sort(key=lambda member: member[1])
             if options.policy == RING_HASH:
@@ -330,8 +330,8 @@ class Balancer:
         chosen = set(map(id, usable))
         return self._table.find(hashed, lambda instance: id(instance) in chosen)
 
-    def _near(self, usable: list[Instance]) -> list[Instance]:
-        """Return the nearest usable instances. The fewer near ones are usable, the more calls spill over."""
+    def _nearest(self, usable: list[Instance]) -> list[Instance]:
+        """Return the nearest usable instances. The fewer nearby ones are usable, the more calls spill over."""
         node, zone = self.options.prefer_node, self.options.prefer_zone
         levels: list[Callable[[Endpoint], bool]] = []
         if node:
@@ -344,8 +344,8 @@ class Balancer:
                 continue
             if len(near) == len(usable):
                 return near
-            known = sum(1 for endpoint in self.instances.values() if within(endpoint.endpoint))
-            share = OVERFLOW * len(near) / known
+            total = sum(1 for endpoint in self.instances.values() if within(endpoint.endpoint))
+            share = OVERPROVISIONING_FACTOR * len(near) / total
             if share >= 1 or self._random() < share:
                 return near
         return usable
@@ -359,9 +359,9 @@ class Balancer:
             return weight
         return weight * max(SLOW_START_MIN_WEIGHT, (now - instance.since) / window)
 
-    def _weighted(self, usable: list[Instance], warming: float | None = None) -> Instance:
-        if warming is not None:
-            weights = [self._weight(i, warming) for i in usable]
+    def _pick_weighted(self, usable: list[Instance], slow_start_now: float | None = None) -> Instance:
+        if slow_start_now is not None:
+            weights = [self._weight(i, slow_start_now) for i in usable]
         else:
             weights = [max(1, i.endpoint.weight) for i in usable]
         at = self._random() * sum(weights)
@@ -371,32 +371,34 @@ class Balancer:
                 return instance
         return usable[-1]
 
-    def _least(self, usable: list[Instance], first: Instance, warming: float | None) -> Instance:
+    def _least_loaded(self, usable: list[Instance], first: Instance, slow_start_now: float | None) -> Instance:
         """Return the least loaded of ``choice_count`` instances, of which ``first`` is one.
 
         They are drawn by weight and compared by active calls per unit of weight. The next call itself is not counted:
         that would apply the weight twice and leave an idle light instance without calls.
         """
         chosen = [first]
-        left = [i for i in usable if i is not first]
-        while left and len(chosen) < self.options.choice_count:
-            candidate = self._weighted(left, warming)
-            left.remove(candidate)
+        remaining = [i for i in usable if i is not first]
+        while remaining and len(chosen) < self.options.choice_count:
+            candidate = self._pick_weighted(remaining, slow_start_now)
+            remaining.remove(candidate)
             chosen.append(candidate)
-        if warming is None:
+        if slow_start_now is None:
             return min(chosen, key=lambda i: i.active / max(1, i.endpoint.weight))
-        return min(chosen, key=lambda i: i.active / self._weight(i, warming))
+        return min(chosen, key=lambda i: i.active / self._weight(i, slow_start_now))
 
-    def _next_in_turn(self, usable: list[Instance], warming: float | None) -> Instance:
+    def _round_robin(self, usable: list[Instance], slow_start_now: float | None) -> Instance:
         """Return the next instance by smooth weighted round robin: in sum(weights) picks each gets its weight, evenly
         spread."""
         total = 0.0
         for instance in usable:
-            weight = max(1, instance.endpoint.weight) if warming is None else self._weight(instance, warming)
-            instance.picks += weight
+            weight = (
+                max(1, instance.endpoint.weight) if slow_start_now is None else self._weight(instance, slow_start_now)
+            )
+            instance.current_weight += weight
             total += weight
-        best = max(usable, key=lambda i: i.picks)
-        best.picks -= total
+        best = max(usable, key=lambda i: i.current_weight)
+        best.current_weight -= total
         return best
 
 
@@ -412,7 +414,7 @@ class RetryBudget:
         self._floor_per_s = floor_per_s
         self._tokens_max = max_tokens
         self._tokens = max_tokens
-        self._at = 0.0
+        self._refilled_at = 0.0
 
     def record_first_attempt(self) -> None:
         """Count a first attempt."""
@@ -420,9 +422,9 @@ class RetryBudget:
 
     def try_acquire(self, now: float) -> bool:
         """Use budget for one retry; return False when none is left."""
-        if self._at:
-            self._tokens = min(self._tokens_max, self._tokens + (now - self._at) * self._floor_per_s)
-        self._at = now
+        if self._refilled_at:
+            self._tokens = min(self._tokens_max, self._tokens + (now - self._refilled_at) * self._floor_per_s)
+        self._refilled_at = now
         if self._tokens < 1:
             return False
         self._tokens -= 1

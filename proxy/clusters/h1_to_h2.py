@@ -28,7 +28,7 @@ from proxy.message.headers import Field, Headers
 from proxy.mux import frames
 from proxy.net.channel import NO_PEER, Channel, Data
 
-_NOT_SENT: Final = frozenset((b"host", b"connection", b"transfer-encoding", b"keep-alive", b"upgrade", b"te"))
+_NOT_FORWARDED: Final = frozenset((b"host", b"connection", b"transfer-encoding", b"keep-alive", b"upgrade", b"te"))
 
 
 class StreamedRequest(ExchangeOwner):
@@ -46,7 +46,7 @@ class StreamedRequest(ExchangeOwner):
         self._fields: list[Field] = []
         """The request's headers, and later its trailers."""
         self._is_head = self._has_body = self._chunked = self._full = self._paused = False
-        self._withheld = 0
+        self._unacknowledged = 0
         """Bytes of the response that the client has not read, and that are not acknowledged to the instance."""
 
     # Channel: called by the upstream connection
@@ -63,7 +63,7 @@ class StreamedRequest(ExchangeOwner):
         try:
             parser.feed_data(data)
         except HttpParserError as error:
-            self._lose(StreamClosed(f"the request cannot be translated: {error}"))
+            self._fail(StreamClosed(f"the request cannot be translated: {error}"))
             return
         self._pump()
 
@@ -79,8 +79,8 @@ class StreamedRequest(ExchangeOwner):
 
     def resume_reading(self) -> None:
         self._paused = False
-        withheld, self._withheld = self._withheld, 0
-        self._link.acknowledge(self._exchange.server_stream_id, withheld)
+        unacknowledged, self._unacknowledged = self._unacknowledged, 0
+        self._link.acknowledge(self._exchange.server_stream_id, unacknowledged)
         self._link.flush()
 
     # Callbacks of httptools
@@ -91,7 +91,7 @@ class StreamedRequest(ExchangeOwner):
             self._host = value
         elif lower == b"transfer-encoding" or (lower == b"content-length" and value != b"0"):
             self._has_body = True
-        if lower not in _NOT_SENT:
+        if lower not in _NOT_FORWARDED:
             self._fields.append((lower, value.rstrip(b" \t")))
 
     def on_headers_complete(self) -> None:
@@ -104,7 +104,7 @@ class StreamedRequest(ExchangeOwner):
         self._exchange.sent_fields = FieldList([*head, *self._fields, (b"te", b"trailers")])
         self._fields = []
         if not self._link.open(self._exchange):
-            self._lose(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))
+            self._fail(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))
 
     def on_body(self, body: bytes) -> None:
         add_data(self._exchange.to_server, body, 0, end=False)
@@ -145,7 +145,7 @@ class StreamedRequest(ExchangeOwner):
 
     def response_data(self, exchange: StreamExchange, data: bytes, flow_bytes: int, *, end: bool) -> None:
         if self._paused:
-            self._withheld += flow_bytes
+            self._unacknowledged += flow_bytes
         else:
             self._link.acknowledge(exchange.server_stream_id, flow_bytes)
             self._link.grow_stream_window(exchange.server_stream_id)
@@ -162,13 +162,13 @@ class StreamedRequest(ExchangeOwner):
         self._pump()
 
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
-        self._lose(StreamClosed(f"the instance ended the request with the code {int(code)}"))
+        self._fail(StreamClosed(f"the instance ended the request with the code {int(code)}"))
 
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
-        self._lose(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))
+        self._fail(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))
 
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
-        self._lose(error)
+        self._fail(error)
 
     def flush(self) -> None:
         """Do nothing: everything is forwarded immediately."""
@@ -180,7 +180,7 @@ class StreamedRequest(ExchangeOwner):
         if server is not None and data:
             server.write(data)
 
-    def _lose(self, error: Exception | None) -> None:
+    def _fail(self, error: Exception | None) -> None:
         server = self._server
         self._end(ErrorCodes.CANCEL)
         if server is not None:
@@ -194,8 +194,8 @@ class StreamedRequest(ExchangeOwner):
             exchange.finished = True
             if exchange.server is not None:
                 self._link.release(exchange, code)
-            withheld, self._withheld = self._withheld, 0
-            self._link.acknowledge(0, withheld)
+            unacknowledged, self._unacknowledged = self._unacknowledged, 0
+            self._link.acknowledge(0, unacknowledged)
             self._link.flush()
             self._pool.stream_ended()
 
@@ -209,15 +209,15 @@ class Http1OverHttp2(Http1Source):
 
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
         link = self._pool.ready(instance)
-        return None if link is None else self._on(link, handler)
+        return None if link is None else self._connection_on(link, handler)
 
     async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
-        return self._on(await self._pool.connect(instance), handler)
+        return self._connection_on(await self._pool.connect(instance), handler)
 
     def put_idle(self, instance: Instance, server: UpstreamConnection) -> None:
         server.close()
 
-    def _on(self, link: Http2UpstreamConnection, handler: ResponseHandler) -> UpstreamConnection:
+    def _connection_on(self, link: Http2UpstreamConnection, handler: ResponseHandler) -> UpstreamConnection:
         server = UpstreamConnection(handler, self._cluster.options.http, self._cluster.memory)
         server.channel = StreamedRequest(server, link, self._pool)
         return server

@@ -59,7 +59,7 @@ class TranslatedRequest(Upstream):
         self._request_sent = False
         self._server_full = False
         self._informational_count = 0
-        self._head_passed = False
+        self._head_forwarded = False
         self._last_piece = b""
         """The end of the body, which is passed on once the connection is back in the pool."""
         self._unacknowledged = 0
@@ -155,10 +155,10 @@ class TranslatedRequest(Upstream):
         if server is not self.server:
             return
         if server.informational:
-            self._pass_informational(server)
+            self._forward_informational(server)
         body = b"".join(pieces)
         if server.busy:
-            self._pass(server.head, body, b"", end=False)
+            self._forward_response(server.head, body, b"", end=False)
         else:
             self._last_piece = body  # response_complete follows at once
 
@@ -176,9 +176,9 @@ class TranslatedRequest(Upstream):
         else:
             server.close()
         body, self._last_piece = self._last_piece, b""
-        self._pass(head, body, trailers, end=True)
+        self._forward_response(head, body, trailers, end=True)
 
-    def _pass_informational(self, server: UpstreamConnection) -> None:
+    def _forward_informational(self, server: UpstreamConnection) -> None:
         heads, server.informational = server.informational, []
         self._informational_count += len(heads)
         exchange = self._exchange
@@ -190,7 +190,7 @@ class TranslatedRequest(Upstream):
                 exchange.owner.response_began(exchange, head.status, _response_fields(head), end=False)
             self._flusher.add(exchange.owner, 0)
 
-    def _pass(self, head: Http1Response | None, body: bytes, trailers: bytes, *, end: bool) -> None:
+    def _forward_response(self, head: Http1Response | None, body: bytes, trailers: bytes, *, end: bool) -> None:
         """Pass on the next part of the final response. Each call to the owner may release this request."""
         exchange = self._exchange
         if exchange is None or head is None:
@@ -198,8 +198,8 @@ class TranslatedRequest(Upstream):
         owner, size = exchange.owner, len(body)
         owner.now = monotonic()
         ends_with_body = end and not trailers
-        if not self._head_passed:
-            self._head_passed = True
+        if not self._head_forwarded:
+            self._head_forwarded = True
             owner.response_began(exchange, head.status, _response_fields(head), end=ends_with_body and not size)
         self._unacknowledged += size
         at = 0

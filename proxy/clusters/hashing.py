@@ -40,14 +40,14 @@ class Ring(Generic[T]):
         """``points_min`` applies to two or more instances, capped by ``points_max`` and :data:`RING_POINTS_MAX`."""
         total = sum(max(weight, 1) for _, _, weight in members) or 1
         limit = max(len(members), min(points_max, RING_POINTS_MAX))
-        item = 1
-        while 2 * item < points_min:
-            item *= 2
-        while item > 1 and item * total > limit:
-            item //= 2
+        per_weight = 1
+        while 2 * per_weight < points_min:
+            per_weight *= 2
+        while per_weight > 1 and per_weight * total > limit:
+            per_weight //= 2
         points: list[int] = []
         for at, (_, name, weight) in enumerate(members):
-            points += [point | at for point in _points(name, min(item * max(weight, 1), limit))]
+            points += [point | at for point in _points(name, min(per_weight * max(weight, 1), limit))]
         points.sort()
         self._points = points
         self._members = [member for member, _, _ in members]
@@ -94,14 +94,14 @@ class Maglev(Generic[T]):
             offsets.append((hashed >> 32) % size)
             skips.append((hashed & 0xFFFFFFFF) % (size - 1) + 1)
         shares = [max(weight, 1) / heaviest for _, _, weight in members]
-        due = [0.0] * len(members)
+        credits = [0.0] * len(members)
         filled = 0
         while filled < size:
             for at, share in enumerate(shares):
-                due[at] += share
-                if due[at] < 1:
+                credits[at] += share
+                if credits[at] < 1:
                     continue
-                due[at] -= 1
+                credits[at] -= 1
                 slot = offsets[at]
                 while table[slot] >= 0:
                     slot = (slot + skips[at]) % size
@@ -115,12 +115,12 @@ class Maglev(Generic[T]):
         """Return the member in the hash's slot; if it is not usable, hash again."""
         if not self._table:
             return None
-        tried = hashed
+        candidate = hashed
         for _ in range(8):
-            member = self._members[self._table[tried % self._size]]
+            member = self._members[self._table[candidate % self._size]]
             if usable(member):
                 return member
-            tried = hash_of(tried.to_bytes(8, "little"))
+            candidate = hash_of(candidate.to_bytes(8, "little"))
         start = hashed % len(self._members)
         for member in self._members[start:] + self._members[:start]:
             if usable(member):

@@ -38,7 +38,7 @@ class MeshCluster(Cluster):
         self._source = ""
         self._endpoints: dict[str, tuple[Endpoint, ...]] = {}
         self._resolvers: dict[str, ResolverNode] = {}
-        self._settings_of: object = None
+        self._settings_key: object = None
         """The inputs from which all balancers' options were derived, apart from their resolvers."""
 
     def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> set[Key]:
@@ -60,8 +60,8 @@ class MeshCluster(Cluster):
         self._endpoints = endpoints
         self._configure_balancers(list(changed), me)
         gone = {key_of(endpoint) for endpoint in (spec.deregistered if spec is not None else ())}
-        for id, now in changed.items():
-            gone.update(self._update_target(id, now, before))
+        for id, current in changed.items():
+            gone.update(self._update_target(id, current, before))
         self.balancer = self.balancers[next(iter(endpoints))] if endpoints else Balancer(random.random)
         self.keys = frozenset().union(*[balancer.instances for balancer in self.balancers.values()])
         return {key for key in gone - self.keys if not (key.gateway and drains_after_deregistration(key.instance))}
@@ -69,16 +69,18 @@ class MeshCluster(Cluster):
     def _configure_balancers(self, changed: list[str], me: SidecarSelf | None) -> None:
         """Give new targets a balancer, and new options to those whose resolver or settings have changed."""
         spec = self._spec
-        own_app = spec is not None and spec.loopback_port != 0
-        settings_of = (spec.config, spec.overrides, spec.protocol, own_app, me) if spec is not None else None
+        is_local_app = spec is not None and spec.loopback_port != 0
+        settings_key = (spec.config, spec.overrides, spec.protocol, is_local_app, me) if spec is not None else None
         resolvers = resolvers_by_target(_plan_of(spec))
-        changed += changed_items(self._resolvers, resolvers) if settings_of == self._settings_of else self._endpoints
-        self._resolvers, self._settings_of = resolvers, settings_of
+        changed += (
+            changed_items(self._resolvers, resolvers) if settings_key == self._settings_key else self._endpoints
+        )
+        self._resolvers, self._settings_key = resolvers, settings_key
         for id in changed:
             if id in self._endpoints:
                 balancer = self.balancers[id] = self.balancers.get(id) or Balancer(random.random)
                 balancer.options = (
-                    LOCAL_APP_OPTIONS if own_app else self._settings_for(id, me).balancer_of(resolvers.get(id))
+                    LOCAL_APP_OPTIONS if is_local_app else self._settings_for(id, me).balancer_of(resolvers.get(id))
                 )
 
     def _settings_for(self, id: str, me: SidecarSelf | None) -> UpstreamSettings:

@@ -4,7 +4,7 @@ The negotiated application protocol (ALPN) shows which kind a peer needs. A sess
 identity, the endpoint's identity). When our leaf is renewed, sessions made with the old one accept no new streams and
 close with their last one.
 
-Connections to a foreign (non-Lictor) peer, such as Envoy, use TLS session resumption
+Connections to a non-Lictor peer, such as Envoy, use TLS session resumption
 (:mod:`proxy.identity.resumption`). Everywhere else in this module, "session" means a mux session.
 """
 
@@ -43,7 +43,7 @@ log = logging.getLogger("lictor.proxy.outbound")
 CONNECT_TIMEOUT_S = 5.0
 IDLE_SESSION_S = 300.0
 MAX_PENDING_DIALS = 1024
-HOT_S = 60.0
+RECENTLY_USED_S = 60.0
 """A session used this recently is replaced proactively when it stops accepting streams."""
 NO_MUX_TTL_S = 60.0
 """How long to remember that a peer does not support mux, and so not offer it in ALPN."""
@@ -52,13 +52,13 @@ NO_MUX_TTL_S = 60.0
 class _Peer:
     """Connections to one endpoint."""
 
-    __slots__ = ("dialing", "foreign_until", "sessions")
+    __slots__ = ("dialing", "no_mux_until", "sessions")
 
     def __init__(self) -> None:
         self.sessions: list[MuxSession] = []
         """Sessions that may take new streams, the newest last."""
         self.dialing: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None = None
-        self.foreign_until = 0.0
+        self.no_mux_until = 0.0
 
 
 def _close_unclaimed(dial: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed]) -> None:
@@ -90,8 +90,8 @@ class SessionPool:
         self._peers: dict[Key, _Peer] = {}
         self._live: dict[MuxSession, tuple[Key, PeerProof]] = {}
         """All live sessions, including those that take no more streams."""
-        self._foreign: dict[NonMuxChannel, tuple[Key, PeerProof]] = {}
-        self._resumable = SessionCache()
+        self._non_mux: dict[NonMuxChannel, tuple[Key, PeerProof]] = {}
+        self._session_cache = SessionCache()
         self._pending = 0
 
     # Configuration
@@ -101,12 +101,14 @@ class SessionPool:
 
         Sessions that are no longer allowed are closed, and no earlier TLS session is resumed.
         """
-        self._resumable.clear()
+        self._session_cache.clear()
         renew: list[Key] = []
         if material is not self._material:
             if material is not None:
                 renew = [
-                    key for key, peer in self._peers.items() if any(item.idle_s < HOT_S for item in peer.sessions)
+                    key
+                    for key, peer in self._peers.items()
+                    if any(item.idle_s < RECENTLY_USED_S for item in peer.sessions)
                 ]
             self._retire_all("the certificate was renewed")
         self._material, self._trust_domain, self._revoked = material, trust_domain, revoked
@@ -114,13 +116,13 @@ class SessionPool:
             if problem := self._problem(proof):
                 log.warning("session with %s ended: %s", session.name, problem)
                 session.kill(StreamClosed(problem), frames.REVOKED)
-        for channel, (_, proof) in list(self._foreign.items()):
+        for channel, (_, proof) in list(self._non_mux.items()):
             if problem := self._problem(proof):
                 channel.terminate(problem)
         if renew and material is not None and not revoked.reason(material.identity):
-            self._tasks.spawn(self._open_ahead(renew, material))
+            self._tasks.spawn(self._preconnect(renew, material))
 
-    async def _open_ahead(self, keys: list[Key], material: TlsMaterial) -> None:
+    async def _preconnect(self, keys: list[Key], material: TlsMaterial) -> None:
         """Reopen sessions to recently used endpoints, one at a time so that calls have priority."""
         for key in keys:
             if material is not self._material:
@@ -143,9 +145,9 @@ class SessionPool:
     def drop(self, key: Key, reason: str) -> None:
         """Stop calling an endpoint that has left the catalog. Calls in flight have ``GRACE_PERIOD_S`` to finish."""
         self._peers.pop(key, None)
-        self._resumable.drop(key)
+        self._session_cache.drop(key)
         sessions = [session for session, (at, _) in self._live.items() if at == key]
-        channels = [channel for channel, (at, _) in self._foreign.items() if at == key]
+        channels = [channel for channel, (at, _) in self._non_mux.items() if at == key]
         for session in sessions:
             session.close(frames.NORMAL, reason)
         if sessions or channels:
@@ -155,7 +157,7 @@ class SessionPool:
         for session in sessions:
             session.kill(StreamClosed(reason))
         for channel in channels:
-            if channel in self._foreign:
+            if channel in self._non_mux:
                 channel.terminate(reason)
 
     # Connections
@@ -181,19 +183,19 @@ class SessionPool:
         while True:
             if (session := self.ready(key)) is not None:
                 return session
-            if peer.foreign_until > loop.time():
+            if peer.no_mux_until > loop.time():
                 return await self._dial(key, timeout_s, offer_mux=False, http2=http2)
             if peer.dialing is None:
                 task = peer.dialing = self._tasks.spawn(self._try_dial(key, timeout_s, http2=http2))
                 task.add_done_callback(lambda _: setattr(peer, "dialing", None))
-                mine = True
+                is_dialer = True
             else:
-                task, mine = peer.dialing, False
+                task, is_dialer = peer.dialing, False
             # Shared with other calls, so it is not cancelled with this one.
             try:
                 await asyncio.wait([task])
             except asyncio.CancelledError:
-                if mine:
+                if is_dialer:
                     task.add_done_callback(_close_unclaimed)
                 raise
             if task.cancelled():
@@ -212,7 +214,7 @@ class SessionPool:
                     raise ConnectFailed("lost", text)
                 if result.core.can_open:
                     return result
-            if isinstance(result, NonMuxChannel) and mine:
+            if isinstance(result, NonMuxChannel) and is_dialer:
                 return result
 
     async def _try_dial(
@@ -264,18 +266,18 @@ class SessionPool:
                 if "no application protocol" not in str(error):
                     raise
         cache_key = key, http2
-        kept = self._resumable.take(cache_key)
-        if kept is not None:
+        cached = self._session_cache.pop(cache_key)
+        if cached is not None:
             try:
-                return await self._handshake_with(key, cache_key, kept, http2=http2)
+                return await self._handshake_with(key, cache_key, cached, http2=http2)
             except (ssl.SSLError, ConnectionAbortedError, ConnectionResetError, BrokenPipeError) as error:
                 # The peer, or a proxy in front of it, may not support resumption.
                 self._count_failure(key, explain_handshake_failure(error)[0])
-                self._resumable.failed(cache_key)
+                self._session_cache.failed(cache_key)
         return await self._handshake_with(key, cache_key, None, http2=http2)
 
     async def _handshake_with(
-        self, key: Key, cache_key: CacheKey | None, kept: CachedSession | None, *, http2: bool
+        self, key: Key, cache_key: CacheKey | None, cached: CachedSession | None, *, http2: bool
     ) -> MuxSession | NonMuxChannel:
         material = self._material
         if material is None:
@@ -291,13 +293,13 @@ class SessionPool:
             context,
             server=False,
             server_name=caller_name(material.identity.service, material.identity.instance),
-            session=kept.session if kept is not None else None,
+            session=cached.session if cached is not None else None,
         )
         transport.connect(addresses)
         await transport.handshake()
         try:
             ssl_object = transport.get_extra_info("ssl_object")
-            proof = proof_of(ssl_object, kept.origin.chain_der if kept is not None else ())
+            proof = proof_of(ssl_object, cached.origin.chain_der if cached is not None else ())
             if not proof.identity.instance:  # assume that the peer is the instance registered at this address
                 proof = proof._replace(identity=msgspec.structs.replace(proof.identity, instance=hop.instance))
             window = self._check(proof, hop)
@@ -314,13 +316,13 @@ class SessionPool:
         self._metrics.count("lictor_handshakes_total", direction="outbound", resumed="yes" if proof.resumed else "no")
         peer = self._peers[key]
         if proof.alpn != ALPN:
-            peer.foreign_until = asyncio.get_running_loop().time() + NO_MUX_TTL_S
-            self._foreign[channel] = key, proof
-            channel.pool = self._foreign
+            peer.no_mux_until = asyncio.get_running_loop().time() + NO_MUX_TTL_S
+            self._non_mux[channel] = key, proof
+            channel.pool = self._non_mux
             if cache_key is not None and material is self._material:
-                before = kept if proof.resumed else None
-                self._resumable.watch(cache_key, channel, proof.chain_der, window.until_s, before)
-                channel.at, channel.resumable = cache_key, self._resumable
+                before = cached if proof.resumed else None
+                self._session_cache.watch(cache_key, channel, proof.chain_der, window.until_s, before)
+                channel.cache_key, channel.session_cache = cache_key, self._session_cache
             return channel
         session = MuxSession(
             identity=proof.identity,
@@ -378,10 +380,10 @@ class SessionPool:
     def close(self) -> None:
         """Close everything immediately."""
         self._peers.clear()
-        self._resumable.clear()
+        self._session_cache.clear()
         for session in list(self._live):
             session.kill(StreamClosed("the sidecar is stopping"))
-        for channel in list(self._foreign):
+        for channel in list(self._non_mux):
             channel.abort()
 
     def describe(self) -> list[dict[str, object]]:

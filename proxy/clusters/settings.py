@@ -1,4 +1,4 @@
-"""Settings for calls to one upstream: from its registration, then its plan, then the defaults. Pure."""
+"""Settings for calls to one upstream: from its registration, else its routing plan, else the defaults. Pure."""
 
 from __future__ import annotations
 
@@ -32,8 +32,8 @@ _NUMBERS = frozenset(
 _LIMITS = frozenset(("max_concurrent_requests", "max_connections", "max_pending_requests"))
 _PASSIVE_NUMBERS = frozenset(("enforcing_consecutive_5xx", "max_ejection_percent", "max_failures"))
 _PASSIVE_TIMES = frozenset(("base_ejection_time", "interval"))
-_PARTS = {"limits": _LIMITS, "passive_health_check": _PASSIVE_NUMBERS | _PASSIVE_TIMES}
-_KNOWN = _NUMBERS | _PARTS.keys() | {"load_balancer", "locality", "protocol"}
+_NESTED = {"limits": _LIMITS, "passive_health_check": _PASSIVE_NUMBERS | _PASSIVE_TIMES}
+_KNOWN = _NUMBERS | _NESTED.keys() | {"load_balancer", "locality", "protocol"}
 
 
 class UpstreamSettings:
@@ -86,7 +86,7 @@ def ignored_settings(config: Mapping[str, object]) -> list[str]:
     found = _unknown(config, _KNOWN, "") + _non_numeric(config, _NUMBERS, "")
     if "panic_threshold" in config and not found and number(config["panic_threshold"], 0.0) > 1:
         found.append(f"panic_threshold: {config['panic_threshold']!r} must be between 0 and 1")
-    for key, known in _PARTS.items():
+    for key, known in _NESTED.items():
         part = config.get(key, {})
         if not isinstance(part, Mapping):
             found.append(f"{key}: it must be an object")
@@ -105,14 +105,14 @@ def ignored_settings(config: Mapping[str, object]) -> list[str]:
     return found
 
 
-def _unknown(part: Mapping[str, object], known: AbstractSet[str], at: str) -> list[str]:
-    return [f"{at}{key} (known: {', '.join(sorted(known))})" for key in part if key not in known]
+def _unknown(part: Mapping[str, object], known: AbstractSet[str], prefix: str) -> list[str]:
+    return [f"{prefix}{key} (known: {', '.join(sorted(known))})" for key in part if key not in known]
 
 
-def _non_numeric(part: Mapping[str, object], names: AbstractSet[str], at: str) -> list[str]:
+def _non_numeric(part: Mapping[str, object], names: AbstractSet[str], prefix: str) -> list[str]:
     configured = [(name, part[name]) for name in sorted(names & part.keys())]
     return [
-        f"{at}{name}: {value!r} must be a number of 0 or more"
+        f"{prefix}{name}: {value!r} must be a number of 0 or more"
         for name, value in configured
         if isinstance(value, bool) or not isinstance(value, int | float) or value < 0
     ]

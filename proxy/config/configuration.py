@@ -27,7 +27,7 @@ log = logging.getLogger("lictor.proxy")
 
 SELF, TLS, POLICY, REVOCATIONS, UPSTREAMS = "self", "tls", "policy", "revocations", "upstreams"
 REGISTERED, LIMITS, SHARES, TESTS = "registered", "limits", "shares", "tests"
-EXTERNAL_SERVICES, JWT = "outside", "jwt"
+EXTERNAL_SERVICES, JWT = "external-services", "jwt"
 GRACE_PERIOD_S = 0.5
 """Grace period for calls in flight after their instance is deregistered. All of them end within a second."""
 
@@ -144,9 +144,9 @@ class Configuration:
             changed.add(TESTS)
         return changed
 
-    def _update_claim_headers(self, *, of_intentions: bool = True) -> set[str]:
+    def _update_claim_headers(self, *, from_intentions: bool = True) -> set[str]:
         at_gateways = self.trust.claim_headers if self.trust is not None else ()
-        verified_here = self.tokens.claim_header_names if of_intentions else frozenset()
+        verified_here = self.tokens.claim_header_names if from_intentions else frozenset()
         self.claim_headers = verified_here | {folded(name.encode()) for name in at_gateways}
         return {JWT}
 
@@ -174,8 +174,10 @@ class Configuration:
         try:
             self.material = build_material(self.leaf, self.roots)
         except BadConfiguration as error:
-            kept = "the previous one stays in use" if self.material else "calls can be neither accepted nor made"
-            log.warning("%s; %s", error, kept)
+            consequence = (
+                "the previous one stays in use" if self.material else "calls can be neither accepted nor made"
+            )
+            log.warning("%s; %s", error, consequence)
             self.tls_retry_pending = False
             return False
         except OSError as error:  # the certificate and bundle themselves are valid

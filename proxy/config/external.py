@@ -19,7 +19,7 @@ class ExternalServiceConfiguration(Configuration):
         changed = self._apply_policy(spec, gateway.default_allow) | self.set_registered(gateway.registered)
         before = self.trust, self.claim_headers
         self.trust = _trust_of(spec.name, gateway.trust)
-        self._update_claim_headers(of_intentions=spec.protocol in HTTP_PROTOCOLS or _requires_jwt(spec))
+        self._update_claim_headers(from_intentions=spec.protocol in HTTP_PROTOCOLS or _requires_jwt(spec))
         if (self.trust, self.claim_headers) != before:
             changed.add(JWT)
         if gateway.self is not None:
@@ -30,10 +30,10 @@ class ExternalServiceConfiguration(Configuration):
         return changed
 
 
-def _trust_of(service: str, of_gateway: CallerTrust | None) -> CallerTrust | None:
-    if of_gateway is None:
+def _trust_of(service: str, gateway_trust: CallerTrust | None) -> CallerTrust | None:
+    if gateway_trust is None:
         return None
-    return of_gateway.external.get(service.lower()) or CallerTrust(of_gateway.gateways)
+    return gateway_trust.external.get(service.lower()) or CallerTrust(gateway_trust.gateways)
 
 
 def _requires_jwt(spec: ExternalService) -> bool:

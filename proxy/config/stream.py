@@ -21,18 +21,20 @@ async def apply_updates_until(
 
     Errors from ``apply`` propagate.
     """
-    following = tasks.spawn(_follow(updates, apply))
+    applying = tasks.spawn(_apply_all(updates, apply))
     waiting = tasks.spawn(drained.wait())
     try:
-        await asyncio.wait([following, waiting], return_when=asyncio.FIRST_COMPLETED)
-        if following.done() and not drained.is_set():
-            following.result()
+        await asyncio.wait([applying, waiting], return_when=asyncio.FIRST_COMPLETED)
+        if applying.done() and not drained.is_set():
+            applying.result()
             log.warning("the configuration stream ended; continuing with the last known configuration")
             await drained.wait()
     finally:
-        following.cancel()
+        applying.cancel()
 
 
-async def _follow(updates: AsyncIterator[SidecarUpdate], apply: Callable[[SidecarUpdate], Awaitable[None]]) -> None:
+async def _apply_all(
+    updates: AsyncIterator[SidecarUpdate], apply: Callable[[SidecarUpdate], Awaitable[None]]
+) -> None:
     async for update in updates:
         await apply(update)

@@ -70,5 +70,5 @@ FILTERS: list[FilterFactory] = [
 
 def build_pipeline(context: FilterContext) -> Pipeline:
     """Return a pipeline of the filters that apply to a listener."""
-    built = (build(context) for build in FILTERS)
-    return Pipeline(item for item in built if item is not None)
+    filters = (build(context) for build in FILTERS)
+    return Pipeline(item for item in filters if item is not None)

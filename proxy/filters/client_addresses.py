@@ -19,12 +19,12 @@ class ClientAddressesFilter(Filter):
     """Requires that both the listener and the route admit the client."""
 
     def __init__(self, context: FilterContext) -> None:
-        self._of_listener = context.client_addresses
+        self._listener_lists = context.client_addresses
         self._compiled = cache(AddressLists)
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
-        of_route = exchange.route.client_addresses if exchange.route is not None else None
-        for lists in (self._of_listener, of_route):
+        route_lists = exchange.route.client_addresses if exchange.route is not None else None
+        for lists in (self._listener_lists, route_lists):
             if lists is not None and not self._compiled(lists).admits(exchange.client_address):
                 return _DENIED
         return None

@@ -27,7 +27,7 @@ def client_cert_header(peer: Identity, own_uri: str, certificate_sha256: str = "
 
 
 class ClientCertFilter(Filter):
-    """Adds the header, which is made once for each connection."""
+    """Adds the header, which is built once for each connection."""
 
     def __init__(self, own_uri: str) -> None:
         self._own_uri = own_uri

@@ -73,7 +73,7 @@ class FilterContext:
     claim_headers: frozenset[bytes] = frozenset()
     """Headers that carry verified JWT claims to the app."""
     trust: CallerTrust | None = None
-    """Which callers are gateways; None if the agent is too old to tell."""
+    """Which callers are gateways; None if the agent's release does not report that."""
     limiter: RequestLimiter | None = None
     tests: tuple[RequestTests, ...] = ()
     """Injected faults and mirrors."""

@@ -37,14 +37,14 @@ class CorsFilter(Filter):
             return None
         if not policy.allows(origin):
             return _DENIED
-        exchange.remember(self, policy.preflight(exchange.headers))
+        exchange.set_filter_state(self, policy.preflight(exchange.headers))
         return LocalReply(204, CORS_PREFLIGHT, "CORS preflight", body=b"")
 
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
         policy = exchange.route.cors if exchange.route is not None else None
         if policy is not None:
             response.headers = policy.response(exchange.received.headers.first(b"origin") or b"", response.headers)
-            preflight = exchange.recall(self)
+            preflight = exchange.filter_state(self)
             if isinstance(preflight, Headers):
                 response.headers = response.headers.plus(preflight)
 

@@ -23,7 +23,7 @@ from raftstate.model.gateway_filters import ForwardAuth
 
 _CREDENTIALS: Final = (b"authorization", b"cookie")
 """The service needs these from the client even if it replaces them."""
-_NOT_SENT: Final = HeaderNames(
+_NOT_FORWARDED: Final = HeaderNames(
     (
         b"expect", b"te", b"trailer", b"range", b"accept-encoding", b"forwarded", b"x-real-ip",
         b"x-forwarded-for", b"x-forwarded-proto", b"x-forwarded-host", b"x-forwarded-method", b"x-forwarded-uri",
@@ -70,16 +70,16 @@ class ForwardAuthFilter(Filter):
             return _unavailable(settings, f"it responded with {response.status}")
         cookies = headers_of(field for field in response.fields if field[0] == b"set-cookie")
         if response.status >= 300:
-            return _sign_in(exchange, settings, response.status, cookies) or _relayed(response)
+            return _sign_in_redirect(exchange, settings, response.status, cookies) or _relayed(response)
         names = {name.lower().encode() for name in settings.copy_headers}
         identity = headers_of(field for field in response.fields if field[0] in names)
         exchange.headers = exchange.headers.without(HeaderNames(names)).plus(identity)
         if cookies.fields():
-            exchange.remember(self, cookies)
+            exchange.set_filter_state(self, cookies)
         return None
 
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
-        cookies = exchange.recall(self)  # the service may have refreshed the session
+        cookies = exchange.filter_state(self)  # the service may have refreshed the session
         if isinstance(cookies, Headers):
             response.headers = response.headers.plus(cookies)
 
@@ -101,14 +101,14 @@ def _auth_request_headers(exchange: Exchange) -> Headers:
         (b"x-original-method", exchange.method),
         (b"x-original-url", _url_of(exchange)),
     ]
-    return exchange.headers.without(_NOT_SENT).plus(headers_of(description))
+    return exchange.headers.without(_NOT_FORWARDED).plus(headers_of(description))
 
 
 def _unavailable(settings: ForwardAuth, failure: str) -> LocalReply:
     return LocalReply(503, AUTH_UNAVAILABLE, f"the authentication service {settings.service!r} failed: {failure}")
 
 
-def _sign_in(exchange: Exchange, settings: ForwardAuth, status: int, cookies: Headers) -> LocalReply | None:
+def _sign_in_redirect(exchange: Exchange, settings: ForwardAuth, status: int, cookies: Headers) -> LocalReply | None:
     """Return the redirect to the login page, if a browser that is loading a page got a 401."""
     url = settings.sign_in_url
     if status != 401 or not url or b"text/html" not in (exchange.headers.first(b"accept") or b""):

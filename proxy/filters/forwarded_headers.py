@@ -1,6 +1,6 @@
 """Sanitizes requests from outside the mesh, and tells the app who the client is.
 
-Apps may trust what a gateway says about a client, so such headers are removed from what the client sent. Those
+Apps may trust a gateway's forwarding headers, so any that the client sent are removed. Those
 from a trusted proxy are kept. The host is normalized before anything is matched, so that the router and the app see
 the same host.
 
@@ -62,7 +62,7 @@ class ForwardedHeadersFilter(Filter):
         exchange.client_address, exchange.scheme = address, scheme
         try:
             if (received.authority, address, scheme) != client.forwarded_for:
-                _describe(client, received.authority, address, scheme)
+                _build_forwarding_headers(client, received.authority, address, scheme)
             if exchange.method == b"CONNECT":
                 raise BadRequest(405, "CONNECT is not supported here")
         except BadRequest as error:
@@ -83,7 +83,7 @@ class ForwardedHeadersFilter(Filter):
 def _with_trusted_headers(client: IngressClient, received: Headers) -> Headers:
     """Return the gateway's forwarding headers, followed by those that it accepts from a trusted proxy.
 
-    Names with ``_`` or ``.`` are left out: a proxy that overwrites a header may still forward that variant.
+    Names with ``_`` or ``.`` are omitted: a proxy that overwrites a header may still forward that variant.
     """
     forwarded = [
         (name, value)
@@ -96,8 +96,8 @@ def _with_trusted_headers(client: IngressClient, received: Headers) -> Headers:
     return own.plus(headers_of(forwarded))
 
 
-def _describe(client: IngressClient, authority: bytes, address: str, scheme: bytes) -> None:
-    """Check the host and make the forwarding headers, which the client's next requests are likely to share."""
+def _build_forwarding_headers(client: IngressClient, authority: bytes, address: str, scheme: bytes) -> None:
+    """Validate the host and build the forwarding headers, which the client's next requests are likely to share."""
     host = normalized_host(authority)
     if not client.serves(host):
         raise BadRequest(421, "this connection was made for another host")

@@ -43,10 +43,10 @@ class Base64Request(BodyTransform):
 
     def convert(self, data: bytes, *, more: bool) -> bytes:
         text = self._rest + data.translate(None, b"\r\n")
-        whole = len(text) - len(text) % 4
-        self._rest = text[whole:]
+        complete_bytes = len(text) - len(text) % 4
+        self._rest = text[complete_bytes:]
         try:
-            return b"".join([b64decode(run, validate=True) for run in _PADDED_RUN.findall(text[:whole])])
+            return b"".join([b64decode(run, validate=True) for run in _PADDED_RUN.findall(text[:complete_bytes])])
         except binascii.Error:
             raise BadRequest(400, "the body of the gRPC-Web request is not valid base64") from None
 
@@ -77,20 +77,20 @@ class TextResponse(BinaryResponse):
         super().__init__()
         self._rest = b""
         """An incomplete prefix, or the last bytes of a frame so far, which do not fill a base64 group."""
-        self._left = 0
+        self._remaining = 0
         """Bytes of the current frame that are not encoded yet."""
 
     def convert(self, data: bytes, *, more: bool) -> bytes:
         data, at, output = self._rest + data, 0, []
-        while self._left or len(data) - at >= _PREFIX_BYTES:
-            if not self._left:
-                self._left = _PREFIX_BYTES + int.from_bytes(data[at + 1 : at + _PREFIX_BYTES], "big")
+        while self._remaining or len(data) - at >= _PREFIX_BYTES:
+            if not self._remaining:
+                self._remaining = _PREFIX_BYTES + int.from_bytes(data[at + 1 : at + _PREFIX_BYTES], "big")
             available = len(data) - at
-            size = self._left if available >= self._left else available - available % 3
+            size = self._remaining if available >= self._remaining else available - available % 3
             if not size:
                 break
             output.append(b64encode(data[at : at + size]))
-            at, self._left = at + size, self._left - size
+            at, self._remaining = at + size, self._remaining - size
         self._rest = data[at:]
         return b"".join(output)
 
@@ -114,10 +114,10 @@ class GrpcWebFilter(Filter):
         exchange.keep_trailers = False
         exchange.request_transform = Base64Request() if found[1] else _Unchanged()
         is_text = found[1] is not None or _TEXT in (headers.first(b"accept") or b"")
-        exchange.remember(self, _TEXT if is_text else _BINARY)
+        exchange.set_filter_state(self, _TEXT if is_text else _BINARY)
 
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
-        media_type = exchange.recall(self)
+        media_type = exchange.filter_state(self)
         content_type = response.headers.first(b"content-type") or b""
         if not isinstance(media_type, bytes) or not is_grpc(content_type):
             return

@@ -55,4 +55,4 @@ def build(context: FilterContext) -> Filter | None:
     """Return the filter if a route requires a JWT."""
     if not context.routes_need_jwt:
         return None
-    return JwtFilter(context, context.tokens or JwtVerifier(unable="JWTs are not verified here"))
+    return JwtFilter(context, context.tokens or JwtVerifier(unavailable_reason="JWTs are not verified here"))

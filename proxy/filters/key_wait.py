@@ -23,15 +23,15 @@ def pause_for_keys(wait: KeyWait, retry: Retry) -> Pause:
 
 async def _after_refresh(wait: KeyWait, retry: Retry) -> LocalReply | None:
     changed, completed = asyncio.Event(), False
-    wait.begin(changed.set)
+    wait.subscribe(changed.set)
     try:
         with suppress(TimeoutError):
             async with asyncio.timeout(WAIT_S):
-                while not wait.is_over:
+                while not wait.is_done:
                     await changed.wait()
                     changed.clear()
         completed = True
     finally:
-        wait.end(completed=completed)
+        wait.unsubscribe(completed=completed)
     verdict = retry()
     return await verdict.outcome if isinstance(verdict, Pause) else verdict

@@ -40,15 +40,15 @@ class MirrorFilter(Filter):
         clock: Callable[[], float],
     ) -> None:
         """``clock`` returns Unix time."""
-        self._mark = headers_of([(MIRROR_HEADER, service.encode())])
+        self._mirror_header = headers_of([(MIRROR_HEADER, service.encode())])
         self._rules = [
             (mirror, Conditions(mirror.match), entry.until) for entry in entries for mirror in entry.mirrors
         ]
         self._mirrors, self._random, self._clock = mirrors, random, clock
 
     def on_request(self, exchange: Exchange) -> None:
-        of_route = exchange.route.mirrors if exchange.route is not None else ()
-        if not (of_route or self._rules):
+        route_mirrors = exchange.route.mirrors if exchange.route is not None else ()
+        if not (route_mirrors or self._rules):
             return
         if exchange.upgrade or exchange.method == b"CONNECT" or exchange.headers.values_folded(MIRROR_HEADER):
             return
@@ -58,16 +58,16 @@ class MirrorFilter(Filter):
             for mirror, conditions, until in self._rules
             if now < until and matches_any_path(conditions, request) and self._random() * 100 < mirror.percent
         ]
-        services += [item.service for item in of_route if self._random() * 100 < item.percent]
+        services += [item.service for item in route_mirrors if self._random() * 100 < item.percent]
         if services:
             head = RequestView(
-                exchange.method, exchange.target, exchange.headers.without(_NOT_MIRRORED).plus(self._mark)
+                exchange.method, exchange.target, exchange.headers.without(_NOT_MIRRORED).plus(self._mirror_header)
             )
-            exchange.remember(self, MirroredRequest(tuple(dict.fromkeys(services)), head))
+            exchange.set_filter_state(self, MirroredRequest(tuple(dict.fromkeys(services)), head))
             exchange.body_copy = BodyCopy(BODY_BYTES_MAX)
 
     def on_end(self, exchange: Exchange) -> None:
-        request, copy = exchange.recall(self), exchange.body_copy
+        request, copy = exchange.filter_state(self), exchange.body_copy
         if not isinstance(request, MirroredRequest) or copy is None:
             return
         if exchange.origin == APP and exchange.request_complete:

@@ -17,7 +17,7 @@ from proxy.message.local_reply import BAD_REQUEST, METHOD_OVERRIDE_DENIED, Local
 from proxy.router.router import Router
 from proxy.router.routes import Routing
 
-_EVADES: Final = LocalReply(
+_AMBIGUOUS_ROUTE: Final = LocalReply(
     400,
     BAD_REQUEST,
     "the request could also match a route with another JWT requirement or other access rules: send it without "
@@ -53,7 +53,7 @@ class RouteFilter(Filter):
         if routing.guarded and routing.by_values:
             exchange.keep_trailers = False
         if routing.guarded and route.service and routing.evades_guard(exchange, route):
-            return _EVADES
+            return _AMBIGUOUS_ROUTE
         if routing.by_method and route.service and not routing.allows_overrides(exchange, route):
             return _OVERRIDE if overriding_methods(exchange.method_name, exchange.headers) else _HEAD_AS_GET
         return None

@@ -23,10 +23,10 @@ class SessionAffinityFilter(Filter):
         address = exchange.client_address or exchange.client.address
         exchange.hash, cookies = hash_request(route.destination.hash_policies, exchange, address, random.random)
         if cookies:
-            exchange.remember(self, headers_of([(b"Set-Cookie", cookie.encode()) for cookie in cookies]))
+            exchange.set_filter_state(self, headers_of([(b"Set-Cookie", cookie.encode()) for cookie in cookies]))
 
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
-        cookies = exchange.recall(self)
+        cookies = exchange.filter_state(self)
         if isinstance(cookies, Headers):
             response.headers = response.headers.plus(cookies)
 

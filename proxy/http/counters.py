@@ -79,13 +79,13 @@ class HttpCounters:
     @property
     def requests(self) -> dict[tuple[str, int, str], int]:
         """Counts by (method, code, origin)."""
-        self._add_run()
+        self._flush_run()
         return self._requests
 
     @property
     def grpc_calls(self) -> dict[tuple[str, str, str], int]:
         """Counts by (``/package.Service/Method``, gRPC status or ``none``, origin)."""
-        self._add_grpc_run()
+        self._flush_grpc_run()
         return self._grpc_calls
 
     def request(self, method: str, code: int, seconds: float, origin: str) -> int:
@@ -94,7 +94,7 @@ class HttpCounters:
         ``origin``: see :mod:`proxy.message.local_reply`. ``code`` is 0 if no complete response was sent.
         """
         if code != self._code or method != self._method or origin != self._origin:
-            self._add_run()
+            self._flush_run()
             self._method, self._code, self._origin = method, code, origin
         self._run += 1
         bucket = 0
@@ -105,7 +105,7 @@ class HttpCounters:
         self.latency_count += 1
         return bucket
 
-    def _add_run(self) -> None:
+    def _flush_run(self) -> None:
         if self._run:
             method = self._method
             key = (method if not method or method in METHODS else "other", self._code, self._origin)
@@ -115,11 +115,11 @@ class HttpCounters:
     def grpc(self, target: bytes, status: bytes, origin: str) -> None:
         """Also count the request as a call of the gRPC method ``target``; ``status`` is empty if there was none."""
         if target != self._grpc_target or status != self._grpc_status or origin != self._grpc_origin:
-            self._add_grpc_run()
+            self._flush_grpc_run()
             self._grpc_target, self._grpc_status, self._grpc_origin = target, status, origin
         self._grpc_run += 1
 
-    def _add_grpc_run(self) -> None:
+    def _flush_grpc_run(self) -> None:
         if not self._grpc_run:
             return
         target, status = self._grpc_target, self._grpc_status
@@ -129,8 +129,8 @@ class HttpCounters:
                 target = b"other"
             else:
                 methods.add(target)
-        known = status.isdigit() and len(status) <= 2
-        key = (target.decode("latin-1"), status.decode() if known else "none", self._grpc_origin)
+        is_valid = status.isdigit() and len(status) <= 2
+        key = (target.decode("latin-1"), status.decode() if is_valid else "none", self._grpc_origin)
         self._grpc_calls[key] = self._grpc_calls.get(key, 0) + self._grpc_run
         self._grpc_run = 0
 

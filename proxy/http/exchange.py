@@ -22,12 +22,12 @@ class BodyCopy:
     def __init__(self, bytes_max: int) -> None:
         self.pieces: list[bytes] | None = []
         """None once the body has exceeded the limit."""
-        self._left = bytes_max
+        self._remaining = bytes_max
 
     def add(self, data: bytes) -> None:
         """Append the next piece."""
-        self._left -= len(data)
-        if self._left < 0:
+        self._remaining -= len(data)
+        if self._remaining < 0:
             self.pieces = None
         elif self.pieces is not None:
             self.pieces.append(data)
@@ -90,7 +90,7 @@ class Exchange(RequestView):
         self.response_bytes = 0
         self.seconds = 0.0
         """How long the exchange took, once it has ended."""
-        self._notes: dict[object, object] | None = None
+        self._filter_state: dict[object, object] | None = None
 
     def receive(self, head: RequestHead) -> None:
         """Initialize the exchange from the request's head."""
@@ -105,18 +105,18 @@ class Exchange(RequestView):
         """Return the request as policies see it: the verified one if there is one, else with the edits so far."""
         return self.verified or Request(self.method_name, self.target.decode("latin-1"), self.headers)
 
-    def attempt_at(self, key: Key) -> None:
+    def record_attempt(self, key: Key) -> None:
         """Record that the request is sent to this instance."""
         self.instance = key.instance
         if self.trace is not None:
             self.trace.sent_to(key)
 
-    def remember(self, owner: object, note: object) -> None:
-        """Keep a filter's own state until a later hook needs it."""
-        if self._notes is None:
-            self._notes = {}
-        self._notes[owner] = note
+    def set_filter_state(self, owner: object, state: object) -> None:
+        """Store a filter's per-request state for a later hook."""
+        if self._filter_state is None:
+            self._filter_state = {}
+        self._filter_state[owner] = state
 
-    def recall(self, owner: object) -> object:
-        """Return what ``owner`` stored with :meth:`remember`, or None."""
-        return self._notes.get(owner) if self._notes is not None else None
+    def filter_state(self, owner: object) -> object:
+        """Return what ``owner`` stored with :meth:`set_filter_state`, or None."""
+        return self._filter_state.get(owner) if self._filter_state is not None else None

@@ -81,7 +81,7 @@ class ConnectionManager:
         if self._sweeper is None:
             self._sweep_by(self.loop.time() + self.options.sweep_s)
 
-    def note_deadline(self, deadline: float) -> None:
+    def schedule_sweep(self, deadline: float) -> None:
         """Record a connection's new deadline, which may be before the next check."""
         if deadline < self._sweep_at:
             self._sweep_by(max(deadline, self.loop.time() + self._pause_s()))

@@ -1,4 +1,4 @@
-"""TLS 1.3 session resumption with foreign peers (those without mux, such as Envoy), as client and as server.
+"""TLS 1.3 session resumption with non-Lictor peers (those without mux, such as Envoy), as client and as server.
 
 A resumed handshake presents no certificate; it only proves that the peer is the same as in the earlier handshake. The
 result of that handshake (identity, revocation, trust, validity) is therefore checked again, exactly as for a full
@@ -44,25 +44,25 @@ class ServerContext:
     as much as verifying it.
     """
 
-    __slots__ = ("_clock", "_context", "_made_s", "_make")
+    __slots__ = ("_clock", "_context", "_created_at", "_factory")
 
-    def __init__(self, make: Callable[[], ssl.SSLContext], clock: Callable[[], float] = time.monotonic) -> None:
-        """``make`` creates a context; its errors are raised here, and later by :meth:`current`."""
-        self._make = make
+    def __init__(self, factory: Callable[[], ssl.SSLContext], clock: Callable[[], float] = time.monotonic) -> None:
+        """``factory`` creates a context; its errors are raised here, and later by :meth:`current`."""
+        self._factory = factory
         self._clock = clock
-        self._context: ssl.SSLContext | None = make()
-        self._made_s = clock()
+        self._context: ssl.SSLContext | None = factory()
+        self._created_at = clock()
 
     def current(self) -> ssl.SSLContext:
         """Return the context for the next handshake. Raises OSError when a new one is due and cannot be made."""
         context, now_s = self._context, self._clock()
         if (
             context is None
-            or now_s >= self._made_s + MAX_AGE_S
+            or now_s >= self._created_at + MAX_AGE_S
             or context.session_stats()["number"] >= MAX_SERVER_SESSIONS
         ):
-            context = self._context = self._make()
-            self._made_s = now_s
+            context = self._context = self._factory()
+            self._created_at = now_s
         return context
 
     def forget(self) -> None:
@@ -114,7 +114,7 @@ CacheKey = tuple[Key, bool]
 
 
 class SessionCache:
-    """Sessions with foreign peers. Each is used once, and only for the instance that issued it.
+    """Sessions with non-Lictor peers. Each is used once, and only for the instance that issued it.
 
     The cache is valid for one :class:`~proxy.identity.contexts.TlsMaterial` and one set of revocations. Call
     :meth:`clear` when either changes.
@@ -132,54 +132,54 @@ class SessionCache:
 
     def watch(
         self,
-        at: CacheKey,
+        cache_key: CacheKey,
         source: SessionSource,
         chain_der: tuple[bytes, ...],
         until_s: float,
         before: CachedSession | None,
     ) -> None:
         """Expect a session from a new connection. ``before``: the session that it resumed."""
-        peer = self._peers.get(at)
+        peer = self._peers.get(cache_key)
         if peer is None:
-            peer = self._peers[at] = _PeerSessions()
+            peer = self._peers[cache_key] = _PeerSessions()
             if len(self._peers) > MAX_PEERS:
                 self._peers.popitem(last=False)
-        self._peers.move_to_end(at)
+        self._peers.move_to_end(cache_key)
         if before is not None:
             peer.failed = 0
         if max(peer.ticketless, peer.failed) < TICKETLESS_CONNECTIONS_MAX and len(peer.live) < SESSIONS_PER_PEER:
             since_s = before.origin.since_s if before is not None else self._monotonic()
             peer.live[source] = Origin(chain_der, since_s, until_s)
 
-    def ended(self, at: CacheKey, source: SessionSource) -> None:
+    def ended(self, cache_key: CacheKey, source: SessionSource) -> None:
         """Cache the session of a connection that has ended."""
-        peer = self._peers.get(at)
+        peer = self._peers.get(cache_key)
         if peer is None:
             return
         origin = peer.live.pop(source, None)
         if origin is not None and len(peer.sessions) < SESSIONS_PER_PEER:
-            kept = self._read(peer, source, origin)
-            if kept is not None:
-                peer.sessions.append(kept)
+            cached = self._read(peer, source, origin)
+            if cached is not None:
+                peer.sessions.append(cached)
 
-    def take(self, at: CacheKey) -> CachedSession | None:
+    def pop(self, cache_key: CacheKey) -> CachedSession | None:
         """Return the newest session that can be resumed, and remove it."""
-        peer = self._peers.get(at)
+        peer = self._peers.get(cache_key)
         if peer is None:
             return None
         while peer.sessions:
-            kept = peer.sessions.pop()
-            if self._usable(kept):
-                return kept
+            cached = peer.sessions.pop()
+            if self._usable(cached):
+                return cached
         for source in reversed(peer.live):
             if source.received:
-                kept_now = self._read(peer, source, peer.live.pop(source))
-                return kept_now if kept_now is not None and self._usable(kept_now) else None
+                fresh = self._read(peer, source, peer.live.pop(source))
+                return fresh if fresh is not None and self._usable(fresh) else None
         return None
 
-    def failed(self, at: CacheKey) -> None:
+    def failed(self, cache_key: CacheKey) -> None:
         """Drop an instance's sessions after a resumption attempt failed."""
-        peer = self._peers.get(at)
+        peer = self._peers.get(cache_key)
         if peer is not None:
             peer.failed += 1
             peer.sessions.clear()
@@ -187,8 +187,8 @@ class SessionCache:
 
     def drop(self, key: Key) -> None:
         """Drop all sessions of an instance."""
-        for at in ((key, False), (key, True)):
-            self._peers.pop(at, None)
+        for cache_key in ((key, False), (key, True)):
+            self._peers.pop(cache_key, None)
 
     def clear(self) -> None:
         """Drop all sessions."""
@@ -202,8 +202,8 @@ class SessionCache:
         peer.ticketless = 0
         return CachedSession(session, origin)
 
-    def _usable(self, kept: CachedSession) -> bool:
-        session, origin = kept
+    def _usable(self, cached: CachedSession) -> bool:
+        session, origin = cached
         now_s = self._wall()
         age_s = now_s - session.time
         lifetime_s = min(session.timeout, session.ticket_lifetime_hint)

@@ -48,7 +48,7 @@ _ROUNDING: Final = 1e-6
 _TOO_MANY_VALUES: Final = LocalReply(400, RATE_LIMIT, f"a rate-limited header has more than {VALUES_MAX} values")
 
 
-def for_conditions(request: Request) -> DecodedRequest:
+def normalized_request(request: Request) -> DecodedRequest:
     """Return a request in the form that the conditions of a ``Match`` expect.
 
     The path is normalized, so that spelling it differently does not evade a limit.
@@ -80,11 +80,11 @@ class _Bucket:
     def __init__(self, now: float) -> None:
         self.used: float = 0.0
         """Admitted requests, minus those that have drained since."""
-        self.at: float = now
-        self.asked: int = 0
+        self.updated_at: float = now
+        self.requested: int = 0
         self.admitted: int = 0
-        """``asked`` and ``admitted`` count requests since the last report."""
-        self.asked_before: float = 0.0
+        """``requested`` and ``admitted`` count requests since the last report."""
+        self.previous_demand: float = 0.0
         """The demand before the last report, as a multiple of the limit."""
 
 
@@ -99,7 +99,7 @@ class _Limit:
         self.conditions = Conditions(limit.match)
         self.by_values = limit.match.uses_headers_or_query
         self.by_method = bool(limit.match.methods)
-        self.text = f"{_words(limit, entry.shared)}, by {entry.named}"
+        self.text = f"{_describe(limit, entry.shared)}, by {entry.named}"
         """The message of a rejection. Agents before 0.4.0 parse the entry's name from the end of it."""
         self.entry: tuple[str, ...] = entry.entry
         self.buckets: dict[str, _Bucket] = {}
@@ -129,18 +129,18 @@ class _Limit:
         bucket = self.buckets.get(key)
         if bucket is None:
             if len(self.buckets) >= KEYS_MAX:
-                self._make_room()
+                self._evict_oldest()
             bucket = self.buckets[key] = _Bucket(now)
-        bucket.used = max(0.0, bucket.used - (now - bucket.at) * self.rate(key))
-        bucket.at = now
+        bucket.used = max(0.0, bucket.used - (now - bucket.updated_at) * self.rate(key))
+        bucket.updated_at = now
         return bucket
 
     def rate(self, key: str) -> float:
         """Return the requests per second that this proxy admits for a key."""
         return self.per_second * self.shares.get(key, 1.0) if self.shares else self.per_second
 
-    def _make_room(self) -> None:
-        oldest = sorted(self.buckets.items(), key=lambda item: item[1].at)[: KEYS_MAX // 10]
+    def _evict_oldest(self) -> None:
+        oldest = sorted(self.buckets.items(), key=lambda item: item[1].updated_at)[: KEYS_MAX // 10]
         for key, _ in oldest:
             del self.buckets[key]
 
@@ -148,20 +148,20 @@ class _Limit:
         """Return the demand since the last report, given the seconds that have passed."""
         found = []
         for key, bucket in self.buckets.items():
-            if not bucket.asked and not bucket.asked_before:
+            if not bucket.requested and not bucket.previous_demand:
                 continue
-            requested, before = bucket.asked / elapsed_s / self.per_second, bucket.asked_before
+            requested, before = bucket.requested / elapsed_s / self.per_second, bucket.previous_demand
             requested = (requested + before) / 2 if before else requested  # smooths out low request rates
-            bucket.asked_before = requested if requested >= DEMAND_MIN else 0.0
-            if bucket.asked_before:
+            bucket.previous_demand = requested if requested >= DEMAND_MIN else 0.0
+            if bucket.previous_demand:
                 admitted_s, burst_s = bucket.admitted / self.per_second, self.burst / self.per_second
                 found.append(Demand(self.id, key, round(requested, 4), round(admitted_s, 4), round(burst_s, 4)))
-            bucket.asked = bucket.admitted = 0
+            bucket.requested = bucket.admitted = 0
         found.sort(key=attrgetter("asked"), reverse=True)
         return found[:DEMANDS_MAX]
 
 
-def _words(limit: RequestLimit, shared: bool) -> str:
+def _describe(limit: RequestLimit, shared: bool) -> str:
     scope = "in all" if shared else "for each instance"
     if limit.per == CLIENT:
         scope = "for each client"
@@ -229,12 +229,12 @@ class RequestLimiter:
                     return _TOO_MANY_VALUES
                 for key in keys:
                     bucket = limit.bucket(key, now)
-                    bucket.asked += 1
+                    bucket.requested += 1
                     counted.append((limit, bucket, key))
         for limit, bucket, key in counted:
-            over = bucket.used + 1.0 - limit.burst
-            if over > _ROUNDING:
-                wait_s = over / max(limit.rate(key), _ROUNDING)
+            excess = bucket.used + 1.0 - limit.burst
+            if excess > _ROUNDING:
+                wait_s = excess / max(limit.rate(key), _ROUNDING)
                 if exceeded is None or wait_s > longest_wait_s:
                     exceeded, longest_wait_s = limit, wait_s
         if exceeded is not None:
@@ -257,7 +257,7 @@ class RequestLimiter:
         if self._by_method and (request.method == "HEAD" or "HEAD" in overrides):
             overrides.append("GET")  # most apps run their GET handler for HEAD
         try:
-            interpretations = [[for_conditions(request)], *other_interpretations(sent, by_values=self._by_values)]
+            interpretations = [[normalized_request(request)], *other_interpretations(sent, by_values=self._by_values)]
             for method in overrides:
                 interpretations += interpretations_as(method, sent, by_values=self._by_values)
         except TooManyInterpretations:

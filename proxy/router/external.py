@@ -146,15 +146,15 @@ class EgressHttp2Connection(RoutedHttp2Connection):
 
     def _connect_failed(self, exchange: RoutedExchange, attempts: Attempts, error: Exception) -> None:
         if isinstance(error, ConnectFailed) and error.cause == "lost":  # connected, but it does not speak HTTP/2
-            exchange.remember(self, str(error))
+            exchange.set_filter_state(self, str(error))
         super()._connect_failed(exchange, attempts, error)
 
     def _server_lost(self, exchange: StreamExchange, error: Exception | None) -> None:
-        exchange.remember(self, describe_failure(error, started=False))
+        exchange.set_filter_state(self, describe_failure(error, started=False))
         super()._server_lost(exchange, error)
 
     def _reply(self, exchange: StreamExchange, reply: LocalReply) -> None:
-        unavailable, failure = reply.reason is UPSTREAM_UNAVAILABLE, exchange.recall(self)
+        unavailable, failure = reply.reason is UPSTREAM_UNAVAILABLE, exchange.filter_state(self)
         if isinstance(failure, str) and (unavailable or reply.reason is UPSTREAM_FAILED):
             super()._reply(exchange, self._manager.bad_gateway(failure) if unavailable else reply)
             self._caller.report_bad_response(failure)

@@ -56,7 +56,7 @@ class RoutedHttp1Connection(Http1Connection):
             self._reply(reply)
             return
         self._attempts = Attempts(router, exchange)
-        self._launch(message, exchange)
+        self._start_forwarding(message, exchange)
 
     def _connect(self, message: Message) -> None:
         attempts = self._attempts
@@ -91,8 +91,8 @@ class RoutedHttp1Connection(Http1Connection):
             self._connect(message)
             self._advance()
 
-    def _pass_end(self) -> None:
-        super()._pass_end()
+    def _half_close_upstream(self) -> None:
+        super()._half_close_upstream()
         if self._attempts is not None:
             self._attempts.allow_displacement(self._displaced)
 
@@ -104,7 +104,7 @@ class RoutedHttp1Connection(Http1Connection):
     ) -> None:
         """Send the request on ``server``, or on a connection that is still to be established."""
         assert self._exchange is not None
-        self._exchange.attempt_at(instance.key)
+        self._exchange.record_attempt(instance.key)
         if server is not None:
             attempts.reached = True
             self._send(message, server)
@@ -155,7 +155,7 @@ class RoutedHttp1Connection(Http1Connection):
             self._connect(message)
             self._advance()
 
-    def _discards(self, status: int) -> bool:
+    def _should_discard(self, status: int) -> bool:
         attempts = self._attempts
         return attempts is not None and attempts.retries_status(status, b"", replayable=self._replay is not None)
 

@@ -39,7 +39,7 @@ class AppHttp1Connection(Http1Connection):
 
     def _route(self, message: Message, exchange: Exchange) -> None:
         exchange.timeouts = app_timeouts(self._manager.options, exchange.started)
-        self._launch(message, exchange)
+        self._start_forwarding(message, exchange)
 
     def _connect(self, message: Message) -> None:
         server = self._server

@@ -57,7 +57,7 @@ async def test_we_resume_sessions_that_envoy_gave_us(tmp_path: Path) -> None:
             await client.route("backend", msgspec.structs.replace(server.endpoint, port=port))
             for _ in range(12):
                 assert await client.ask() == b"hi\n"
-                await until(lambda: not client.sidecar.context.pool._foreign)
+                await until(lambda: not client.sidecar.context.pool._non_mux)
         assert handshakes(client, "outbound") == {"no": 2, "yes": 10}
 
 

@@ -54,7 +54,7 @@ async def test_foreign_upstream_is_dialed_once_for_each_connection(mesh: Mesh) -
     pair = client.sidecar.metrics.pair("outbound", "web", "backend")
     await until(lambda: pair.active == 0)
     assert pair.bytes_in >= len(data)
-    await until(lambda: not client.sidecar.context.pool._foreign)
+    await until(lambda: not client.sidecar.context.pool._non_mux)
     listener.close()
 
 
@@ -126,7 +126,7 @@ async def test_each_direction_of_a_call_to_a_foreign_peer_ends_by_itself(mesh: M
         writer.write_eof()
         await until(lambda: foreign.ended and foreign.lost)
         await hang_up(writer)
-    await until(lambda: not client.sidecar.context.pool._foreign)
+    await until(lambda: not client.sidecar.context.pool._non_mux)
     await until(lambda: client.sidecar.live_calls() == 0)
     listener.close()
     poller.close()

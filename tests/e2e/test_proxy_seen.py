@@ -134,7 +134,7 @@ async def test_a_renewed_certificates_sessions_are_opened_before_calls_need_them
 async def test_only_those_to_where_calls_went_lately(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     client, _, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
-    monkeypatch.setattr(pool, "HOT_S", -1.0)
+    monkeypatch.setattr(pool, "RECENTLY_USED_S", -1.0)
     await client.push(leaf=mesh.ca.leaf("web", "web-1"))
     await until(lambda: not client.sidecar.context.pool.describe())
     assert value(client, "lictor_sessions_opened_total", direction="outbound") == 1

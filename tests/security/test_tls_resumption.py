@@ -186,7 +186,7 @@ async def towards(mesh: Mesh, kind: str = "") -> tuple[Member, Server, Leaf]:
     await client.route("backend", msgspec.structs.replace(server.endpoint, port=foreign.port))
     for _ in range(3):
         assert await client.ask() == b"hi\n"
-        await until(lambda: not client.sidecar.context.pool._foreign)
+        await until(lambda: not client.sidecar.context.pool._non_mux)
     # The first dial offered mux, the second is the first of its kind.
     assert foreign.resumed == [False, False, True]
     assert handshakes(client, "outbound") == {"no": 2, "yes": 1}
@@ -199,7 +199,7 @@ async def test_calls_to_a_foreign_peer_resume_its_sessions(mesh: Mesh) -> None:
     client, foreign, _ = await towards(mesh)
     for _ in range(5):
         assert await client.ask() == b"hi\n"
-        await until(lambda: not client.sidecar.context.pool._foreign)
+        await until(lambda: not client.sidecar.context.pool._non_mux)
     assert foreign.resumed[3:] == [True] * 5
 
 
@@ -219,7 +219,7 @@ async def test_a_live_connection_gives_its_session_too(mesh: Mesh) -> None:
 @with_mesh
 async def test_no_session_is_resumed_after(mesh: Mesh, kind: str) -> None:
     client, foreign, leaf = await towards(mesh, kind)
-    assert len(client.sidecar.context.pool._resumable) == 1
+    assert len(client.sidecar.context.pool._session_cache) == 1
     await WITHDRAWALS[kind](client, leaf, mesh.ca)
     assert await client.ask() == b""
     assert foreign.heard == b""
@@ -245,7 +245,7 @@ async def test_an_instance_that_left_the_catalog_and_came_back_is_a_new_one(mesh
     await client.route("backend", *upstream.endpoints)
     for _ in range(2):
         assert await client.ask() == b"hi\n"
-        await until(lambda: not client.sidecar.context.pool._foreign)
+        await until(lambda: not client.sidecar.context.pool._non_mux)
     assert foreign.resumed[3:] == [False, False]
 
 
@@ -282,11 +282,11 @@ async def test_a_peer_that_fails_over_an_offered_session_is_called_without_one(m
     for _ in range(TICKETLESS_CONNECTIONS_MAX):
         foreign.meanwhile = fail
         assert await client.ask() == b"hi\n"
-        await until(lambda: not client.sidecar.context.pool._foreign)
+        await until(lambda: not client.sidecar.context.pool._non_mux)
     assert failed == TICKETLESS_CONNECTIONS_MAX
     assert not any(foreign.resumed[3:])
     (instance,) = client.sidecar.upstreams.by_name["backend"].cluster.balancer.instances.values()
     assert (instance.ejections, instance.failures) == (0, 0)
     assert await client.ask() == b"hi\n"
-    await until(lambda: not client.sidecar.context.pool._foreign)
-    assert len(client.sidecar.context.pool._resumable) == 0
+    await until(lambda: not client.sidecar.context.pool._non_mux)
+    assert len(client.sidecar.context.pool._session_cache) == 0

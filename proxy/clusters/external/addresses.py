@@ -44,11 +44,11 @@ class HostAddresses:
         literal = numeric(host, port)
         self.is_literal = literal is not None
         """Whether ``host`` is an IP address."""
-        self.known: list[Address] = [] if literal is None else [literal]
+        self.cached: list[Address] = [] if literal is None else [literal]
         """Empty while the name is unresolved, or does not exist."""
         self._tasks, self._mesh_addresses = tasks, mesh_addresses
         self._expires_at = float("-inf")
-        self._turn = 0
+        self._rotation = 0
         self._avoid_until: dict[Address, float] = {}
         self._log = LimitedLog(log, interval_s=LOG_INTERVAL_S)
         self._query: asyncio.Task[OSError | None] | None = None
@@ -56,19 +56,19 @@ class HostAddresses:
     @property
     def is_fresh(self) -> bool:
         """Whether addresses are known and their TTL has not expired."""
-        return bool(self.known) and asyncio.get_running_loop().time() < self._expires_at
+        return bool(self.cached) and asyncio.get_running_loop().time() < self._expires_at
 
     def tick(self, now: float) -> None:
         """Refresh the addresses when their TTL has expired. Called every second."""
-        if not self.is_literal and self.known and now >= self._expires_at:
+        if not self.is_literal and self.cached and now >= self._expires_at:
             self._start_query()
 
     async def resolve(self, *, refresh: bool = False) -> list[Address]:
         """Return the addresses; ``refresh``: ignore the cached ones. Raises OSError."""
-        queries = not self.is_literal and (refresh or not self.known)
+        queries = not self.is_literal and (refresh or not self.cached)
         if queries and (error := await asyncio.shield(self._start_query())) is not None:
             raise OSError(error.errno or errno.EIO, error.strerror or str(error))
-        return self.known
+        return self.cached
 
     async def refresh(self) -> None:
         """Resolve the name again. Raises OSError."""
@@ -76,7 +76,7 @@ class HostAddresses:
 
     async def probe(self) -> None:
         """Check that a known address accepts connections. Raises OSError; has no timeout."""
-        attempts = (probe_port(str(address[0]), self.port) for _, address in interleave(self.known))
+        attempts = (probe_port(str(address[0]), self.port) for _, address in interleave(self.cached))
         await race(attempts, ATTEMPT_DELAY_S, lambda _: None)
 
     def moved_check(self, connected: Connected) -> Callable[[], bool]:
@@ -84,8 +84,8 @@ class HostAddresses:
 
         Only a later answer counts, because some names resolve differently on every query.
         """
-        response, address = self.known, connected.address
-        return lambda: self.known is not response and address not in self.known
+        response, address = self.cached, connected.address
+        return lambda: self.cached is not response and address not in self.cached
 
     def _start_query(self) -> asyncio.Task[OSError | None]:
         if self._query is None or self._query.done():
@@ -97,12 +97,12 @@ class HostAddresses:
         ttl_s = 0.0
         try:
             found, ttl_s = await resolve_with_ttl(self.host, self.port)
-            self.known = self._external_only(found)
+            self.cached = self._external_only(found)
         except (NameNotFound, InternalAddress) as error:
-            self.known = []
+            self.cached = []
             return error
         except OSError as error:
-            if self.known:
+            if self.cached:
                 self._log.warning("", f"cannot resolve {self.host}, keeping its last addresses: {error}")
             return error
         finally:
@@ -123,20 +123,20 @@ class HostAddresses:
     async def connect(self) -> Connected:
         """Connect to the first address that accepts. Raises OSError; has no timeout."""
         if self.is_literal:
-            return await _connect(self.known[0])
-        addresses = self._in_order(await self.resolve())
+            return await _connect(self.cached[0])
+        addresses = self._ordered(await self.resolve())
         connected = await race(self._attempts(addresses), ATTEMPT_DELAY_S, Connected.close)
         if connected.address in addresses:
             until = asyncio.get_running_loop().time() + AVOID_S
             self._avoid_until.update(dict.fromkeys(addresses[: addresses.index(connected.address)], until))
         return connected
 
-    def _in_order(self, addresses: list[Address]) -> list[Address]:
+    def _ordered(self, addresses: list[Address]) -> list[Address]:
         """Return the addresses in the order to try them: round robin, with those that failed recently last."""
         now = asyncio.get_running_loop().time()
         self._avoid_until = {address: until for address, until in self._avoid_until.items() if until > now}
-        self._turn = (self._turn + 1) % max(len(addresses), 1)
-        rotated = interleave(addresses[self._turn :] + addresses[: self._turn])
+        self._rotation = (self._rotation + 1) % max(len(addresses), 1)
+        rotated = interleave(addresses[self._rotation :] + addresses[: self._rotation])
         return sorted(rotated, key=self._avoid_until.__contains__)
 
     def _attempts(self, addresses: list[Address]) -> Iterator[Coroutine[Any, Any, Connected]]:

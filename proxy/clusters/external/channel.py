@@ -10,13 +10,13 @@ from proxy.net.channel import READ_LIMIT_BYTES
 
 
 class ExternalChannel(NonMuxChannel):
-    """A connection that all callers share. It is in ``opened`` for as long as it is open."""
+    """A connection that all callers share. It is in ``open_channels`` for as long as it is open."""
 
-    def __init__(self, opened: set[ExternalChannel]) -> None:
+    def __init__(self, open_channels: set[ExternalChannel]) -> None:
         super().__init__()
         self.stale_check: Callable[[], bool] | None = None
         """Set once the connection is established."""
-        self._opened = opened
+        self._open_channels = open_channels
         self._early_bytes = 0
 
     def is_stale(self) -> bool:
@@ -25,7 +25,7 @@ class ExternalChannel(NonMuxChannel):
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
-        self._opened.add(self)
+        self._open_channels.add(self)
 
     def data_received(self, data: bytes) -> None:
         super().data_received(data)
@@ -35,4 +35,4 @@ class ExternalChannel(NonMuxChannel):
                 self.abort()
 
     def on_closed(self) -> None:
-        self._opened.discard(self)
+        self._open_channels.discard(self)

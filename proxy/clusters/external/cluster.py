@@ -16,7 +16,7 @@ from proxy.mux.flow import MemoryBudget
 from proxy.net.tasks import Tasks
 from proxy.telemetry.metrics import Metrics
 
-SPARE_S = 5.0
+SPARE_TTL_S = 5.0
 """How long a connection that no request has used yet is kept."""
 
 
@@ -96,7 +96,7 @@ class ExternalCluster(Cluster):
         return instance, channel
 
     def _keep_spare(self, instance: Instance, channel: ExternalChannel) -> None:
-        self._spares[channel] = instance.key, monotonic() + SPARE_S
+        self._spares[channel] = instance.key, monotonic() + SPARE_TTL_S
         self._connector.endpoints.pick_next(instance)
 
     def tick(self, now: float) -> None:

@@ -29,7 +29,7 @@ from raftstate.model.sidecar import Key
 
 log = logging.getLogger("lictor.proxy.outside")
 
-NEXT_ENDPOINT_S = 0.5
+NEXT_ENDPOINT_DELAY_S = 0.5
 """How long an endpoint may take to accept a connection before the next one is tried in parallel."""
 HANDSHAKE_TIMEOUT_S = 1.5
 """How long a TLS handshake may take while other endpoints remain to be tried."""
@@ -149,11 +149,11 @@ class ExternalConnector:
         excluded: set[Key] = set()
         while True:
             started: list[Instance] = []
-            dialed = await race(self._attempts(first, excluded, started), NEXT_ENDPOINT_S, _Dialed.close)
+            dialed = await race(self._attempts(first, excluded, started), NEXT_ENDPOINT_DELAY_S, _Dialed.close)
             instance = dialed.instance
             assert instance is not None
-            for overtaken in started[: started.index(instance)]:
-                self.endpoints.balancer.failed(overtaken, self.poller.now())
+            for slower in started[: started.index(instance)]:
+                self.endpoints.balancer.failed(slower, self.poller.now())
             excluded.add(instance.key)
             is_last = excluded.issuperset(self.endpoints.hosts)
             try:
@@ -186,7 +186,7 @@ class ExternalConnector:
         except OSError as error:
             if instance is not None:
                 self.endpoints.balancer.failed(instance, self.poller.now())
-            raise self._explained(error, host) from None
+            raise self._explain(error, host) from None
 
     async def _establish(self, pending: PendingConnection, dialed: _Dialed, timeout_s: float | None) -> _Dialed:
         """Give the call its connection, after a TLS handshake if the service has TLS. Raises OSError."""
@@ -197,7 +197,7 @@ class ExternalConnector:
                 pending.use_plain(dialed.connected)
                 return dialed
         except OSError as error:
-            raise self._explained(error, dialed.host) from None
+            raise self._explain(error, dialed.host) from None
         finally:
             dialed.close()  # does nothing once a transport owns the socket
 
@@ -216,7 +216,7 @@ class ExternalConnector:
         sessions.connected(server, established)
         return dialed
 
-    def _explained(self, error: OSError, host: Host) -> OSError:
+    def _explain(self, error: OSError, host: Host) -> OSError:
         tls = self.tls
         reason = explain_failure(error, tls.server_name(host.host) if tls else "", tls.settings if tls else None)
         return OSError(f"{host_port(host.host, host.port)}: {reason}")

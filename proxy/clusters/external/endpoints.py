@@ -47,7 +47,9 @@ class ExternalEndpoints:
 
     def pick_next(self, instance: Instance) -> None:
         """Move an endpoint to the front of the round robin."""
-        instance.picks = max((item.picks for item in self.balancer.instances.values()), default=0.0) + 1
+        instance.current_weight = (
+            max((item.current_weight for item in self.balancer.instances.values()), default=0.0) + 1
+        )
 
     def match(self, sni: str) -> Host | None:
         """Return the host that a caller's SNI selects: an exact match, else one below a wildcard."""

@@ -14,9 +14,9 @@ from proxy.net.protocol import TransportProtocol
 from proxy.net.tls import TlsTransport
 from raftstate.model.address import host_port
 
-ALERT_S = 0.5
+ALERT_TIMEOUT_S = 0.5
 """How long a probe waits for the server to reject it after the handshake."""
-INSPECT_S = 1.0
+INSPECT_TIMEOUT_S = 1.0
 """How long fetching a rejected certificate may take."""
 UNKNOWN_HOST_STATUSES = frozenset((400, 404, 421))
 """Statuses that servers return for a ``Host`` that they do not serve."""
@@ -40,12 +40,12 @@ async def probe_host(host: Host, tls: TlsOrigination | None, poller: Poller) -> 
 
 async def _probe_tls(host: Host, tls: TlsOrigination, poller: Poller) -> tuple[tuple[str, ...], float]:
     """Complete a handshake. In TLS 1.3 a server rejects a missing client certificate only afterwards."""
-    silent = _Silent()
-    transport = await _handshake(host, silent, await tls.context(), tls.server_name(host.host), poller)
+    protocol = _ProbeProtocol()
+    transport = await _handshake(host, protocol, await tls.context(), tls.server_name(host.host), poller)
     certificate = transport.get_extra_info("ssl_object").getpeercert()
     try:
-        async with asyncio.timeout(ALERT_S):
-            await silent.ended
+        async with asyncio.timeout(ALERT_TIMEOUT_S):
+            await protocol.ended
     except TimeoutError:
         return names_and_expiry(certificate)
     finally:
@@ -59,8 +59,8 @@ async def _probe_tls(host: Host, tls: TlsOrigination, poller: Poller) -> tuple[t
 async def _describe_rejected(host: Host, name: str, poller: Poller) -> str:
     """Fetch a certificate that failed verification, and describe it."""
     try:
-        async with asyncio.timeout(INSPECT_S):
-            transport = await _handshake(host, _Silent(), unverified_context(), name, poller)
+        async with asyncio.timeout(INSPECT_TIMEOUT_S):
+            transport = await _handshake(host, _ProbeProtocol(), unverified_context(), name, poller)
     except OSError:
         return "the certificate could not be fetched again"
     der = transport.get_extra_info("ssl_object").getpeercert(binary_form=True)
@@ -95,7 +95,7 @@ def diagnose_responses(responses: Mapping[tuple[str, int, str], int], hosts: Seq
     )
 
 
-class _Silent(TransportProtocol):
+class _ProbeProtocol(TransportProtocol):
     """A connection that sends nothing."""
 
     def __init__(self) -> None:

@@ -13,7 +13,7 @@ from proxy.net.tls_client import context_without_cas, tls_client_context
 from raftstate.model.external import ExternalTls
 from raftstate.model.plan import HTTP_PROTOCOLS
 
-_EXPIRED, _NOT_YET = 10, 9
+_EXPIRED, _NOT_YET_VALID = 10, 9
 _UNKNOWN_CA = (2, 18, 19, 20, 21)
 _NAME_MISMATCH = (62, 64)
 """OpenSSL's codes of failed verifications (``X509_V_ERR_…``)."""
@@ -93,7 +93,7 @@ def _explain_verification(error: ssl.SSLCertVerificationError, name: str, tls: E
     code = error.verify_code
     if code == _EXPIRED:
         return "its certificate has expired: it must be renewed on that server"
-    if code == _NOT_YET:
+    if code == _NOT_YET_VALID:
         return "its certificate is not valid yet: compare the clocks"
     if code in _NAME_MISMATCH:
         return f"its certificate is not for {name}: set SNI to one of its names"
@@ -130,12 +130,12 @@ def sni_of(hello: bytes) -> str | None:
         return ""
     found = [""]
 
-    def note(_: ssl.SSLObject, name: str | None, __: ssl.SSLContext) -> int:
+    def on_sni(_: ssl.SSLObject, name: str | None, __: ssl.SSLContext) -> int:
         found[0] = (name or "").lower().rstrip(".")
         return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.sni_callback = note
+    context.sni_callback = on_sni
     incoming = ssl.MemoryBIO()
     incoming.write(hello)
     try:

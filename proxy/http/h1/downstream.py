@@ -18,7 +18,7 @@ from proxy.http.h1.parser import Message
 from proxy.http.h1.request_reader import RequestReader
 from proxy.http.h1.transformed_response import TransformedResponse
 from proxy.http.h1.tunnel import Tunnel
-from proxy.http.h1.upstream import UpstreamConnection, joined
+from proxy.http.h1.upstream import UpstreamConnection, coalesce
 from proxy.http.manager import ConnectionManager
 from proxy.http.pipeline import Pause, Pipeline
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
@@ -47,14 +47,14 @@ class Http1Connection(RequestReader):
         self._connection_auth = False
         """Whether the client uses connection-based authentication, such as NTLM. Its upstream connection is then
         never shared, and the two end together."""
-        self._silent = False
+        self._stalled = False
         """Whether the response has paused since the client half-closed."""
         manager.add(self)
 
     # Hooks for the router
 
     def _route(self, message: Message, exchange: Exchange) -> None:
-        """Handle a request that has passed the filters: :meth:`_launch` it, or reply."""
+        """Handle a request that has passed the filters: :meth:`_start_forwarding` it, or reply."""
         raise NotImplementedError
 
     def _connect(self, message: Message) -> None:
@@ -69,7 +69,7 @@ class Http1Connection(RequestReader):
         """Handle a timeout before the response started. Return False to have a 504 sent."""
         return False
 
-    def _discards(self, status: int) -> bool:
+    def _should_discard(self, status: int) -> bool:
         """Whether a response with this status is discarded in favour of another attempt."""
         return False
 
@@ -106,7 +106,7 @@ class Http1Connection(RequestReader):
         message, exchange = self._active, self._exchange
         if self._tunnelled or (exchange is not None and exchange.started > since):
             return False
-        if self._full:
+        if self._client_full:
             return True
         if self._server_full or self._connecting:
             return False  # the server, not the client, is stalling the body
@@ -146,7 +146,7 @@ class Http1Connection(RequestReader):
         elif timeouts.expired(self._now()) != NOT_EXPIRED:
             self.terminate(StreamClosed(f"idle timeout after {timeouts.idle_s:g} s"))
         else:
-            self._arm(timeouts)
+            self._schedule_deadline(timeouts)
 
     # Channel: called by the client's connection
 
@@ -156,12 +156,12 @@ class Http1Connection(RequestReader):
         self._finish()
 
     def pause_reading(self) -> None:
-        self._full = True
+        self._client_full = True
         if self._server is not None:
             self._server.channel.pause_reading()
 
     def resume_reading(self) -> None:
-        self._full = False
+        self._client_full = False
         if self._server is not None:
             self._server.channel.resume_reading()
         if not self._closing:
@@ -169,7 +169,7 @@ class Http1Connection(RequestReader):
 
     # Requests
 
-    def _begin(self, message: Message) -> None:
+    def _start_request(self, message: Message) -> None:
         exchange = self._exchange = Exchange(self.client, "http/1.1", self._now())
         self.deadline = NEVER
         head = message.head
@@ -205,7 +205,7 @@ class Http1Connection(RequestReader):
             self._reply(reply)
         self._advance()
 
-    def _launch(self, message: Message, exchange: Exchange) -> None:
+    def _start_forwarding(self, message: Message, exchange: Exchange) -> None:
         """Start forwarding the active request with the changes that the filters made."""
         head = message.head
         assert head is not None
@@ -230,7 +230,7 @@ class Http1Connection(RequestReader):
         if server is not self._server:
             self._server = server
             self._server_full = False
-            if self._full:
+            if self._client_full:
                 server.channel.pause_reading()
         if exchange.timeouts is not None:
             self._update_timeouts(exchange, exchange.timeouts, sent=True)
@@ -242,7 +242,7 @@ class Http1Connection(RequestReader):
             self._request_sent = True
             server.channel.write(replay[0])
 
-    def _more(self, message: Message) -> None:
+    def _continue_request(self, message: Message) -> None:
         self._forward(message, [])
 
     def _forward(self, message: Message, out: list[bytes]) -> None:
@@ -261,14 +261,14 @@ class Http1Connection(RequestReader):
         if server is None or exchange is None:
             return
         if not self._request_sent or message.body:
-            fresh = self._take_body(message, exchange)
+            pieces = self._pop_body(message, exchange)
             if message.complete:
                 self._request_sent = True
-            if fresh:
-                self._store_for_replay(fresh)
-                out += fresh
+            if pieces:
+                self._store_for_replay(pieces)
+                out += pieces
         if out:
-            for piece in joined(out):
+            for piece in coalesce(out):
                 server.channel.write(piece)
 
     def _transform_body(self, message: Message, transform: BodyTransform) -> None:
@@ -282,28 +282,28 @@ class Http1Connection(RequestReader):
         if output:
             message.body.append(output)
 
-    def _take_body(self, message: Message, exchange: Exchange) -> list[bytes]:
+    def _pop_body(self, message: Message, exchange: Exchange) -> list[bytes]:
         """Return the body data received since the last call, framed for the server."""
         chunked = message.head is not None and (message.head.chunked or exchange.request_transform is not None)
-        fresh: list[bytes] = []
+        pieces: list[bytes] = []
         if message.body:
             for piece in message.body:
                 if exchange.body_copy is not None:
                     exchange.body_copy.add(piece)
                 if chunked:
-                    fresh += (b"%x\r\n" % len(piece), piece, b"\r\n")
+                    pieces += (b"%x\r\n" % len(piece), piece, b"\r\n")
                 else:
-                    fresh.append(piece)
+                    pieces.append(piece)
             message.body.clear()
-            self._note_activity()
+            self._record_activity()
         if message.complete and not message.sent:
             message.sent = exchange.request_complete = True
             if chunked:
                 trailers = self._pipeline.request_trailers(exchange, message.trailers)
-                fresh.append(b"0\r\n" + trailer_lines(trailers) + b"\r\n")
+                pieces.append(b"0\r\n" + trailer_lines(trailers) + b"\r\n")
             if exchange.timeouts is not None:
                 self._update_timeouts(exchange, exchange.timeouts, sent=True)
-        return fresh
+        return pieces
 
     def _store_for_replay(self, pieces: list[bytes]) -> None:
         if self._replay is not None:
@@ -326,13 +326,13 @@ class Http1Connection(RequestReader):
     def _update_timeouts(self, exchange: Exchange, timeouts: Timeouts, *, sent: bool) -> None:
         if exchange.request_complete:
             timeouts.await_response(self._now(), sent=sent)
-        self._arm(timeouts)
+        self._schedule_deadline(timeouts)
 
-    def _arm(self, timeouts: Timeouts) -> None:
+    def _schedule_deadline(self, timeouts: Timeouts) -> None:
         self.deadline = timeouts.deadline
-        self._manager.note_deadline(self.deadline)
+        self._manager.schedule_sweep(self.deadline)
 
-    def _note_activity(self) -> None:
+    def _record_activity(self) -> None:
         timeouts = self._exchange.timeouts if self._exchange is not None else None
         if timeouts is not None and timeouts.idle_s:
             timeouts.active_at = self._now()
@@ -342,12 +342,12 @@ class Http1Connection(RequestReader):
         assert exchange is not None
         timeouts = exchange.timeouts
         expired = timeouts.expired(self._now()) if timeouts is not None else NOT_EXPIRED
-        if exchange.status and (self._silent or expired != NOT_EXPIRED):
+        if exchange.status and (self._stalled or expired != NOT_EXPIRED):
             self.terminate()
         elif timeouts is None:
             self.deadline = NEVER
         elif expired == NOT_EXPIRED:
-            self._arm(timeouts)
+            self._schedule_deadline(timeouts)
         else:
             self._drop_server()
             self._connecting = False
@@ -361,13 +361,13 @@ class Http1Connection(RequestReader):
         self._pipeline = self._manager.pipeline
         self._reply(LocalReply(408, HEADERS_TIMEOUT, "the request's headers took too long"))
 
-    def _pass_end(self) -> None:
+    def _half_close_upstream(self) -> None:
         server = self._server
         if server is not None and self._request_sent and server.end_requests() and server.head is not None:
-            # A client that is gone and not just silent resets the connection, but only when the app sends something.
-            self._silent = True
-            self.deadline = min(self.deadline, self._after(self._options.half_close_timeout_s))
-            self._manager.note_deadline(self.deadline)
+            # A client that has disconnected, rather than half-closed, is noticed only when the app sends more data.
+            self._stalled = True
+            self.deadline = min(self.deadline, self._deadline_after(self._options.half_close_timeout_s))
+            self._manager.schedule_sweep(self.deadline)
 
     # ResponseHandler: called by the upstream connection
 
@@ -375,7 +375,7 @@ class Http1Connection(RequestReader):
         exchange = self._exchange
         if server is not self._server or exchange is None:
             return True
-        if self._discards(head.status):
+        if self._should_discard(head.status):
             return False
         exchange.status = head.status
         if exchange.timeouts is not None:
@@ -388,17 +388,17 @@ class Http1Connection(RequestReader):
 
     def client_is_full(self) -> bool:
         """Whether the client is applying backpressure."""
-        return self._full
+        return self._client_full
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
         exchange = self._exchange
         if server is self._server and exchange is not None:
-            self._silent = False
+            self._stalled = False
             if exchange.timeouts is not None:
-                self._note_activity()
+                self._record_activity()
             if self._pipeline.observes:
                 exchange.response_bytes += sum(map(len, pieces))
-            for piece in joined(pieces):
+            for piece in coalesce(pieces):
                 self._channel.write(piece)
 
     def response_complete(self, server: UpstreamConnection) -> None:
@@ -437,10 +437,10 @@ class Http1Connection(RequestReader):
         self.deadline = NEVER
         if exchange.timeouts is not None:
             exchange.timeouts.upgraded()
-            self._arm(exchange.timeouts)
+            self._schedule_deadline(exchange.timeouts)
         early = [*message.body, self._parser.after_upgrade or b"", *self._backlog]
         self._backlog.clear()
-        on_activity = self._note_activity if self.deadline != NEVER else None
+        on_activity = self._record_activity if self.deadline != NEVER else None
         Tunnel(self._channel, server.channel, self._tunnel_ended, on_activity)
         for data in early:
             if data:
@@ -466,7 +466,7 @@ class Http1Connection(RequestReader):
             if self._connection_auth:
                 self._close()
             else:
-                self._settle()
+                self._update_state()
         elif server.head is not None or (
             self._connection_auth and server.request_count > 1 and not server.response_began
         ):
@@ -483,7 +483,7 @@ class Http1Connection(RequestReader):
         if server is self._server:
             self._server_full = full
             if full:
-                self._settle()
+                self._update_state()
             else:
                 self._advance()
 
@@ -509,7 +509,7 @@ class Http1Connection(RequestReader):
         exchange.status = reply.status
         pipeline.on_end(exchange, self._now())
         self._close_exchange()
-        self.deadline = self._after(self._options.idle_timeout_s)
+        self.deadline = self._deadline_after(self._options.idle_timeout_s)
         self._channel.write(response.wire(extra=extra, body=b"" if exchange.method == b"HEAD" else body))
         if close:
             self._close()

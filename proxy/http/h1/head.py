@@ -21,20 +21,20 @@ PLAIN: Final = 0
 DROP: Final = 1
 HOST: Final = 2
 CONNECTION: Final = 3
-LENGTH: Final = 4
-CODING: Final = 5
+CONTENT_LENGTH: Final = 4
+TRANSFER_ENCODING: Final = 5
 UPGRADE: Final = 6
 EXPECT: Final = 7
 DATE: Final = 8
 AUTHORIZATION: Final = 9
 KINDS: Final = {
-    b"host": HOST, b"connection": CONNECTION, b"content-length": LENGTH, b"transfer-encoding": CODING,
-    b"upgrade": UPGRADE, b"expect": EXPECT, b"keep-alive": DROP, b"proxy-connection": DROP, b"te": DROP,
-    b"http2-settings": DROP, CLIENT_CERT: DROP, b"date": DATE, b"authorization": AUTHORIZATION,
-    b"proxy-authorization": AUTHORIZATION,
+    b"host": HOST, b"connection": CONNECTION, b"content-length": CONTENT_LENGTH,
+    b"transfer-encoding": TRANSFER_ENCODING, b"upgrade": UPGRADE, b"expect": EXPECT, b"keep-alive": DROP,
+    b"proxy-connection": DROP, b"te": DROP, b"http2-settings": DROP, CLIENT_CERT: DROP, b"date": DATE,
+    b"authorization": AUTHORIZATION, b"proxy-authorization": AUTHORIZATION,
 }  # fmt: skip
 """The headers that affect the proxy, or that it does not forward."""
-_NOT_BY_CONNECTION: Final = frozenset(
+_NEVER_HOP_BY_HOP: Final = frozenset(
     (b"host", b"content-length", b"transfer-encoding", b"authorization", b"cookie", b"te", b"close", b"keep-alive")
 )
 """Names that ``Connection`` cannot strip: end-to-end fields, and connection options that are not fields."""
@@ -56,14 +56,14 @@ _CARRIES_REQUESTS: Final = frozenset((b"h2c", b"h2", b"http", b"tls"))
 _VIA: Final = b"\r\nvia: 1.1 lictor"
 _VIA_HTTP10: Final = b"\r\nvia: 1.0 lictor"
 """For a request that came as HTTP/1.0 (RFC 9110, section 7.6.3)."""
-_ORDINARY_CONNECTION: Final = (b",keep-alive", b",close")
+_COMMON_CONNECTION_OPTIONS: Final = (b",keep-alive", b",close")
 _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
 _STATUS_DIGITS: Final = {status.value: b"%d" % status.value for status in HTTPStatus}
-_BLANKS: Final = (b" ", b"\t")
+_WHITESPACE: Final = (b" ", b"\t")
 LENGTH_DIGITS_MAX: Final = 20
-"""The length of a 64-bit number. Python refuses to parse numbers with thousands of digits."""
+"""The length of a 64-bit number. Python cannot parse numbers with thousands of digits."""
 _CONNECTION_AUTH: Final = re.compile(rb"(?:^|,)[ \t]*(?:NTLM|Negotiate|Nego2|Kerberos)(?![^ \t,])", re.IGNORECASE)
-"""Connection-based authentication schemes. The login would also apply to the connection's next user."""
+"""Connection-based authentication schemes. They would also authenticate the connection's next user."""
 
 _kinds_by_spelling: Final[dict[bytes, int]] = {}
 """A bounded cache."""
@@ -83,7 +83,7 @@ def _kind_of(name: bytes) -> int:
 
 
 def is_connection_auth(value: bytes) -> bool:
-    """Whether credentials or challenges use an authentication scheme that holds for the whole connection."""
+    """Whether credentials or challenges use connection-based authentication, such as NTLM."""
     if ord(",") not in value:
         return _CONNECTION_AUTH.match(value) is not None  # searching a long token would take microseconds
     return _CONNECTION_AUTH.search(value) is not None
@@ -101,7 +101,7 @@ class Http1Request(RequestHead):
         self.expects_continue = False
         """Whether the client waits for a 100 before it sends the body."""
         self.connection_auth = False
-        """Whether the client authenticates by a scheme that holds for the whole connection."""
+        """Whether the client uses connection-based authentication, such as NTLM."""
 
     @property
     def has_body(self) -> bool:
@@ -132,7 +132,7 @@ def read_request_head(
     coding: bytes | None = None
     upgrade: bytes | None = None
     for name, value in raw:
-        if value[-1:] in _BLANKS:
+        if value[-1:] in _WHITESPACE:
             # the parser keeps trailing whitespace, which is not part of the value (RFC 9110, section 5.5)
             value = value.rstrip(b" \t")
         kind = _kind_of(name)
@@ -146,11 +146,11 @@ def read_request_head(
             elif kind == CONNECTION:
                 connection += b"," + value.lower()
                 continue
-            elif kind == LENGTH:
+            elif kind == CONTENT_LENGTH:
                 if head.length is not None or not value.isdigit() or len(value) > LENGTH_DIGITS_MAX:
                     raise BadRequest(400, "Content-Length must be one number")
                 head.length = int(value)
-            elif kind == CODING:
+            elif kind == TRANSFER_ENCODING:
                 if coding is not None or value.lower() != b"chunked":
                     raise BadRequest(501, "the only transfer coding accepted is chunked")
                 coding = value
@@ -176,7 +176,7 @@ def read_request_head(
         head.chunked = True
     if target[:1] != b"/" or b"#" in target:
         _read_target(head)
-    if connection and connection not in _ORDINARY_CONNECTION:
+    if connection and connection not in _COMMON_CONNECTION_OPTIONS:
         head.headers = _without_listed(head.headers, connection)
         if upgrade is not None and b"upgrade" in (word.strip() for word in connection.split(b",")):
             head.upgrade = upgrade if _may_switch(upgrade) else b""
@@ -226,7 +226,7 @@ def _read_target(head: Http1Request) -> None:
 
 def _without_listed(headers: Headers, connection: bytes) -> Headers:
     """Return the headers without those that ``Connection`` lists as hop-by-hop."""
-    listed = {word.strip() for word in connection.split(b",")} - _NOT_BY_CONNECTION
+    listed = {word.strip() for word in connection.split(b",")} - _NEVER_HOP_BY_HOP
     lines = headers.block().split(b"\r\n")[1:]
     return Headers(
         None, b"".join([b"\r\n" + line for line in lines if line.partition(b":")[0].lower() not in listed])
@@ -288,7 +288,7 @@ def local_response(status: int, headers: Headers) -> Http1Response:
 
 
 def requests_connection_auth(head: Http1Response) -> bool:
-    """Whether a 401 or 407 asks for authentication by a scheme that holds for the whole connection."""
+    """Whether a 401 or 407 asks for connection-based authentication, such as NTLM."""
     challenges = head.headers.values(b"www-authenticate") + head.headers.values(b"proxy-authenticate")
     return is_connection_auth(b",".join(challenges))
 
@@ -299,7 +299,7 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http
     lines: list[bytes] = []
     connection = b""
     for name, value in raw:
-        if value[-1:] in _BLANKS:
+        if value[-1:] in _WHITESPACE:
             value = value.rstrip(b" \t")  # the parser keeps trailing whitespace, as above
         kind = _kind_of(name)
         if kind == DATE:
@@ -313,7 +313,7 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http
             if kind == UPGRADE:
                 head.upgrade = value
                 continue
-            if kind == CODING:
+            if kind == TRANSFER_ENCODING:
                 if head.chunked:
                     raise BadResponse("the app's response has Transfer-Encoding twice")
                 if value.lower() != b"chunked":
@@ -329,7 +329,7 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http
     head.headers = Headers(None, b"".join(lines))
     if head.chunked and head.length is not None:
         raise BadResponse("the app's response has Transfer-Encoding and Content-Length")
-    if connection and connection not in _ORDINARY_CONNECTION:
+    if connection and connection not in _COMMON_CONNECTION_OPTIONS:
         head.headers = _without_listed(head.headers, connection)
     if status == 426 and head.upgrade:  # RFC 9110, section 15.5.22: it names the required protocol
         head.headers = Headers(None, head.headers.block() + b"\r\nconnection: upgrade\r\nupgrade: " + head.upgrade)

@@ -23,10 +23,10 @@ from httptools import HttpParserError, HttpRequestParser
 from proxy.errors import ProxyError
 from proxy.http.counters import METHODS
 
-KEPT_BYTES_MAX: Final = 16 * 1024
+PARTIAL_HEAD_BYTES_MAX: Final = 16 * 1024
 """How much of a fragmented head is kept in case llhttp rejects it."""
 _METHOD_BYTES_MAX: Final = 64
-_REWRITTEN: Final = (
+_FIXABLE_ERRORS: Final = (
     "Content-Length",
     "method",
     "char in url",
@@ -35,9 +35,9 @@ _REWRITTEN: Final = (
     "response status",
 )
 """Substrings of the llhttp errors that rewriting can fix."""
-_REWRITTEN_IN_RESPONSES: Final = ("header token", "header field char", "header value char", "after header value")
-_CONTINUED: Final = re.compile(rb"[ \t]*\r\n[ \t]+")
-_BLANK_BEFORE_COLON: Final = re.compile(rb"\r\n([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]+:")
+_FIXABLE_RESPONSE_ERRORS: Final = ("header token", "header field char", "header value char", "after header value")
+_OBS_FOLD: Final = re.compile(rb"[ \t]*\r\n[ \t]+")
+_SPACE_BEFORE_COLON: Final = re.compile(rb"\r\n([!#$%&'*+.^_`|~0-9A-Za-z-]+)[ \t]+:")
 _TOKEN_OCTETS: Final = bytes(octet for octet in range(0x21, 0x7F) if octet not in b'"(),/:;<=>?@[\\]{}')
 _TO_ASCII: Final = bytes(range(0x80)) + b"x" * 0x80
 _LENGTH: Final = re.compile(
@@ -49,11 +49,11 @@ class InvalidHead(ProxyError):
     """A rejected head that rewriting cannot fix."""
 
 
-def may_be_rewritten(problem: str, *, is_request: bool) -> bool:
+def may_be_rewritten(error: str, *, is_request: bool) -> bool:
     """Whether rewriting the head may fix this llhttp error."""
-    if any(part in problem for part in _REWRITTEN):
+    if any(part in error for part in _FIXABLE_ERRORS):
         return True
-    return not is_request and any(part in problem for part in _REWRITTEN_IN_RESPONSES)
+    return not is_request and any(part in error for part in _FIXABLE_RESPONSE_ERRORS)
 
 
 class _Counter:
@@ -115,27 +115,27 @@ class HeadRewriter:
         first = buffered.find(b"\n")
         if first < 0:
             return None
-        bare = buffered[first - 1 : first] != b"\r"
-        if bare and self._is_request and not buffered.startswith(b"CONNECT "):
+        bare_lf = buffered[first - 1 : first] != b"\r"
+        if bare_lf and self._is_request and not buffered.startswith(b"CONNECT "):
             raise InvalidHead("its lines end in a bare line feed")
-        blank = b"\n\n" if bare else b"\r\n\r\n"
-        end = buffered.find(blank, max(0, self._searched - len(blank)))
+        terminator = b"\n\n" if bare_lf else b"\r\n\r\n"
+        end = buffered.find(terminator, max(0, self._searched - len(terminator)))
         self._searched = len(buffered)
-        if bare and b"\r" in buffered[: end if end >= 0 else len(buffered)]:
+        if bare_lf and b"\r" in buffered[: end if end >= 0 else len(buffered)]:
             raise InvalidHead("some of its lines end in a bare line feed and some do not")
         if end < 0:
             return None
-        head, rest = bytes(buffered[: end + len(blank)]), bytes(buffered[end + len(blank) :])
-        if bare:
+        head, rest = bytes(buffered[: end + len(terminator)]), bytes(buffered[end + len(terminator) :])
+        if bare_lf:
             head = head.replace(b"\n", b"\r\n")
         if not self._is_request:
-            head = _with_plain_fields(head)
+            head = _unfold_headers(head)
         elif len(words := head[: head.index(b"\r\n")].split(b" ")) == 3 and not words[1].isascii():
             self.target = words[1]
             head = head.replace(self.target, self.target.translate(_TO_ASCII), 1)
         if self.method:
             head = b"POST" + head[len(self.method) :]
-        return _with_one_length(head), rest
+        return _merge_content_lengths(head), rest
 
     def _check_method(self, text: bytes) -> None:
         """Validate the method at the start of ``text``, which may be incomplete."""
@@ -150,16 +150,16 @@ class HeadRewriter:
                 self.method = method
 
 
-def _with_plain_fields(head: bytes) -> bytes:
+def _unfold_headers(head: bytes) -> bytes:
     """Return a response head with folded headers joined, and no whitespace before a colon."""
     start = head.index(b"\r\n") + 2
     if head[start : start + 1] in (b" ", b"\t"):
         return head  # a continuation line before the first header is invalid
-    joined = head[:start] + _CONTINUED.sub(b" ", head[start:])
-    return _BLANK_BEFORE_COLON.sub(rb"\r\n\1:", joined)
+    joined = head[:start] + _OBS_FOLD.sub(b" ", head[start:])
+    return _SPACE_BEFORE_COLON.sub(rb"\r\n\1:", joined)
 
 
-def _with_one_length(head: bytes) -> bytes:
+def _merge_content_lengths(head: bytes) -> bytes:
     """Return the head with duplicate ``Content-Length`` headers merged, if they are all equal."""
     found: list[bytes] = _LENGTH.findall(head)
     values = {value.strip(b" \t") for item in found for value in item.split(b",")}

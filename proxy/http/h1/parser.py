@@ -13,7 +13,13 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpRequestParser
 
 from proxy.http.errors import BadRequest
 from proxy.http.h1.head import Http1Request, read_request_head, without_upgrade
-from proxy.http.h1.head_rewriter import KEPT_BYTES_MAX, HeadRewriter, InvalidHead, end_of_requests, may_be_rewritten
+from proxy.http.h1.head_rewriter import (
+    PARTIAL_HEAD_BYTES_MAX,
+    HeadRewriter,
+    InvalidHead,
+    end_of_requests,
+    may_be_rewritten,
+)
 from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HttpOptions
 from proxy.message.headers import Field
@@ -39,14 +45,14 @@ class Message:
         self.rejection = rejection
         """If set: reply with it, then close. On a message with a head, the body is malformed."""
         self.body: list[bytes] = []
-        """Parsed pieces of the body that the caller has not taken yet."""
+        """Parsed pieces of the body that the caller has not consumed yet."""
         self.trailers: list[Field] = []
         self.complete = False
         self.sent = False
-        """Whether the caller has taken all of the body."""
+        """Whether the caller has consumed all of the body."""
 
 
-def _may_end(data: bytes) -> int:
+def _possible_body_end(data: bytes) -> int:
     """Return the first offset in ``data`` at which a chunked body may end, which is after an empty line."""
     for rest in (b"\n", b"\r\n"):  # the empty line may have begun in the previous read
         if data.startswith(rest):
@@ -61,10 +67,10 @@ class RequestParser:
     def __init__(self, options: HttpOptions, memory: MemoryBudget) -> None:
         self._options = options
         self._memory = memory
-        self._held_bytes = 0
+        self._accounted_bytes = 0
         """Bytes counted in the memory budget for an incomplete head, trailers or chunk extensions."""
         self.messages: deque[Message] = deque()
-        """Parsed requests that the caller has not taken yet, in order; the last may be incomplete."""
+        """Parsed requests that the caller has not consumed yet, in order; the last may be incomplete."""
         self.head_started = False
         """Whether a part of a head was received."""
         self.stopped = False
@@ -83,7 +89,7 @@ class RequestParser:
         self._scanner = HeadScanner(options.head_bytes_max, options.header_count_max)
         self._scanned: Http1Request | None = None
         """The head that :data:`_CHUNKED_HEAD` stands for."""
-        self._counting = False
+        self._bypasses_llhttp = False
         """Whether the body has a known length and follows a scanned head, so that llhttp sees none of it."""
         self._restart()
 
@@ -99,12 +105,12 @@ class RequestParser:
         self._complete_before = 0
         self._url = b""
         self._message: Message | None = None
-        self._left = 0
+        self._body_remaining = 0
         """Bytes that are left of the body, unless it is chunked."""
-        self._until_switch = 0
+        self._upgrade_body_remaining = 0
         """Bytes that are left of the body of a request for an upgrade."""
-        self._fed = 0
-        self._bad: BadRequest | None = None
+        self._fed_bytes = 0
+        self._error: BadRequest | None = None
         self._incomplete_bytes = 0
         """Bytes that have produced nothing yet: an incomplete head, trailers or chunk extensions."""
 
@@ -120,7 +126,7 @@ class RequestParser:
 
     def _account_buffered(self, size: int) -> bool:
         """Set how many bytes the memory budget counts; return False when that is too much."""
-        before, self._held_bytes = self._held_bytes, size
+        before, self._accounted_bytes = self._accounted_bytes, size
         return before == size or self._memory.recount(before, size)
 
     def feed(self, data: Data) -> None:
@@ -140,29 +146,29 @@ class RequestParser:
                     self._parse(_CHUNKED_HEAD + text[at:])
                     return
                 message = self._start(head)
-                self._counting = True
-            elif not self._counting:
+                self._bypasses_llhttp = True
+            elif not self._bypasses_llhttp:
                 break
-            at = self._count_body(message, text, at)
+            at = self._read_fixed_body(message, text, at)
         if at < size:
             self._parse(text[at:] if at else text)
 
     def _start(self, head: Http1Request) -> Message:
-        self._left = head.length or 0
+        self._body_remaining = head.length or 0
         self._message = message = Message(head)
         self.messages.append(message)
         return message
 
-    def _count_body(self, message: Message, data: bytes, at: int) -> int:
+    def _read_fixed_body(self, message: Message, data: bytes, at: int) -> int:
         """Consume the bytes of a fixed-length body in ``data``, starting at ``at``; return the offset after them."""
-        taken = min(self._left, len(data) - at)
-        if taken:
-            message.body.append(data if taken == len(data) else data[at : at + taken])
-            self._left -= taken
-        if not self._left:
-            self._counting = False
+        size = min(self._body_remaining, len(data) - at)
+        if size:
+            message.body.append(data if size == len(data) else data[at : at + size])
+            self._body_remaining -= size
+        if not self._body_remaining:
+            self._bypasses_llhttp = False
             self.on_message_complete()
-        return at + taken
+        return at + size
 
     def _parse(self, data: Data) -> None:
         """Parse ``data`` with llhttp."""
@@ -176,12 +182,12 @@ class RequestParser:
         if self._rewriter is not None:
             self._rewrite(self._rewriter, bytes(data))
             return
-        if self._until_switch:
+        if self._upgrade_body_remaining:
             self._feed_body_before_switch(bytes(data))
             return
         in_head = self._message is None
         before = len(self.messages)
-        self._fed = len(data)
+        self._fed_bytes = len(data)
         parser = self._parser
         if parser is None:
             parser = self._parser = HttpRequestParser(self)
@@ -191,14 +197,14 @@ class RequestParser:
             self._upgrade(parser, data[upgrade.args[0] :])
         except HttpParserError as error:
             text = self._head_text if in_head and self._message is None and not self._rewritten else None
-            if self._bad is None and text is not None and may_be_rewritten(str(error), is_request=True):
-                whole = self._complete_before + len(self.messages) - before
+            if self._error is None and text is not None and may_be_rewritten(str(error), is_request=True):
+                completed = self._complete_before + len(self.messages) - before
                 text += bytes(data)
                 self._head_text = b""
                 self._complete_before = 0
-                self._rewrite(HeadRewriter(is_request=True), text[end_of_requests(text, whole) :])
+                self._rewrite(HeadRewriter(is_request=True), text[end_of_requests(text, completed) :])
             else:
-                self._refuse(self._bad or BadRequest(400, f"malformed request: {error}"))
+                self._reject(self._error or BadRequest(400, f"malformed request: {error}"))
         else:
             message = self._message
             if message.body if message is not None else not self.head_started:
@@ -207,16 +213,16 @@ class RequestParser:
                 self._complete_before = 0
                 if message is not None and message.head is not None and message.head.chunked:
                     self._incomplete_bytes = max(
-                        0, self._fed - sum(map(len, message.body))
+                        0, self._fed_bytes - sum(map(len, message.body))
                     )  # the rest may be trailers
-                if self._held_bytes or self._incomplete_bytes:
+                if self._accounted_bytes or self._incomplete_bytes:
                     self._check_memory()
                 return
-            self._incomplete_bytes += self._fed
+            self._incomplete_bytes += self._fed_bytes
             if in_head:
                 self._keep_head_text(bytes(data), len(self.messages) - before)
             if self._incomplete_bytes > self._options.head_bytes_max + SLICE_BYTES:
-                self._refuse(BadRequest(431, "request headers, trailers or chunk extensions are too large"))
+                self._reject(BadRequest(431, "request headers, trailers or chunk extensions are too large"))
             else:
                 self._check_memory()
 
@@ -227,22 +233,22 @@ class RequestParser:
         """
         for _ in range(_SPLITS_MAX):
             chunked = message.head is not None and message.head.chunked
-            end = _may_end(bytes(data)) if chunked else self._left
+            end = _possible_body_end(bytes(data)) if chunked else self._body_remaining
             if end >= len(data) or self._message is not message:
                 break
             self._parse(data[:end])
             data = data[end:]
         return data
 
-    def _keep_head_text(self, data: bytes, whole: int) -> None:
+    def _keep_head_text(self, data: bytes, completed: int) -> None:
         """Keep the start of a head, in case llhttp rejects the rest.
 
-        ``whole`` is the number of requests that ``data`` completed before it.
+        ``completed`` is the number of requests that ``data`` completed before it.
         """
         text = self._head_text
         if text is not None:
-            self._head_text = text + data if len(text) + len(data) <= KEPT_BYTES_MAX + SLICE_BYTES else None
-            self._complete_before += whole
+            self._head_text = text + data if len(text) + len(data) <= PARTIAL_HEAD_BYTES_MAX + SLICE_BYTES else None
+            self._complete_before += completed
 
     def _check_memory(self) -> None:
         """Account for an incomplete head or trailers; reject the request if the memory budget is exceeded."""
@@ -251,45 +257,45 @@ class RequestParser:
         if size:
             size += FIELD_BYTES * count + (len(self._head_text) if self._head_text is not None else 0)
         if count > self._options.header_count_max:
-            self._refuse(BadRequest(431, "request has too many headers or trailers"))
+            self._reject(BadRequest(431, "request has too many headers or trailers"))
         elif not self._account_buffered(size):
-            self._refuse(BadRequest(503, "the proxy is buffering too many incomplete requests", OUT_OF_MEMORY))
+            self._reject(BadRequest(503, "the proxy is buffering too many incomplete requests", OUT_OF_MEMORY))
 
-    def _rewrite(self, refused: HeadRewriter, data: bytes) -> None:
+    def _rewrite(self, rewriter: HeadRewriter, data: bytes) -> None:
         """Append ``data`` to a head that llhttp rejected, and parse it again once it is complete."""
-        self._rewriter = refused
+        self._rewriter = rewriter
         self._fields = []
         self._url = b""
         try:
-            built = refused.add(data)
+            rewritten = rewriter.add(data)
         except InvalidHead as error:
-            self._refuse(BadRequest(400, f"malformed request: {error}"))
+            self._reject(BadRequest(400, f"malformed request: {error}"))
             return
-        if built is None:
-            self._incomplete_bytes = refused.size
-            if refused.size > self._options.head_bytes_max:
-                self._refuse(BadRequest(431, "request headers are too large"))
+        if rewritten is None:
+            self._incomplete_bytes = rewriter.size
+            if rewriter.size > self._options.head_bytes_max:
+                self._reject(BadRequest(431, "request headers are too large"))
             else:
                 self._check_memory()
             return
         self._rewriter = None
         self._restart()
-        self._method, self._target = refused.method, refused.target
+        self._method, self._target = rewriter.method, rewriter.target
         self._rewritten = True
-        self._parse(built[0])
+        self._parse(rewritten[0])
         self._rewritten = False
         self._method = self._target = b""
-        if built[1]:
-            self._parse(built[1])
+        if rewritten[1]:
+            self._parse(rewritten[1])
 
     def resume(self) -> None:
         """Resume parsing, because the server did not switch protocols."""
-        existing, self.after_upgrade = self.after_upgrade, None
+        pending, self.after_upgrade = self.after_upgrade, None
         self._restart()
-        if existing:
-            self.feed(existing)
+        if pending:
+            self.feed(pending)
 
-    def _refuse(self, rejection: BadRequest) -> None:
+    def _reject(self, rejection: BadRequest) -> None:
         self._rewriter = None
         self._account_buffered(0)
         if self.stopped:
@@ -307,20 +313,20 @@ class RequestParser:
     def _upgrade(self, parser: HttpRequestParser, rest: Data) -> None:
         """Handle a head with ``Upgrade``, or a CONNECT, after which the parser has stopped."""
         method, version = self._method or parser.get_method(), parser.get_http_version()
-        fields, url, refused = self._fields, self._target or self._url, self._bad
+        fields, url, rejection = self._fields, self._target or self._url, self._error
         self._rewritten = False
         try:
             self._check_size(url, fields)
             head = read_request_head(method, url, version, fields, keep_alive=parser.should_keep_alive())
         except BadRequest as error:
-            refused = error
+            rejection = error
         else:
             if method == b"CONNECT" and head.has_body:
-                refused = BadRequest(400, "a CONNECT must not have a body")
+                rejection = BadRequest(400, "a CONNECT must not have a body")
         self._message = None
         self._account_buffered(0)
-        if refused is not None:
-            self._refuse(refused)
+        if rejection is not None:
+            self._reject(rejection)
         elif method == b"CONNECT" or (head.upgrade and not head.chunked and not head.http10):
             self.head_started = False
             self._head_text = b""
@@ -328,7 +334,7 @@ class RequestParser:
             self.messages.append(message)
             if head.length:
                 self._message = message
-                self._until_switch = head.length
+                self._upgrade_body_remaining = head.length
                 self._feed_body_before_switch(bytes(rest))
             else:
                 message.complete = True
@@ -341,19 +347,19 @@ class RequestParser:
 
     def _feed_body_before_switch(self, data: bytes) -> None:
         """Consume the body of an upgrade request, and buffer what follows it."""
-        message, left = self._message, self._until_switch
+        message, left = self._message, self._upgrade_body_remaining
         if message is None or not data:
             return
         message.body.append(data[:left])
-        self._until_switch = max(0, left - len(data))
-        if not self._until_switch:
+        self._upgrade_body_remaining = max(0, left - len(data))
+        if not self._upgrade_body_remaining:
             message.complete = True
             self._message = None
             self.after_upgrade = data[left:]
 
     def _check_size(self, url: bytes, fields: list[Field]) -> None:
         if (
-            self._incomplete_bytes + self._fed <= self._options.head_bytes_max
+            self._incomplete_bytes + self._fed_bytes <= self._options.head_bytes_max
             and len(fields) <= self._options.header_count_max
         ):
             return  # the bytes received are within the limits, so the head is too
@@ -387,7 +393,7 @@ class RequestParser:
                 url = self._target or self._url
                 head = read_request_head(method, url, version, fields, keep_alive=parser.should_keep_alive())
             except BadRequest as error:
-                self._bad = error
+                self._error = error
                 raise
         self._url = b""
         self._incomplete_bytes = 0
@@ -395,7 +401,7 @@ class RequestParser:
         self._start(head)
 
     def on_body(self, body: bytes) -> None:
-        self._left -= len(body)
+        self._body_remaining -= len(body)
         self._message.body.append(body)  # type: ignore[union-attr]
 
     def on_message_complete(self) -> None:
@@ -411,7 +417,7 @@ class RequestParser:
             except BadRequest as error:
                 message.complete = False
                 self._message = message
-                self._bad = error
+                self._error = error
                 raise
             message.trailers = fields
         if not message.head.keep_alive:  # type: ignore[union-attr]

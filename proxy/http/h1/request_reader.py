@@ -45,7 +45,7 @@ class RequestReader(ChannelProtocol):
         """Whether a connection for the active request is being made."""
         self._server_full = False
         """Whether the upstream connection is applying backpressure."""
-        self._full = False
+        self._client_full = False
         """Whether the client is applying backpressure."""
         self._reading_paused = False
         self._client_ended = False
@@ -53,21 +53,21 @@ class RequestReader(ChannelProtocol):
         self._lingers_until = NEVER
         """The deadline for resetting a closing connection."""
         self._tunnelled = False
-        self._awaits_head = False
+        self._awaiting_head = False
         """Whether the current deadline is the timeout for receiving a request head."""
         self._done = False
-        self.deadline = self._after(self._options.idle_timeout_s)
+        self.deadline = self._deadline_after(self._options.idle_timeout_s)
         """When :meth:`expire` is due, by the loop's clock."""
         self.peer: Channel = NO_PEER
         client.channel.peer = self
 
     # Hooks for subclasses
 
-    def _begin(self, message: Message) -> None:
+    def _start_request(self, message: Message) -> None:
         """Handle a request that has become active. It may be one that must be rejected."""
         raise NotImplementedError
 
-    def _more(self, message: Message) -> None:
+    def _continue_request(self, message: Message) -> None:
         """Handle new data for the active request."""
         raise NotImplementedError
 
@@ -83,7 +83,7 @@ class RequestReader(ChannelProtocol):
         """Close the upstream connection of the active request, if there is one."""
         raise NotImplementedError
 
-    def _pass_end(self) -> None:
+    def _half_close_upstream(self) -> None:
         """Half-close the upstream connection, once: no further request follows, and the client may be gone."""
         raise NotImplementedError
 
@@ -108,7 +108,7 @@ class RequestReader(ChannelProtocol):
     def write(self, data: Data) -> None:
         """Receive request bytes."""
         if self._closing:
-            self.deadline = min(self._after(self._options.linger_s), self._lingers_until)
+            self.deadline = min(self._deadline_after(self._options.linger_s), self._lingers_until)
             return
         try:
             if self._backlog or len(data) > SLICE_BYTES or self._blocked():
@@ -118,7 +118,7 @@ class RequestReader(ChannelProtocol):
                 self._parser.feed(data)
                 self._advance()
         except Exception as error:  # a bug here must end this connection, not the whole mux session
-            log.exception("a connection is cut")
+            log.exception("aborted an HTTP/1.1 connection")
             self.terminate(error)
 
     def write_eof(self) -> None:
@@ -127,7 +127,7 @@ class RequestReader(ChannelProtocol):
         if self._closing:
             self._finish()
         else:
-            self._settle()
+            self._update_state()
 
     # For the connection's owner
 
@@ -171,34 +171,34 @@ class RequestReader(ChannelProtocol):
                 backlog.appendleft(view[SLICE_BYTES:])
                 data = view[:SLICE_BYTES]
             self._parser.feed(data)
-            self._turn()
-        self._settle()
+            self._process_requests()
+        self._update_state()
 
     def _advance(self) -> None:
         """Continue as far as possible after a change of state."""
-        self._turn()
+        self._process_requests()
         if self._backlog:
             self._pump()
         else:
-            self._settle()
+            self._update_state()
 
-    def _turn(self) -> None:
+    def _process_requests(self) -> None:
         """Activate the next requests, and forward the active one's new data."""
         messages = self._parser.messages
         while not self._closing:
             if self._active is None:
-                if not messages or self._full:
+                if not messages or self._client_full:
                     break
                 message = self._active = messages.popleft()
-                self._request_sent = self._awaits_head = False
-                self._begin(message)
+                self._request_sent = self._awaiting_head = False
+                self._start_request(message)
             elif self._connecting:
                 break
             else:
-                self._more(self._active)
+                self._continue_request(self._active)
                 break
 
-    def _settle(self) -> None:
+    def _update_state(self) -> None:
         """Decide from the current state whether to read and whether to close, and set the deadline."""
         if self._done or self._closing:
             return
@@ -208,15 +208,15 @@ class RequestReader(ChannelProtocol):
                 if self._client_ended or parser.stopped or (self._manager.draining and not parser.head_started):
                     self._close()
                     return
-                if parser.head_started and not self._awaits_head:
-                    self._awaits_head = True
-                    self.deadline = self._after(self._options.head_timeout_s)
+                if parser.head_started and not self._awaiting_head:
+                    self._awaiting_head = True
+                    self.deadline = self._deadline_after(self._options.head_timeout_s)
             elif self._client_ended and active is not None:
                 if not active.complete:
                     self.terminate()
                     return
                 if not parser.messages and not parser.after_upgrade:
-                    self._pass_end()
+                    self._half_close_upstream()
         paused = bool(self._backlog) or (self._server_full and not self._request_sent and self._active is not None)
         if paused is not self._reading_paused:
             self._reading_paused = paused
@@ -240,8 +240,8 @@ class RequestReader(ChannelProtocol):
         if self._client_ended:
             self._finish()
             return
-        self.deadline = self._after(self._options.linger_s)
-        self._lingers_until = self._after(LINGER_S_MAX)
+        self.deadline = self._deadline_after(self._options.linger_s)
+        self._lingers_until = self._deadline_after(LINGER_S_MAX)
         if self._reading_paused:
             self._reading_paused = False
             self._channel.resume_reading()
@@ -257,5 +257,5 @@ class RequestReader(ChannelProtocol):
         self._drop_server()
         self._parser.release()
 
-    def _after(self, seconds: float) -> float:
+    def _deadline_after(self, seconds: float) -> float:
         return self._now() + seconds if seconds else NEVER

@@ -1,9 +1,9 @@
-"""Validates an ordinary HTTP/1.1 head in one pass, and keeps its headers as a slice of the received bytes.
+"""Fast path: validates a simple HTTP/1.1 head in one pass, and keeps its headers as a slice of the received bytes.
 
-A head is ordinary if it has arrived whole, is printable ASCII, has each header in the form ``name: value`` in which
+A head is *simple* if it has arrived whole, is printable ASCII, has each header in the form ``name: value`` in which
 it would be forwarded, and uses no feature beyond keep-alive and the two kinds of body framing. Nearly all heads are.
 
-The scanner rejects nothing. For any other head it returns None, and llhttp decides. For an ordinary head both give
+The scanner rejects nothing. For any other head it returns None, and llhttp decides. For a simple head both give
 the same result, which ``tests/property/test_http_scanner.py`` checks. As plain Python the scanner is slower than
 llhttp, so it then returns None for every head.
 """
@@ -40,11 +40,13 @@ _HOST: Final = octet_set(ALPHANUMERIC + b"._-:[]")
 _REQUEST_VERSION: Final = b" HTTP/1.1"
 _RESPONSE_VERSION: Final = b"HTTP/1.1 "
 _DIGITS_MAX: Final = 15
-_UNUSUAL: Final = -1
+_NEEDS_PARSER: Final = -1
 """The header kind that requires the full parser."""
-_UNUSUAL_NAMES: Final = (b"upgrade", b"expect", b"proxy-connection")
+_PARSER_ONLY_NAMES: Final = (b"upgrade", b"expect", b"proxy-connection")
 _NAMES: Final = [b"", *heads.KINDS]
-_KINDS: Final = [_UNUSUAL if name in _UNUSUAL_NAMES else heads.KINDS.get(name, heads.PLAIN) for name in _NAMES]
+_KINDS: Final = [
+    _NEEDS_PARSER if name in _PARSER_ONLY_NAMES else heads.KINDS.get(name, heads.PLAIN) for name in _NAMES
+]
 
 
 def _slot(length: i64, first: i64) -> i64:
@@ -58,7 +60,7 @@ assert len(_SLOTS) == len(heads.KINDS)
 
 
 class HeadScanner:
-    """Scans heads within limits. The only state kept between heads is :attr:`end`."""
+    """Scans heads within limits. The only state that outlives a scan is :attr:`end`."""
 
     def __init__(self, bytes_max: int, headers_max: int) -> None:
         self._bytes_max: i64 = bytes_max
@@ -70,7 +72,7 @@ class HeadScanner:
         self._chunked = self._closes = self._has_date = self._connection_auth = False
 
     def request(self, data: bytes, start: i64) -> Http1Request | None:
-        """Return the request head at ``start``, if it is ordinary."""
+        """Return the request head at ``start``, if it is simple."""
         method = None if INTERPRETED else _method_at(data, start)
         if method is None:
             return None
@@ -92,7 +94,7 @@ class HeadScanner:
         return head
 
     def response(self, data: bytes) -> Http1Response | None:
-        """Return the head at the start of ``data``, if it is an ordinary final response."""
+        """Return the head at the start of ``data``, if it is a simple final response."""
         if INTERPRETED or not has_at(data, 0, _RESPONSE_VERSION) or len(data) < 13 or data[12] != SPACE:
             return None
         status = _number(data, 9, 12)
@@ -134,9 +136,9 @@ class HeadScanner:
                 return None
             kind = _kind_at(data, at + 2, colon)
             if kind != heads.PLAIN:
-                if not self._note(kind, data, value, end):
+                if not self._record_header(kind, data, value, end):
                     return None
-                if kind == heads.DROP or kind == heads.CONNECTION or kind == heads.CODING:
+                if kind == heads.DROP or kind == heads.CONNECTION or kind == heads.TRANSFER_ENCODING:
                     kept, run_start = kept + data[run_start:at], end
             at = end
         self.end = at + 4
@@ -144,13 +146,13 @@ class HeadScanner:
             return None
         return Headers(None, kept + data[run_start:at] if kept else data[run_start:at])
 
-    def _note(self, kind: i64, data: bytes, start: i64, end: i64) -> bool:
-        """Record a header that affects the proxy, with its value at these offsets; return whether it is ordinary."""
+    def _record_header(self, kind: i64, data: bytes, start: i64, end: i64) -> bool:
+        """Record a header that affects the proxy, with its value at these offsets; return whether it is simple."""
         if kind == heads.HOST:
             if self._host or span_end(data, start, _HOST) != end:
                 return False
             self._host = data[start:end]
-        elif kind == heads.LENGTH:
+        elif kind == heads.CONTENT_LENGTH:
             if self._length >= 0:
                 return False
             self._length = _number(data, start, end)
@@ -160,7 +162,7 @@ class HeadScanner:
                 return False
             self._closes = _is_word(data, start, end, b"close")
             return self._closes or _is_word(data, start, end, b"keep-alive")
-        elif kind == heads.CODING:
+        elif kind == heads.TRANSFER_ENCODING:
             if self._chunked:
                 return False
             self._chunked = _is_word(data, start, end, b"chunked")
@@ -169,7 +171,7 @@ class HeadScanner:
             self._has_date = True
         elif kind == heads.AUTHORIZATION:
             self._connection_auth = self._connection_auth or heads.is_connection_auth(data[start:end])
-        return kind != _UNUSUAL
+        return kind != _NEEDS_PARSER
 
 
 def _method_at(data: bytes, at: i64) -> bytes | None:
@@ -188,7 +190,7 @@ def _kind_at(data: bytes, start: i64, end: i64) -> i64:
         return heads.PLAIN
     if has_translated_at(data, start, _NAMES[number], LOWER):
         return _KINDS[number]
-    return _UNUSUAL if has_translated_at(data, start, _NAMES[number], FOLD) else heads.PLAIN
+    return _NEEDS_PARSER if has_translated_at(data, start, _NAMES[number], FOLD) else heads.PLAIN
 
 
 def _is_word(data: bytes, start: i64, end: i64, word: bytes) -> bool:

@@ -54,12 +54,12 @@ class TransformedResponse:
         if data := b"".join(pieces):
             self._input.append(memoryview(data))
         if server.busy:  # else response_complete follows at once
-            self._work(server)
+            self._process(server)
 
     def response_complete(self, server: UpstreamConnection) -> None:
         """Handle the end of the input."""
         self._complete = True
-        self._work(server)
+        self._process(server)
 
     def response_switched(self, server: UpstreamConnection, rest: Data) -> None:
         """Never called: the response is a final one."""
@@ -74,7 +74,7 @@ class TransformedResponse:
         """Pass on backpressure from the server."""
         self._client.server_full(server, full)
 
-    def _work(self, server: UpstreamConnection) -> None:
+    def _process(self, server: UpstreamConnection) -> None:
         waiting = self._input
         while waiting and self._budget:
             piece = waiting.popleft()
@@ -105,7 +105,7 @@ class TransformedResponse:
         self._deferred, self._budget = False, TURN_BYTES
         if self._lost or (server.lost and not self._complete):
             return
-        self._work(server)
+        self._process(server)
         if not (self._complete or self._deferred or server.lost or self._client.client_is_full()):
             server.channel.resume_reading()
 

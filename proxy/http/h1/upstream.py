@@ -13,7 +13,7 @@ from httptools import HttpParserError, HttpParserUpgrade, HttpResponseParser
 
 from proxy.http.errors import BadResponse, DiscardedResponse, OutOfMemoryBudget
 from proxy.http.h1.head import Http1Request, Http1Response, protocols, read_response_head, trailer_lines
-from proxy.http.h1.head_rewriter import KEPT_BYTES_MAX, HeadRewriter, InvalidHead, may_be_rewritten
+from proxy.http.h1.head_rewriter import PARTIAL_HEAD_BYTES_MAX, HeadRewriter, InvalidHead, may_be_rewritten
 from proxy.http.h1.parser import FIELD_BYTES
 from proxy.http.h1.scanner import HeadScanner
 from proxy.http.options import HttpOptions
@@ -31,9 +31,9 @@ _CHUNKED_HEAD: Final = b"HTTP/1.1 200 \r\ntransfer-encoding: chunked\r\n\r\n"
 """What llhttp gets in place of a scanned head, so that it parses the chunks that follow."""
 
 
-def _was_requested(switched: bytes, asked: bytes) -> bool:
+def _was_requested(switched: bytes, requested: bytes) -> bool:
     """Whether the protocols to which a server switched are among those that the request asked for."""
-    return set(protocols(switched)) <= set(protocols(asked))
+    return set(protocols(switched)) <= set(protocols(requested))
 
 
 def _other_protocol(before: bytes, data: Data) -> str:
@@ -96,21 +96,21 @@ class UpstreamConnection(ChannelProtocol):
         self.keep_client = True
         """Whether the client's connection can stay open after this response; final once the head was received."""
         self.informational: list[Http1Response] = []
-        """For a translated response: the informational heads that the handler has not taken yet."""
+        """For a translated response: the informational heads that the handler has not consumed yet."""
         self.trailers = b""
         """For a translated response: the lines of its trailers, each with its line end."""
         self._translated = False
         self._owner = owner
         self._options = options
         self._memory = memory
-        self._held_bytes = 0
+        self._accounted_bytes = 0
         """Bytes counted in the memory budget for an incomplete head or trailers."""
         self._fields: list[Field] = []
         self._reason = b""
         self._out: list[bytes] = []
-        self._bad: BadResponse | None = None
+        self._error: BadResponse | None = None
         self._incomplete_bytes = 0
-        self._chunks = self._until_eof = self._switched = self._informational = self._interim = False
+        self._send_chunked = self._until_eof = self._switched = self._informational = self._interim = False
         self._requests_ended = False
         self._tunnel: list[bytes] | None = None
         """After the server agreed to a CONNECT: the first bytes of the tunnel."""
@@ -118,11 +118,11 @@ class UpstreamConnection(ChannelProtocol):
         """The received part of an incomplete head; None if it is unknown or too long to keep."""
         self._rewriter: HeadRewriter | None = None
         """A head that llhttp rejected, and that may be rewritten once it is complete."""
-        self._closer: asyncio.TimerHandle | None = None
+        self._linger_timer: asyncio.TimerHandle | None = None
         self._scanner = HeadScanner(options.response_head_bytes_max, options.response_header_count_max)
         self._scanned: Http1Response | None = None
         """The head that :data:`_CHUNKED_HEAD` stands for."""
-        self._left = 0
+        self._body_remaining = 0
         """Bytes left of a body that has a known length and follows a scanned head. llhttp sees none of it."""
         self._parser: HttpResponseParser | None = None
         """Created when it is first needed. It refers to this object, so the end of the connection releases it."""
@@ -144,7 +144,7 @@ class UpstreamConnection(ChannelProtocol):
         self.busy = True
         self.keep_client = keep_client
         self.request_count += 1
-        self._chunks = self._until_eof = self._interim = False
+        self._send_chunked = self._until_eof = self._interim = False
         self._head_text = b""
 
     def remove_framing(self) -> list[bytes]:
@@ -163,7 +163,7 @@ class UpstreamConnection(ChannelProtocol):
         return True
 
     def close(self) -> None:
-        """End the connection gracefully; a request in flight is cut off."""
+        """End the connection gracefully; a request in flight is aborted."""
         if self.lost:
             return
         self._close_quietly()
@@ -171,7 +171,7 @@ class UpstreamConnection(ChannelProtocol):
             self.channel.abort()
         elif self.channel is not NO_PEER:
             self.channel.write_eof()
-            self._closer = asyncio.get_running_loop().call_later(self._options.linger_s, self.channel.abort)
+            self._linger_timer = asyncio.get_running_loop().call_later(self._options.linger_s, self.channel.abort)
 
     def _close_quietly(self) -> None:
         self.lost = True
@@ -184,10 +184,10 @@ class UpstreamConnection(ChannelProtocol):
 
     def _account_buffered(self, size: int) -> bool:
         """Update the bytes charged to the memory budget; return False if that exceeds the budget."""
-        before, self._held_bytes = self._held_bytes, size
+        before, self._accounted_bytes = self._accounted_bytes, size
         return before == size or self._memory.recount(before, size)
 
-    def _memory_problem(self, size: int) -> BadResponse | None:
+    def _memory_error(self, size: int) -> BadResponse | None:
         """Account for ``size`` more bytes of an incomplete head or trailers; return the error if over budget."""
         if self._out:
             self._incomplete_bytes = 0
@@ -219,8 +219,8 @@ class UpstreamConnection(ChannelProtocol):
             self._fail(BadResponse("the app sent unsolicited data"))
             return
         first, self.response_began = not self.response_began, True
-        if self._left:
-            self._count_body(data if isinstance(data, bytes) else bytes(data), 0)
+        if self._body_remaining:
+            self._forward_fixed_body(data if isinstance(data, bytes) else bytes(data), 0)
             return
         method = self.request.method
         if first and method != b"HEAD" and method != b"CONNECT":
@@ -228,7 +228,7 @@ class UpstreamConnection(ChannelProtocol):
             head = self._scanner.response(text)
             if head is not None:
                 if not head.chunked:
-                    self._start_counted(head, text)
+                    self._start_fixed_body(head, text)
                     return
                 self._scanned, data = head, _CHUNKED_HEAD + text[self._scanner.end :]
         if len(data) <= SLICE_BYTES:
@@ -239,24 +239,24 @@ class UpstreamConnection(ChannelProtocol):
             if not self._feed(view[at : at + SLICE_BYTES], view[at + SLICE_BYTES :]):
                 return
 
-    def _start_counted(self, head: Http1Response, data: bytes) -> None:
+    def _start_fixed_body(self, head: Http1Response, data: bytes) -> None:
         """Forward a scanned head whose body has a known length, and the part of that body that is in ``data``."""
         try:
             self._read_final_head(head)
         except Exception as error:  # noqa: BLE001 - a filter's bug must fail this response, not the whole session
             self._fail(error if isinstance(error, BadResponse) else BadResponse(f"a filter failed: {error!r}"))
             return
-        self._left = head.length or 0
-        self._count_body(data, self._scanner.end)
+        self._body_remaining = head.length or 0
+        self._forward_fixed_body(data, self._scanner.end)
 
-    def _count_body(self, data: bytes, at: int) -> None:
+    def _forward_fixed_body(self, data: bytes, at: int) -> None:
         """Forward the part of a fixed-length body that is in ``data``, starting at ``at``."""
         size = len(data)
-        end = min(at + self._left, size)
+        end = min(at + self._body_remaining, size)
         if end > at:
             self._out.append(data if end - at == size else data[at:end])
-            self._left -= end - at
-        if not self._left:
+            self._body_remaining -= end - at
+        if not self._body_remaining:
             self.busy = False
             if end < size and data[end:].strip(b"\r\n"):
                 self.reusable = False  # the response is complete; what follows it is invalid
@@ -284,14 +284,14 @@ class UpstreamConnection(ChannelProtocol):
             return False
         except HttpParserError as error:
             if (
-                self._bad is None
+                self._error is None
                 and text is not None
                 and not self._out
                 and may_be_rewritten(str(error), is_request=False)
             ):
                 self._head_text = None
                 return self._rewrite(HeadRewriter(is_request=False), text + bytes(data), later)
-            problem = self._bad or BadResponse(_other_protocol(text or b"", data) or f"{_MALFORMED}: {error}")
+            problem = self._error or BadResponse(_other_protocol(text or b"", data) or f"{_MALFORMED}: {error}")
         if self._tunnel is not None:
             tunnel, self._tunnel = self._tunnel, None
             if problem is None:
@@ -299,10 +299,10 @@ class UpstreamConnection(ChannelProtocol):
                 self._switch(b"".join(tunnel) + bytes(later))
                 return False
         if text is not None:
-            kept = not self._out and self.head is None and len(text) + len(data) <= KEPT_BYTES_MAX
-            self._head_text = text + bytes(data) if kept else None
-        if self.busy or self._held_bytes:
-            problem = problem or self._memory_problem(len(data))
+            fits = not self._out and self.head is None and len(text) + len(data) <= PARTIAL_HEAD_BYTES_MAX
+            self._head_text = text + bytes(data) if fits else None
+        if self.busy or self._accounted_bytes:
+            problem = problem or self._memory_error(len(data))
         if self._out:
             self._flush()
         if not self.busy:
@@ -319,7 +319,7 @@ class UpstreamConnection(ChannelProtocol):
             return False
         return True
 
-    def _rewrite(self, refused: HeadRewriter, data: bytes, later: Data) -> bool:
+    def _rewrite(self, rewriter: HeadRewriter, data: bytes, later: Data) -> bool:
         """Append ``data`` to a head that llhttp rejected, and parse it again once complete.
 
         The return value is the same as for :meth:`_feed`.
@@ -327,20 +327,20 @@ class UpstreamConnection(ChannelProtocol):
         self._fields = []
         self._reason = b""
         try:
-            built = refused.add(data)
+            rewritten = rewriter.add(data)
         except InvalidHead as error:
             self._fail(BadResponse(f"{_MALFORMED}: {error}"))
             return False
-        if built is None:
-            self._rewriter = refused
+        if rewritten is None:
+            self._rewriter = rewriter
             self._incomplete_bytes = 0
-            problem = self._memory_problem(refused.size)
+            problem = self._memory_error(rewriter.size)
             if problem is not None:
                 self._fail(problem)
             return problem is None
         self._rewriter = None
         self._parser = None
-        return self._feed(built[0] + built[1], later)
+        return self._feed(rewritten[0] + rewritten[1], later)
 
     def _switch(self, rest: bytes) -> None:
         """Hand over the connection after a protocol switch. ``rest`` is the first data of the new protocol."""
@@ -356,14 +356,14 @@ class UpstreamConnection(ChannelProtocol):
 
     def write_eof(self) -> None:
         """Handle EOF from the server."""
-        if self._closer is not None:
-            self._closer.cancel()
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
         if self.lost:
             return
         if self.busy and self._until_eof and self.head is not None:
             self.busy = False
             self.reusable = False
-            if self._chunks:
+            if self._send_chunked:
                 self._owner.response_output(self, [b"0\r\n\r\n"])
             self._owner.response_complete(self)
         else:
@@ -371,8 +371,8 @@ class UpstreamConnection(ChannelProtocol):
 
     def abort(self, error: Exception | None = None) -> None:
         """Handle the loss of the connection."""
-        if self._closer is not None:
-            self._closer.cancel()
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
         self._fail(error)
 
     def pause_reading(self) -> None:
@@ -417,7 +417,7 @@ class UpstreamConnection(ChannelProtocol):
             assert parser is not None
             self._read_head(parser, read_response_head(parser.get_status_code(), reason, fields))
         except BadResponse as error:
-            self._bad = error
+            self._error = error
             raise
 
     def _read_head(self, parser: HttpResponseParser, head: Http1Response) -> None:
@@ -473,7 +473,7 @@ class UpstreamConnection(ChannelProtocol):
             if request.http10:
                 self.keep_client = False
             else:
-                self._chunks = True
+                self._send_chunked = True
                 extra = b"transfer-encoding: chunked\r\n"
         if not self.keep_client:
             extra += b"connection: close\r\n"
@@ -493,7 +493,7 @@ class UpstreamConnection(ChannelProtocol):
         if self._tunnel is not None:
             self._tunnel.append(body)
             return
-        if self._chunks:
+        if self._send_chunked:
             self._out += (b"%x\r\n" % len(body), body, b"\r\n")
         else:
             self._out.append(body)
@@ -503,7 +503,7 @@ class UpstreamConnection(ChannelProtocol):
             self._informational = False
         elif self.busy and self.head is not None:
             self.busy = False
-            if self._chunks:
+            if self._send_chunked:
                 fields, self._fields = self._fields, []
                 self._out.append(b"0\r\n" + trailer_lines(fields) + b"\r\n")
             elif self._translated and self._fields:
@@ -511,7 +511,7 @@ class UpstreamConnection(ChannelProtocol):
             self._fields = []
 
 
-def joined(pieces: list[bytes]) -> list[bytes]:
+def coalesce(pieces: list[bytes]) -> list[bytes]:
     """Join small pieces, leaving large ones uncopied."""
     if len(pieces) == 1:
         return pieces

@@ -150,7 +150,7 @@ class Http2Connection(StreamRelay):
         due = self.now + self._options.linger_s
         if due < self.deadline:
             self.deadline = due
-            self._manager.note_deadline(due)
+            self._manager.schedule_sweep(due)
 
     def expire(self) -> None:
         """End exchanges whose deadline has passed, or the connection when it was idle for too long."""

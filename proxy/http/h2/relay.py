@@ -76,7 +76,7 @@ class StreamRelay(ExchangeOwner):
         deadline = exchange.deadline = timeouts.deadline
         if deadline < self.deadline:
             self.deadline = deadline
-            self._manager.note_deadline(deadline)
+            self._manager.schedule_sweep(deadline)
 
     def _timed_out(self, exchange: StreamExchange) -> None:
         timeouts = exchange.timeouts

@@ -25,8 +25,8 @@ def stats(total: int, active: int = 0) -> PairStats:
 
 def test_connections_of_a_tcp_app() -> None:
     callers = Callers()
-    callers.failed_connection("web")
-    callers.refused_connection("cart", decided(), 50.0)
+    callers.record_failed_connection("web")
+    callers.record_denied_connection("cart", decided(), 50.0)
     web, cart = callers.report("api", "tcp", [("web", stats(3, 1))], {}, 100.0)
     assert (web.source, web.protocol, web.calls, web.errors, web.refusals, web.active) == ("web", "tcp", 3, 1, 0, 1)
     assert (web.last_call, web.latency) == (100.0, ())
@@ -51,19 +51,19 @@ def test_the_reason_names_the_intention_that_refused() -> None:
         [Intention("web", "api", id="7", permissions=(Permission("allow", HTTPMatch(path_prefix="/v1")),))], False
     )
     request = Request("DELETE", "/admin?key=secret")
-    callers.refused_request("web", policy.decide_request(WEB, "api", "api-1", request), request, 1.0)
+    callers.record_denied_request("web", policy.decide_request(WEB, "api", "api-1", request), request, 1.0)
     http = HttpCounters()
     http.request("DELETE", 403, 0.001, "denied")
     (web,) = callers.report("api", "http", [("web", stats(1))], {"web": http}, 100.0)
     assert web.refused_by.intention_id == "7"
     assert web.refused_by.text == "The intention from web to api has no permission that allows DELETE /admin."
 
-    callers.refused_connection("web", decided(Intention("*", "api", id="8", action="deny")), 2.0)
+    callers.record_denied_connection("web", decided(Intention("*", "api", id="8", action="deny")), 2.0)
     (web,) = callers.report("api", "http", [("web", stats(1))], {"web": http}, 100.0)
     assert (web.refused_by.intention_id, web.refusals) == ("8", 2)
     assert web.refused_by.text == "The intention from any service to api denies the call."
 
-    callers.refused_connection("web", decided(), 3.0)
+    callers.record_denied_connection("web", decided(), 3.0)
     (web,) = callers.report("api", "http", [("web", stats(1))], {"web": http}, 100.0)
     assert web.refused_by.intention_id == ""
     assert web.refused_by.text == "No intention covers calls from web to api, and the default is to deny."

@@ -201,8 +201,8 @@ def test_only_so_many_verified_tokens_are_kept() -> None:
     for token in (*shown, shown[0]):
         made.verify(request(token), ASKED)
     held = made._providers["okta"]
-    assert list(held._kept) == [shown[2].encode(), shown[0].encode()]
-    assert held._kept_bytes == len(shown[2]) + len(shown[0])
+    assert list(held._cache) == [shown[2].encode(), shown[0].encode()]
+    assert held._cache_bytes == len(shown[2]) + len(shown[0])
 
 
 def test_a_cached_token_is_checked_against_each_requirement_and_the_current_keys() -> None:

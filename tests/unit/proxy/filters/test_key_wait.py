@@ -56,7 +56,7 @@ async def test_a_key_that_the_refresh_did_not_find_is_rejected_without_waiting_f
     verifier.use([provider(refreshes=2)])
     assert (await outcome).status == 401
     assert check(verifier).status == 401
-    now[0] += key_refresh.ABSENT_S
+    now[0] += key_refresh.NEGATIVE_TTL_S
     (await waiting(verifier)).cancel()
 
 

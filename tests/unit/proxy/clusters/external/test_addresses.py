@@ -51,17 +51,17 @@ async def test_internal_addresses_of_a_name_are_never_used(dns: Dns, internal: s
     assert await dns.refreshed([internal, "192.0.2.7"]) == ["192.0.2.7"]
     with pytest.raises(OSError, match="register the address instead of the name"):
         await dns.refreshed([internal])
-    assert dns.host.known == []
+    assert dns.host.cached == []
 
 
 async def test_cached_addresses_outlive_a_dns_outage_but_not_nxdomain(dns: Dns) -> None:
     await dns.refreshed(["192.0.2.7"])
     with pytest.raises(OSError, match="timeout"):
         await dns.refreshed(OSError("timeout"))
-    assert dns.host.known
+    assert dns.host.cached
     with pytest.raises(OSError, match="gone"):
         await dns.refreshed(NameNotFound("gone"))
-    assert not dns.host.known
+    assert not dns.host.cached
 
 
 async def test_addresses_that_drop_packets_only_delay_the_first_connection(
