@@ -63,7 +63,7 @@ class ChosenSockets(SocketStore):
         """See :meth:`SocketStore.bind`."""
         if port or not first:
             return super().bind(kind, name, host, port, first, shared=shared)
-        if (inherited := self.take(kind, name, host, 0)) is not None:
+        if (inherited := self.take_inherited(kind, name, host, 0)) is not None:
             return inherited
         for candidate in self._choice.candidates(kind, name, first):
             try:

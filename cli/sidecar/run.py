@@ -189,7 +189,7 @@ class Runner:
             self.stopping.set()
             return
         replaces, self._predecessor = self._predecessor, None  # this process owns the registration from here on
-        self.sidecar.sockets.begin()
+        self.sidecar.sockets.finish_startup()
         notify_ready()
         if replaces is not None:
             reload_report().finish(SUCCEEDED)

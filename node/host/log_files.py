@@ -51,7 +51,7 @@ class RotatedFile(LineFile):
         path = Path(settings.path)
         if settings.path.endswith("/") or path.is_dir():
             path /= FILE_NAME
-        super().__init__(str(path), make_folder=True)
+        super().__init__(str(path), create_directory=True)
         self._path, self._settings = path, settings
         self._began, self._try_at = time.time(), 0.0
 

@@ -22,7 +22,7 @@ from node.rpc.server import Methods, ServerConnection
 from node.tasks import Tasks
 from node.tls.contexts import ALPN_JOIN, ALPN_PEER, ALPN_RAFT, ALPN_RPC, Peer, cluster_offered, peer_of
 from proxy.logs.limited_log import BurstLog, LimitedLog
-from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_wanted
+from proxy.net.hello import ALERT_BUSY, ALERT_OTHER_CLUSTER, HELLO_BYTES_MAX, alpn_offered, bytes_needed
 from raftstate.model.levels import RAFT_PROTOCOLS
 
 log = logging.getLogger("lictor.rpc")
@@ -255,7 +255,7 @@ class Listener:
         """
         try:
             data = pending.sock.recv(HELLO_BYTES_MAX, socket.MSG_PEEK)
-            if len(data) < (needed := bytes_wanted(data)) and data and not pending.hung_up():
+            if len(data) < (needed := bytes_needed(data)) and data and not pending.hung_up():
                 pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, needed)  # wait for the rest
                 return None
             pending.sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)

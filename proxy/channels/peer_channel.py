@@ -17,7 +17,7 @@ from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.tls import TlsTransport
 
 if TYPE_CHECKING:
-    from proxy.identity.contexts import PeerProof
+    from proxy.identity.contexts import HandshakeResult
     from proxy.identity.resumption import CacheKey, SessionCache
     from raftstate.model.sidecar import Key
 
@@ -79,7 +79,7 @@ class NonMuxChannel(PeerChannel):
 
     def __init__(self) -> None:
         super().__init__()
-        self.pool: dict[NonMuxChannel, tuple[Key, PeerProof]] = {}
+        self.pool: dict[NonMuxChannel, tuple[Key, HandshakeResult]] = {}
         self.cache_key: CacheKey | None = None
         self.session_cache: SessionCache | None = None
         """Receives the TLS session when the connection ends, for the next connection to :attr:`cache_key`."""

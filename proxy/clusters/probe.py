@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from proxy.errors import BadCertificate, BadConfiguration, MuxError
-from proxy.identity.contexts import build_material, explain_handshake_failure, proof_of
+from proxy.identity.contexts import build_material, explain_handshake_failure, handshake_result
 from proxy.identity.peer import check_expected, check_trusted
 from proxy.mux import ALPN, frames
 from proxy.mux.probes import probe_name
@@ -68,10 +68,10 @@ async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float
         server_hostname=name or callee.service,
     )
     try:
-        proof = proof_of(writer.get_extra_info("ssl_object"))
-        check_trusted(proof.chain_der, material.bundle, now_s)
-        check_expected(proof.identity, callee.gateway or callee.service, callee.service_id)
-        if proof.alpn != ALPN:
+        handshake = handshake_result(writer.get_extra_info("ssl_object"))
+        check_trusted(handshake.chain_der, material.bundle, now_s)
+        check_expected(handshake.identity, callee.gateway or callee.service, callee.service_id)
+        if handshake.alpn != ALPN:
             return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
         writer.write(frames.frame(frames.OPEN, 1, probe_name(callee.service).encode()))
         code, text = await _rejection(reader)

@@ -22,8 +22,8 @@ from proxy.channels.peer_channel import NonMuxChannel
 from proxy.clusters.balancer import Key
 from proxy.config.configuration import GRACE_PERIOD_S
 from proxy.errors import BadCertificate, ConnectFailed, StreamClosed
-from proxy.identity.contexts import PeerProof, TlsMaterial, explain_handshake_failure, proof_of
-from proxy.identity.peer import Revoked, Window, check_expected, check_peer, check_trusted
+from proxy.identity.contexts import HandshakeResult, TlsMaterial, explain_handshake_failure, handshake_result
+from proxy.identity.peer import Revoked, Validity, check_expected, check_peer, check_trusted
 from proxy.identity.resumption import CachedSession, CacheKey, SessionCache
 from proxy.mux import ALPN, frames
 from proxy.mux.core import MAX_STREAMS
@@ -88,9 +88,9 @@ class SessionPool:
         self._trust_domain = ""
         self._revoked = Revoked()
         self._peers: dict[Key, _Peer] = {}
-        self._live: dict[MuxSession, tuple[Key, PeerProof]] = {}
+        self._live: dict[MuxSession, tuple[Key, HandshakeResult]] = {}
         """All live sessions, including those that take no more streams."""
-        self._non_mux: dict[NonMuxChannel, tuple[Key, PeerProof]] = {}
+        self._non_mux: dict[NonMuxChannel, tuple[Key, HandshakeResult]] = {}
         self._session_cache = SessionCache()
         self._pending = 0
 
@@ -112,13 +112,13 @@ class SessionPool:
                 ]
             self._retire_all("the certificate was renewed")
         self._material, self._trust_domain, self._revoked = material, trust_domain, revoked
-        for session, (_, proof) in list(self._live.items()):
-            if problem := self._problem(proof):
-                log.warning("session with %s ended: %s", session.name, problem)
-                session.kill(StreamClosed(problem), frames.REVOKED)
-        for channel, (_, proof) in list(self._non_mux.items()):
-            if problem := self._problem(proof):
-                channel.terminate(problem)
+        for session, (_, handshake) in list(self._live.items()):
+            if failure := self._peer_error(handshake):
+                log.warning("session with %s ended: %s", session.name, failure)
+                session.kill(StreamClosed(failure), frames.REVOKED)
+        for channel, (_, handshake) in list(self._non_mux.items()):
+            if failure := self._peer_error(handshake):
+                channel.terminate(failure)
         if renew and material is not None and not revoked.reason(material.identity):
             self._tasks.spawn(self._preconnect(renew, material))
 
@@ -136,11 +136,11 @@ class SessionPool:
             if isinstance(result, NonMuxChannel):
                 result.abort()
 
-    def _problem(self, proof: PeerProof) -> str:
-        """Return why a connection with this proof must be closed; empty if it may continue."""
+    def _peer_error(self, handshake: HandshakeResult) -> str:
+        """Return why a connection with this peer must be closed; empty if it may continue."""
         if self._material is None:
             return "our own certificate was removed"
-        return str(self._material.problem(proof, self._trust_domain, self._revoked) or "")
+        return str(self._material.peer_error(handshake, self._trust_domain, self._revoked) or "")
 
     def drop(self, key: Key, reason: str) -> None:
         """Stop calling an endpoint that has left the catalog. Calls in flight have ``GRACE_PERIOD_S`` to finish."""
@@ -299,33 +299,37 @@ class SessionPool:
         await transport.handshake()
         try:
             ssl_object = transport.get_extra_info("ssl_object")
-            proof = proof_of(ssl_object, cached.origin.chain_der if cached is not None else ())
-            if not proof.identity.instance:  # assume that the peer is the instance registered at this address
-                proof = proof._replace(identity=msgspec.structs.replace(proof.identity, instance=hop.instance))
-            window = self._check(proof, hop)
+            handshake = handshake_result(ssl_object, cached.origin.chain_der if cached is not None else ())
+            if not handshake.identity.instance:  # assume that the peer is the instance registered at this address
+                handshake = handshake._replace(
+                    identity=msgspec.structs.replace(handshake.identity, instance=hop.instance)
+                )
+            validity = self._check(handshake, hop)
             if key not in self._peers:
                 raise ConnectFailed("gone", f"{key.instance} left the catalog during the handshake")
         except (BadCertificate, ConnectFailed):
             transport.abort()
             raise
-        if proof.alpn == ALPN and material is not self._material:
+        if handshake.alpn == ALPN and material is not self._material:
             # The certificate was renewed during the handshake; a session made with the old one would be retired at
             # once.
             transport.close()
             return await self._handshake_with(key, cache_key, None, http2=http2)
-        self._metrics.count("lictor_handshakes_total", direction="outbound", resumed="yes" if proof.resumed else "no")
+        self._metrics.count(
+            "lictor_handshakes_total", direction="outbound", resumed="yes" if handshake.resumed else "no"
+        )
         peer = self._peers[key]
-        if proof.alpn != ALPN:
+        if handshake.alpn != ALPN:
             peer.no_mux_until = asyncio.get_running_loop().time() + NO_MUX_TTL_S
-            self._non_mux[channel] = key, proof
+            self._non_mux[channel] = key, handshake
             channel.pool = self._non_mux
             if cache_key is not None and material is self._material:
-                before = cached if proof.resumed else None
-                self._session_cache.watch(cache_key, channel, proof.chain_der, window.until_s, before)
+                before = cached if handshake.resumed else None
+                self._session_cache.watch(cache_key, channel, handshake.chain_der, validity.until_s, before)
                 channel.cache_key, channel.session_cache = cache_key, self._session_cache
             return channel
         session = MuxSession(
-            identity=proof.identity,
+            identity=handshake.identity,
             name=f"{key.service} ({key.instance}) at {key.address}:{key.port}",
             acceptor=None,
             on_lost=self._lost,
@@ -333,23 +337,23 @@ class SessionPool:
             memory=self.memory,
             poller=self.poller,
         )
-        self._live[session] = (key, proof)
+        self._live[session] = (key, handshake)
         peer.sessions.append(session)
         channel.hand_over_to(session)
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session
 
-    def _check(self, proof: PeerProof, hop: NextHop) -> Window:
+    def _check(self, handshake: HandshakeResult, hop: NextHop) -> Validity:
         """Verify the peer, and return the validity period of its chain.
 
         Raises :class:`BadCertificate` unless it is the expected next hop, not revoked, and currently trusted. Any of
         this may have changed during the handshake, and a resumed handshake has verified nothing.
         """
-        check_peer(proof.identity, self._trust_domain, self._revoked)
-        check_expected(proof.identity, hop.service, hop.instance)
+        check_peer(handshake.identity, self._trust_domain, self._revoked)
+        check_expected(handshake.identity, hop.service, hop.instance)
         if self._material is None:
             raise BadCertificate("not-ready", "our own certificate was removed during the handshake")
-        return check_trusted(proof.chain_der, self._material.bundle, time.time())
+        return check_trusted(handshake.chain_der, self._material.bundle, time.time())
 
     def _lost(self, session: MuxSession, error: Exception | None) -> None:
         key, _ = self._live.pop(session)

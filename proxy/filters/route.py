@@ -52,7 +52,7 @@ class RouteFilter(Filter):
         exchange.route = route
         if routing.guarded and routing.by_values:
             exchange.keep_trailers = False
-        if routing.guarded and route.service and routing.evades_guard(exchange, route):
+        if routing.guarded and route.service and routing.bypasses_restriction(exchange, route):
             return _AMBIGUOUS_ROUTE
         if routing.by_method and route.service and not routing.allows_overrides(exchange, route):
             return _OVERRIDE if overriding_methods(exchange.method_name, exchange.headers) else _HEAD_AS_GET

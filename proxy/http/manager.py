@@ -1,4 +1,4 @@
-"""The connection manager: what the downstream HTTP connections of one listener share, and their deadlines."""
+"""The connection manager: shared state and timeouts for the downstream HTTP connections of one listener."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class ConnectionManager:
     def schedule_sweep(self, deadline: float) -> None:
         """Record a connection's new deadline, which may be before the next check."""
         if deadline < self._sweep_at:
-            self._sweep_by(max(deadline, self.loop.time() + self._pause_s()))
+            self._sweep_by(max(deadline, self.loop.time() + self._sweep_interval_s()))
 
     def bad_gateway(self, failure: str) -> LocalReply:
         """Log that the server sent no valid response, and return the reply."""
@@ -139,7 +139,7 @@ class ConnectionManager:
             connection.expire()
         if self.connections:
             due = min([item.deadline for item in self.connections])
-            self._sweep_by(min(max(due, now + self._pause_s()), now + self.options.sweep_s))
+            self._sweep_by(min(max(due, now + self._sweep_interval_s()), now + self.options.sweep_s))
 
-    def _pause_s(self) -> float:
+    def _sweep_interval_s(self) -> float:
         return SWEEP_S_MIN + SWEEP_S_PER_CONNECTION * len(self.connections)

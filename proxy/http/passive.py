@@ -30,7 +30,7 @@ METHOD_BYTES: Final = 16
 _METHODS: Final = {name.encode(): name for name in METHODS}
 _CODES: Final = {str(code).encode(): code for code in range(100, 600)}
 _OK: Final = b"HTTP/1.1 200"
-_FRAME_HEAD: Final = 9
+_FRAME_HEADER_BYTES: Final = 9
 HEAD_BYTES_MAX: Final = 256 * 1024
 """Largest frame or header block that is decoded."""
 STREAMS_MAX: Final = 10_000
@@ -45,18 +45,18 @@ class PassiveHttpCounter:
 
     def __init__(self, counters: dict[str, HttpCounters], source: str) -> None:
         """``counters``: by calling service; ``source``: the caller."""
-        self._all = counters
+        self._by_source = counters
         self.source = source
         self._counters: HttpCounters | None = None
         """Set once it is known that the connection carries HTTP."""
         self._frames: PassiveHttp2Counter | None = None
         self._method = ""
         """The method of the last request; empty before the first one."""
-        self._begin = b""
+        self._method_prefix = b""
         """The prefix of a request with this method."""
         self._waiting = False
         """Whether its response has not started yet."""
-        self._began = 0.0
+        self._started_at = 0.0
 
     def request(self, data: Data) -> bool:
         """Inspect bytes from the caller."""
@@ -65,24 +65,26 @@ class PassiveHttpCounter:
         if self._waiting:
             return True  # the rest of the request
         head = data if isinstance(data, bytes) else bytes(data[:METHOD_BYTES])
-        if self._method and head.startswith(self._begin):  # most requests have the same method as the previous one
-            self._waiting, self._began = True, monotonic()
+        if self._method and head.startswith(
+            self._method_prefix
+        ):  # most requests have the same method as the previous one
+            self._waiting, self._started_at = True, monotonic()
             return True
         method = _METHODS.get(head[:METHOD_BYTES].partition(b" ")[0])
         if method is None:
             if self._method:
                 return True  # the rest of a request that got an early response
-            return self._begin_http2(data)
+            return self._start_http2(data)
         if not self._method and not _is_http1(bytes(data[:FIRST_LINE_BYTES])):
             return False
-        self._method, self._begin = method, f"{method} ".encode()
-        self._waiting, self._began = True, monotonic()
+        self._method, self._method_prefix = method, f"{method} ".encode()
+        self._waiting, self._started_at = True, monotonic()
         return True
 
-    def _begin_http2(self, data: Data) -> bool:
+    def _start_http2(self, data: Data) -> bool:
         if bytes(data[: len(PREFACE)]) != PREFACE:
             return False
-        self._frames = PassiveHttp2Counter(self._count())
+        self._frames = PassiveHttp2Counter(self._get_counters())
         return self._frames.request(data[len(PREFACE) :])
 
     def response(self, data: Data) -> bool:
@@ -93,7 +95,7 @@ class PassiveHttpCounter:
             return bool(self._method)  # the rest of a response; an app that speaks first is not HTTP
         if isinstance(data, bytes) and data.startswith(_OK):
             self._waiting = False
-            self._count().request(self._method, 200, monotonic() - self._began, "app")
+            self._get_counters().request(self._method, 200, monotonic() - self._started_at, "app")
             return True
         while True:
             line = bytes(data[:12])
@@ -102,7 +104,7 @@ class PassiveHttpCounter:
                 return False
             if code >= 200 or code == 101:
                 self._waiting = False
-                self._count().request(self._method, code, monotonic() - self._began, "app")
+                self._get_counters().request(self._method, code, monotonic() - self._started_at, "app")
                 return code != 101  # what follows is another protocol
             data = bytes(data).partition(b"\r\n\r\n")[2]  # the final response follows an informational one
             if not data:
@@ -112,7 +114,7 @@ class PassiveHttpCounter:
         """Return the number of requests from before ``since`` (monotonic time) that have no response yet."""
         if self._frames is not None:
             return self._frames.waiting(since)
-        return 1 if self._waiting and self._began <= since else 0
+        return 1 if self._waiting and self._started_at <= since else 0
 
     def ended(self) -> None:
         """Record the end of the connection."""
@@ -120,13 +122,13 @@ class PassiveHttpCounter:
             self._frames.ended()
         elif self._waiting:
             self._waiting = False
-            self._count().request(self._method, 0, monotonic() - self._began, "cut")
+            self._get_counters().request(self._method, 0, monotonic() - self._started_at, "cut")
 
-    def _count(self) -> HttpCounters:
+    def _get_counters(self) -> HttpCounters:
         if self._counters is None:
-            self._counters = self._all.get(self.source)
+            self._counters = self._by_source.get(self.source)
             if self._counters is None:
-                self._counters = self._all[self.source] = HttpCounters()
+                self._counters = self._by_source[self.source] = HttpCounters()
         return self._counters
 
 
@@ -150,7 +152,7 @@ class PassiveHttp2Counter:
         self._last = 0
         self._block = b""
         """The incomplete header block. Its stream ID and END_STREAM flag are kept with it."""
-        self._block_of = (0, False)
+        self._block_info = (0, False)
 
     def request(self, data: Data) -> bool:
         """See :meth:`PassiveHttpCounter.request`."""
@@ -177,8 +179,8 @@ class PassiveHttp2Counter:
                 self._end(stream, 0, "cut")
                 continue
             if kind == HEADERS:
-                payload = _block_in(flags, payload)
-                self._block, self._block_of = b"", (stream, bool(flags & END_STREAM))
+                payload = _header_fragment(flags, payload)
+                self._block, self._block_info = b"", (stream, bool(flags & END_STREAM))
             self._block += payload
             if len(self._block) > HEAD_BYTES_MAX:
                 return False
@@ -192,7 +194,7 @@ class PassiveHttp2Counter:
     def _head(self) -> None:
         """Handle a complete header block: a response's head or trailers."""
         fields = self._decoder.read(self._block)
-        stream, ends = self._block_of
+        stream, ends = self._block_info
         status = fields.value(b":status")
         if status[:1] == b"1":
             return
@@ -208,7 +210,13 @@ class PassiveHttp2Counter:
 
     def waiting(self, since: float) -> int:
         """See :meth:`PassiveHttpCounter.waiting`."""
-        return len([stream for stream, began in self._started.items() if began <= since and stream not in self._grpc])
+        return len(
+            [
+                stream
+                for stream, started_at in self._started.items()
+                if started_at <= since and stream not in self._grpc
+            ]
+        )
 
     def ended(self) -> None:
         """See :meth:`PassiveHttpCounter.ended`."""
@@ -225,18 +233,18 @@ class PassiveHttp2Counter:
 
     def _end(self, stream: int, code: int, origin: str) -> None:
         self._grpc.discard(stream)
-        began = self._started.pop(stream, None)
-        if began is not None:
-            self._counters.request("", code, monotonic() - began, origin)
+        started_at = self._started.pop(stream, None)
+        if started_at is not None:
+            self._counters.request("", code, monotonic() - started_at, origin)
 
 
-def _block_in(flags: int, payload: bytes) -> bytes:
+def _header_fragment(flags: int, payload: bytes) -> bytes:
     """Return the header block fragment of a HEADERS frame."""
     end = len(payload)
-    begin = 0
+    start = 0
     if flags & PADDED and payload:
-        begin, end = 1, max(1, end - payload[0])
-    return payload[begin + 5 if flags & PRIORITIZED else begin : end]
+        start, end = 1, max(1, end - payload[0])
+    return payload[start + 5 if flags & PRIORITIZED else start : end]
 
 
 class _Frames:
@@ -255,17 +263,17 @@ class _Frames:
             data = self._rest + bytes(data)
             self._rest = b""
         at, size = self._skip, len(data)
-        while at + _FRAME_HEAD <= size:
-            head = bytes(data[at : at + _FRAME_HEAD])
+        while at + _FRAME_HEADER_BYTES <= size:
+            head = bytes(data[at : at + _FRAME_HEADER_BYTES])
             length, kind = head[0] << 16 | head[1] << 8 | head[2], head[3]
-            after = at + _FRAME_HEAD + length
+            after = at + _FRAME_HEADER_BYTES + length
             if kind in (HEADERS, CONTINUATION, RST_STREAM):
                 if length > HEAD_BYTES_MAX:
                     return None
                 if after > size:
                     break
                 stream = (head[5] & 127) << 24 | head[6] << 16 | head[7] << 8 | head[8]
-                found.append((kind, head[4], stream, bytes(data[at + _FRAME_HEAD : after])))
+                found.append((kind, head[4], stream, bytes(data[at + _FRAME_HEADER_BYTES : after])))
             at = after
         self._skip = max(0, at - size)
         if at < size:

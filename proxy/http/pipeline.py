@@ -164,7 +164,7 @@ class Pipeline:
             item.on_response(exchange, response)
 
     def on_end(self, exchange: Exchange, now: float) -> None:
-        """Count the outcome that the exchange records, and report it to the filters."""
+        """Count the finished exchange, and report it to the filters."""
         paused = exchange.paused
         if paused is not None:
             exchange.paused = None
@@ -200,7 +200,7 @@ def _sample_success(exchange: Exchange) -> None:
 
 
 def _count_failure(exchange: Exchange) -> None:
-    """Count a request that got a local reply, a server error or no complete response, if that is a failure."""
+    """Record a failure: a status of 400 or above, or a request that was aborted before any response bytes."""
     reply, status = exchange.local_reply, exchange.status
     if reply is not None:
         reason, status, message = reply.reason.code, reply.status, reply.message

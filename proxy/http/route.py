@@ -52,7 +52,7 @@ class RouteSettings:
         self.service = service
         """The destination; empty if the route has none, as when no rule of a gateway's listener matches."""
         self.protocol = protocol
-        """The destination's protocol. Known at gateways only, whose routes reach services of several protocols."""
+        """The destination's protocol. Set only at gateways, whose routes lead to services of different protocols."""
         self.counters: RouteCounters | None = None
         """Set at gateways only, and shared by all rules of a route."""
         self.jwt: tuple[JwtRequirement, ...] = ()
@@ -76,7 +76,7 @@ class RouteSettings:
         """0 means the upstream's default."""
         self.retry_statuses: frozenset[int] = frozenset()
         self.retry_grpc: frozenset[bytes] = frozenset()
-        """gRPC statuses that are retried if no response came before them."""
+        """gRPC statuses that are retried if they arrive in a trailers-only response."""
         self.counts_resets = False
         """Whether the app's resets reach this proxy, so that each one counts as an attempt."""
         self.retry_resets = False

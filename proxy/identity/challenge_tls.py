@@ -26,17 +26,17 @@ ACME_IDENTIFIER_OID: Final = x509.ObjectIdentifier("1.3.6.1.5.5.7.1.31")
 VALIDITY: Final = timedelta(days=1)
 
 
-def acme_identifier(answer: str) -> bytes:
+def acme_identifier(key_authorization: str) -> bytes:
     """Return the value of the acmeIdentifier extension: the response's hash as a DER octet string."""
-    return b"\x04\x20" + hashlib.sha256(answer.encode()).digest()
+    return b"\x04\x20" + hashlib.sha256(key_authorization.encode()).digest()
 
 
-def challenge_certificate(host: str, answer: str) -> tuple[bytes, bytes]:
+def challenge_certificate(host: str, key_authorization: str) -> tuple[bytes, bytes]:
     """Return the certificate for a challenge, and its key, as PEM."""
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([])
     now = datetime.now(UTC)
-    built = (
+    certificate = (
         x509.CertificateBuilder()
         .subject_name(name)
         .issuer_name(name)
@@ -45,11 +45,13 @@ def challenge_certificate(host: str, answer: str) -> tuple[bytes, bytes]:
         .not_valid_before(now - VALIDITY)
         .not_valid_after(now + VALIDITY)
         .add_extension(x509.SubjectAlternativeName([x509.DNSName(host)]), critical=True)
-        .add_extension(x509.UnrecognizedExtension(ACME_IDENTIFIER_OID, acme_identifier(answer)), critical=True)
+        .add_extension(
+            x509.UnrecognizedExtension(ACME_IDENTIFIER_OID, acme_identifier(key_authorization)), critical=True
+        )
         .sign(key, hashes.SHA256())
     )
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    return built.public_bytes(Encoding.PEM), pem
+    return certificate.public_bytes(Encoding.PEM), pem
 
 
 class ChallengeCertificates:
@@ -84,7 +86,7 @@ class ClientHello:
     def __init__(self, certificates: ChallengeCertificates) -> None:
         self._certificates, self._data = certificates, b""
 
-    def take(self, data: bytes) -> None:
+    def feed(self, data: bytes) -> None:
         """Buffer data from the client; the ClientHello may arrive in pieces."""
         if len(self._data) < HELLO_BYTES_MAX:
             self._data += data

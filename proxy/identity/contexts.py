@@ -29,7 +29,7 @@ from proxy.net.memory_file import memory_file
 from raftstate.model.certificates import Leaf
 from raftstate.model.identity import Identity
 
-_OFFERS: Final = {(True, False): (ALPN,), (True, True): (ALPN, "h2"), (False, False): (), (False, True): ("h2",)}
+_CLIENT_ALPN: Final = {(True, False): (ALPN,), (True, True): (ALPN, "h2"), (False, False): (), (False, True): ("h2",)}
 """The protocols of each of :attr:`TlsMaterial.clients`."""
 
 
@@ -52,25 +52,25 @@ class TlsMaterial(NamedTuple):
         """Return the client context with these application protocols."""
         return self.clients[mux, http2]
 
-    def problem(self, proof: PeerProof, trust_domain: str, revoked: Revoked) -> BadCertificate | None:
-        """Return why a connection with this proof must be closed; None if it may continue."""
+    def peer_error(self, handshake: HandshakeResult, trust_domain: str, revoked: Revoked) -> BadCertificate | None:
+        """Return why a connection with this peer must be closed; None if it may continue."""
         if reason := revoked.reason(self.identity):
             return BadCertificate("revoked", f"our own {reason}")
         try:
-            check_peer(proof.identity, trust_domain, revoked)
+            check_peer(handshake.identity, trust_domain, revoked)
         except BadCertificate as error:
             return error
-        if not self.bundle.trusts_chain(proof.chain_der):
+        if not self.bundle.trusts_chain(handshake.chain_der):
             return BadCertificate("untrusted-certificate", "peer's root CA is no longer in the trust bundle")
         return None
 
-    def forget_sessions(self) -> None:
+    def invalidate_sessions(self) -> None:
         """Invalidate all sessions that peers could resume."""
-        self.server.forget()
-        self.server_http2.forget()
+        self.server.invalidate()
+        self.server_http2.invalidate()
 
 
-class PeerProof(NamedTuple):
+class HandshakeResult(NamedTuple):
     """The peer's identity and the other results of a handshake."""
 
     identity: Identity
@@ -105,7 +105,9 @@ def build_material(leaf: Leaf, roots_pem: Sequence[str]) -> TlsMaterial:
         server = ServerContext(partial(_server_context, leaf, roots_pem, (ALPN, "http/1.1")))
         server_http2 = ServerContext(partial(_server_context, leaf, roots_pem, (ALPN, "h2", "http/1.1")))
         with memory_file(_pem(leaf)) as path:
-            clients = {key: _context(ssl.PROTOCOL_TLS_CLIENT, path, roots_pem, alpn) for key, alpn in _OFFERS.items()}
+            clients = {
+                key: _context(ssl.PROTOCOL_TLS_CLIENT, path, roots_pem, alpn) for key, alpn in _CLIENT_ALPN.items()
+            }
     except (ssl.SSLError, ValueError) as error:
         raise BadConfiguration(f"the leaf or its key cannot be used: {error}") from error
     lifetime = certificate.not_valid_after_utc.timestamp(), certificate.not_valid_before_utc.timestamp()
@@ -154,7 +156,7 @@ def _prefer_short_keys(context: Any) -> None:
         context.set_ciphersuites(":".join(sorted(allowed, key=lambda name: "AES_128_GCM" not in name)))
 
 
-def proof_of(ssl_object: ssl.SSLObject | ssl.SSLSocket, presented: Sequence[bytes] = ()) -> PeerProof:
+def handshake_result(ssl_object: ssl.SSLObject | ssl.SSLSocket, presented: Sequence[bytes] = ()) -> HandshakeResult:
     """Return the result of a finished handshake. Raises :class:`BadCertificate`.
 
     ``presented`` is the chain from a resumed session's full handshake. OpenSSL keeps the certificate, but a client
@@ -170,7 +172,7 @@ def proof_of(ssl_object: ssl.SSLObject | ssl.SSLSocket, presented: Sequence[byte
         chain = tuple(presented)
     else:
         chain = (der, *_sent_chain(ssl_object)[1:])
-    return PeerProof(identity_of(der), chain, ssl_object.selected_alpn_protocol() or "", resumed)
+    return HandshakeResult(identity_of(der), chain, ssl_object.selected_alpn_protocol() or "", resumed)
 
 
 def _sent_chain(ssl_object: Any) -> list[bytes]:

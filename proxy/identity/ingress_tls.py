@@ -35,7 +35,7 @@ log = logging.getLogger("lictor.proxy.public")
 HTTP_ALPN: Final = ("h2", "http/1.1")
 _VERSIONS: Final = {"TLSv1_2": ssl.TLSVersion.TLSv1_2, "TLSv1_3": ssl.TLSVersion.TLSv1_3}
 FILE_BYTES_MAX: Final = 1 << 20
-SOON_S: Final = 7 * 86_400.0
+EXPIRY_WARNING_S: Final = 7 * 86_400.0
 """How long before expiry a certificate should have been renewed; for short-lived ones, a third of their lifetime."""
 
 
@@ -46,7 +46,7 @@ class BadIngressCertificate(ProxyError):
 class IngressTlsObject(ssl.SSLObject):
     """A connection's TLS state, including the certificate that was selected by SNI."""
 
-    chosen: tuple[IngressCertificates, int] | None = None
+    selected: tuple[IngressCertificates, int] | None = None
     """The listener's certificates and the index of the selected one; None if the client sent no SNI."""
     server_name = ""
     """The SNI in lower case; empty if the client sent none."""
@@ -55,9 +55,9 @@ class IngressTlsObject(ssl.SSLObject):
 
     def serves_host(self, host: str) -> bool:
         """Whether this connection's certificate is also the one for ``host``, a ``Host`` value with optional port."""
-        if self.chosen is None:
+        if self.selected is None:
             return True
-        certificates, index = self.chosen
+        certificates, index = self.selected
         return certificates.index_for(host_name(host)) == index
 
     def client_cert_headers(self) -> list[tuple[bytes, bytes]]:
@@ -123,18 +123,25 @@ def host_name(host: str) -> str:
 class _Loaded:
     """A loaded certificate."""
 
-    __slots__ = ("_pem", "context", "key_type", "life_s", "names", "not_after_s", "of_mesh", "soon_s")
+    __slots__ = ("_pem", "auto_renewed", "context", "key_type", "lifetime_s", "names", "not_after_s", "warn_at_s")
 
     def __init__(
-        self, chain: bytes, key: bytes, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes, *, of_mesh: bool
+        self,
+        chain: bytes,
+        key: bytes,
+        tls: ListenerTls,
+        alpn: Sequence[str],
+        ticket_keys: bytes,
+        *,
+        auto_renewed: bool,
     ) -> None:
-        """``of_mesh``: the agent renews it. Raises ValueError and ssl.SSLError."""
-        self.of_mesh = of_mesh
+        """``auto_renewed``: the agent renews it. Raises ValueError and ssl.SSLError."""
+        self.auto_renewed = auto_renewed
         certificate = x509.load_pem_x509_certificates(chain)[0]
         self.names = names_of(certificate)
         self.not_after_s = certificate.not_valid_after_utc.timestamp()
-        self.life_s = self.not_after_s - certificate.not_valid_before_utc.timestamp()
-        self.soon_s = self.not_after_s - (0 if of_mesh else min(SOON_S, self.life_s / 3))
+        self.lifetime_s = self.not_after_s - certificate.not_valid_before_utc.timestamp()
+        self.warn_at_s = self.not_after_s - (0 if auto_renewed else min(EXPIRY_WARNING_S, self.lifetime_s / 3))
         """When to start warning about its expiry."""
         self.context = _context(tls, alpn)
         share_tickets(self.context, ticket_keys)
@@ -209,12 +216,12 @@ class IngressCertificates:
         previous set, whose unchanged certificates are reused.
         """
         self._tls, self._alpn, self._ticket_keys = tls, tuple(alpn), ticket_keys
-        self._files = self._unusable = self._stamps()
+        self._files = self._failed_stamps = self._stamps()
         """The file stamps as loaded, and as of the last failed reload."""
-        self.problems: list[str] = []
+        self.errors: list[str] = []
         """Why certificates were skipped."""
         self._file_errors: dict[str, str] = {}
-        self._awaited: list[str] = []
+        self._reload_errors: list[str] = []
         """Why the changed files on disk are not being served yet."""
         self._selector: _Selector = _Selector(self) if before is None else before._selector
         self._loaded = before._still_valid(self) if before is not None else {}
@@ -223,7 +230,7 @@ class IngressCertificates:
                 self._loaded[item] = _read(item, tls, alpn, ticket_keys)
                 self._loaded[item].context.sni_callback = self._selector.choose
             except BadIngressCertificate as error:
-                self.problems.append(str(error))
+                self.errors.append(str(error))
                 self._file_errors |= {item.certificate: str(error)} if item.from_files else {}
                 log.warning("%s", error)
         self._loaded = {
@@ -264,12 +271,16 @@ class IngressCertificates:
     @property
     def expiries(self) -> list[tuple[str, float]]:
         """A name and the Unix expiry time of each certificate, except those that the agent renews."""
-        return [(min(served.names, default=""), served.not_after_s) for served in self._served if not served.of_mesh]
+        return [
+            (min(served.names, default=""), served.not_after_s) for served in self._served if not served.auto_renewed
+        ]
 
     @property
     def lifetimes(self) -> list[tuple[str, float]]:
         """Like `expiries`, with the length of each validity period in seconds."""
-        return [(min(served.names, default=""), served.life_s) for served in self._served if not served.of_mesh]
+        return [
+            (min(served.names, default=""), served.lifetime_s) for served in self._served if not served.auto_renewed
+        ]
 
     def files(self) -> list[CertificateFile]:
         """Return the state of the certificates that are read from files."""
@@ -293,7 +304,7 @@ class IngressCertificates:
         connection.server_name = host_name(name or "")
         if name:
             index = self.index_for(connection.server_name)
-            connection.chosen = self, index
+            connection.selected = self, index
         connection.context = self._context_for(connection.server_name, self._served[index])
 
     def _context_for(self, name: str, first: _Loaded) -> ssl.SSLContext:
@@ -318,32 +329,32 @@ class IngressCertificates:
             item.add_to(context)
         return context
 
-    def renewed(self) -> IngressCertificates | None:
+    def reload(self) -> IngressCertificates | None:
         """Reload the certificates; return None if their files have not changed or are not usable yet."""
         stamps = self._stamps()
         if stamps == self._files:
-            self._awaited = []
+            self._reload_errors = []
             return None
-        if stamps == self._unusable:
+        if stamps == self._failed_stamps:
             return None
-        built = IngressCertificates(self._tls, self._alpn, self._ticket_keys, self)
-        if len(built.problems) > len(self.problems):
+        reloaded = IngressCertificates(self._tls, self._alpn, self._ticket_keys, self)
+        if len(reloaded.errors) > len(self.errors):
             # Only one of the two files may have been written so far, so keep serving the current certificate.
-            self._unusable, self._awaited = stamps, built.problems
+            self._failed_stamps, self._reload_errors = stamps, reloaded.errors
             self._selector.certificates = self
             return None
-        return built
+        return reloaded
 
     def warnings(self, now: float) -> list[str]:
         """Describe the certificates that cannot be served or that expire soon. ``now`` is Unix time."""
-        ending = [
+        expiring = [
             f"the certificate for {min(served.names, default='?')} "
             f"{'expires' if now < served.not_after_s else 'expired'} on "
             f"{datetime.fromtimestamp(served.not_after_s, UTC):%Y-%m-%d %H:%M} UTC"
             for served in self._served
-            if now >= served.soon_s
+            if now >= served.warn_at_s
         ]
-        return [*dict.fromkeys(self._awaited or self.problems), *ending]
+        return [*dict.fromkeys(self._reload_errors or self.errors), *expiring]
 
     def _stamps(self) -> dict[str, object]:
         """Return a stamp for each file, which changes when it is written or replaced."""
@@ -376,27 +387,27 @@ def _ca_file(tls: ListenerTls) -> str:
     return tls.client_validation.ca_file if tls.client_validation is not None else ""
 
 
-def _read(one: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes) -> _Loaded:
-    what = f"the certificate {one.certificate}" if one.from_files else "a certificate"
+def _read(source: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes) -> _Loaded:
+    label = f"the certificate {source.certificate}" if source.from_files else "a certificate"
     try:
-        chain, key = (_content(one, part) for part in (one.certificate, one.private_key))
-        return _Loaded(chain, key, tls, alpn, ticket_keys, of_mesh=one.of_mesh)
+        chain, key = (_content(source, part) for part in (source.certificate, source.private_key))
+        return _Loaded(chain, key, tls, alpn, ticket_keys, auto_renewed=source.of_mesh)
     except OSError as error:
         if isinstance(error, ssl.SSLError):
-            raise BadIngressCertificate(f"{what} cannot be loaded: {_why(error)}") from None
+            raise BadIngressCertificate(f"{label} cannot be loaded: {_load_error(error)}") from None
         raise BadIngressCertificate(f"{error.filename} cannot be read: {error.strerror}") from None
     except ValueError as error:
-        raise BadIngressCertificate(f"{what} cannot be loaded: {error}") from None
+        raise BadIngressCertificate(f"{label} cannot be loaded: {error}") from None
 
 
-def _why(error: ssl.SSLError) -> str:
+def _load_error(error: ssl.SSLError) -> str:
     if error.reason == "KEY_VALUES_MISMATCH":
         return "the private key belongs to another certificate"
     return f"{error.reason or 'it is not a PEM chain with its key'}"
 
 
-def _content(one: ListenerCertificate, part: str) -> bytes:
-    return pem.normalized(_read_file(part) if one.from_files else part.encode())
+def _content(source: ListenerCertificate, part: str) -> bytes:
+    return pem.normalized(_read_file(part) if source.from_files else part.encode())
 
 
 def _read_file(path: str) -> bytes:

@@ -25,7 +25,7 @@ CHAINS_MAX: Final = 1024
 """Maximum number of cached chains per trust bundle, at 1 to 2 KiB each."""
 
 
-class Window(NamedTuple):
+class Validity(NamedTuple):
     """Validity period, in Unix time."""
 
     from_s: float
@@ -102,7 +102,7 @@ class Revoked:
 def check_peer(identity: Identity, trust_domain: str, revoked: Revoked) -> None:
     """Raise :class:`BadCertificate` unless the identity is in our trust domain and not revoked."""
     if identity.trust_domain != trust_domain.lower():
-        text = f"certificate is of trust domain {identity.trust_domain}, ours is {trust_domain}"
+        text = f"certificate belongs to trust domain {identity.trust_domain}, not {trust_domain}"
         raise BadCertificate("trust-domain", text)
     if reason := revoked.reason(identity):
         raise BadCertificate("revoked", reason)
@@ -127,8 +127,8 @@ class TrustBundle:
         self._roots: list[x509.Certificate] = []
         for pem in roots_pem:
             self._roots.extend(x509.load_pem_x509_certificates(pem.encode()))
-        self._windows: dict[tuple[bytes, ...], Window | None] = {}
-        """Cached results of :meth:`window`.
+        self._validities: dict[tuple[bytes, ...], Validity | None] = {}
+        """Cached results of :meth:`validity`.
 
         The same few peers connect repeatedly, and a signature check takes 100 µs.
         """
@@ -143,18 +143,18 @@ class TrustBundle:
 
     def trusts_chain(self, chain_der: Sequence[bytes]) -> bool:
         """Whether ``chain_der[0]`` chains to a root, directly or through the others, ignoring validity periods."""
-        return self.window(chain_der) is not None
+        return self.validity(chain_der) is not None
 
-    def window(self, chain_der: Sequence[bytes]) -> Window | None:
+    def validity(self, chain_der: Sequence[bytes]) -> Validity | None:
         """Return the period in which the whole chain from ``chain_der[0]`` to a root is valid; None if untrusted."""
         chain = tuple(chain_der)
-        if chain not in self._windows:
-            if len(self._windows) >= CHAINS_MAX:
-                self._windows.clear()
-            self._windows[chain] = self._find_window(chain)
-        return self._windows[chain]
+        if chain not in self._validities:
+            if len(self._validities) >= CHAINS_MAX:
+                self._validities.clear()
+            self._validities[chain] = self._find_validity(chain)
+        return self._validities[chain]
 
-    def _find_window(self, chain_der: tuple[bytes, ...]) -> Window | None:
+    def _find_validity(self, chain_der: tuple[bytes, ...]) -> Validity | None:
         chain = [x509.load_der_x509_certificate(der) for der in chain_der]
         if not chain:
             return None
@@ -163,7 +163,7 @@ class TrustBundle:
         for _ in range(len(others) + 1):
             if (root := self.issuer_of(current)) is not None:
                 path.append(root)
-                return Window(
+                return Validity(
                     max(item.not_valid_before_utc.timestamp() for item in path),
                     min(item.not_valid_after_utc.timestamp() for item in path),
                 )
@@ -176,20 +176,20 @@ class TrustBundle:
         return None
 
 
-def check_trusted(chain_der: Sequence[bytes], bundle: TrustBundle, now_s: float) -> Window:
+def check_trusted(chain_der: Sequence[bytes], bundle: TrustBundle, now_s: float) -> Validity:
     """Return the chain's validity period.
 
     Raises :class:`BadCertificate` unless the chain is trusted and currently valid. A resumed handshake verifies
     neither.
     """
-    window = bundle.window(chain_der)
-    if window is None:
+    validity = bundle.validity(chain_der)
+    if validity is None:
         raise BadCertificate("untrusted-certificate", "peer's root CA is no longer in the trust bundle")
-    if now_s > window.until_s:
+    if now_s > validity.until_s:
         raise BadCertificate("expired-certificate", "peer's certificate has expired, or its issuer's has")
-    if now_s < window.from_s:
+    if now_s < validity.from_s:
         raise BadCertificate("untrusted-certificate", "peer's certificate is not valid yet, or its issuer's is not")
-    return window
+    return validity
 
 
 def _issued(certificate: x509.Certificate, issuer: x509.Certificate) -> bool:

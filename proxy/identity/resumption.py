@@ -65,7 +65,7 @@ class ServerContext:
             self._created_at = now_s
         return context
 
-    def forget(self) -> None:
+    def invalidate(self) -> None:
         """Invalidate all sessions made so far."""
         self._context = None
 

@@ -17,7 +17,7 @@ def client_of(address: str) -> str:
 
 
 class FairShares:
-    """Each client may hold as much as remains free: half of the total if alone, and less as others hold more."""
+    """A client may hold as many units as remain free: half of the total if it is alone, and less otherwise."""
 
     def __init__(self, total: int) -> None:
         self.total = total

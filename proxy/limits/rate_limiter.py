@@ -59,7 +59,7 @@ def normalized_request(request: Request) -> DecodedRequest:
 
 def matches_any_path(conditions: Conditions, request: Request) -> bool:
     """Return whether a request matches a ``Match`` under any interpretation of its path, as for a rate limit."""
-    if conditions.always or conditions.matches(for_conditions(request)):
+    if conditions.always or conditions.matches(normalized_request(request)):
         return True
     view = RequestView(request.method.encode("latin-1"), request.target.encode("latin-1"), request.headers)
     try:

@@ -109,28 +109,30 @@ class ExposedPaths:
         wanted: dict[tuple[str, int], list[ExposedPath]] = {}
         for item in me.exposed if me is not None else ():
             wanted.setdefault((_host(me), item.listener_port), []).append(item)
-        for at, listener in list(self._listeners.items()):
-            if at not in wanted or listener.target != _target(wanted[at][0]):
-                del self._listeners[at]
+        for address, listener in list(self._listeners.items()):
+            if address not in wanted or listener.target != _target(wanted[address][0]):
+                del self._listeners[address]
                 listener.drain()
                 self._service.tasks.spawn(listener.http.close())
-        for at, paths in wanted.items():
-            if at in self._listeners or self._open(at, paths[0]):
-                self._listeners[at].configure()
-                self._listeners[at].expose(frozenset(path.path for path in paths))
+        for address, paths in wanted.items():
+            if address in self._listeners or self._open(address, paths[0]):
+                self._listeners[address].configure()
+                self._listeners[address].expose(frozenset(path.path for path in paths))
         self._failed &= wanted.keys()
-        self._sockets.keep("exposed", {host_port(*at): listener.sock for at, listener in self._listeners.items()})
+        self._sockets.keep(
+            "exposed", {host_port(*address): listener.sock for address, listener in self._listeners.items()}
+        )
 
-    def _open(self, at: tuple[str, int], path: ExposedPath) -> bool:
+    def _open(self, address: tuple[str, int], path: ExposedPath) -> bool:
         try:
-            sock = self._sockets.bind("exposed", host_port(*at), *at, shared=self._shared)
+            sock = self._sockets.bind("exposed", host_port(*address), *address, shared=self._shared)
         except PortUnavailable as error:
-            if at not in self._failed:
+            if address not in self._failed:
                 log.warning("the exposed path %s is not served: %s", path.path, error)
-                self._failed.add(at)
+                self._failed.add(address)
             return False
-        self._failed.discard(at)
-        self._listeners[at] = _Listener(sock, *_target(path), self._config, self._service)
+        self._failed.discard(address)
+        self._listeners[address] = _Listener(sock, *_target(path), self._config, self._service)
         return True
 
     def retry(self) -> None:

@@ -18,7 +18,7 @@ class HandshakeSlots:
         self._shares = FairShares(HANDSHAKES_MAX)
 
     def acquire(self, client: str, *, is_proxy: bool) -> bool:
-        """Acquire a slot; return False if the client has used its share. ``is_proxy``: it is a load balancer."""
+        """Acquire a slot; return False if the client has used its share. ``is_proxy``: see `FairShares`."""
         if not self._shares.acquire(client, is_proxy=is_proxy):
             return False
         if self._shares.in_use >= HANDSHAKES_MAX:

@@ -30,7 +30,7 @@ class HttpAppConnection(SocketChannel):
         telemetry: UpstreamTelemetry,
         connections: set[ClientConnection],
         serve_http: Callable[[Channel, bool], DownstreamConnection],
-        takes_http2: bool,
+        accepts_http2: bool,
     ) -> None:
         """``serve_http`` attaches an HTTP/2 or HTTP/1.1 codec to the channel, to serve its requests."""
         super().__init__()
@@ -38,16 +38,16 @@ class HttpAppConnection(SocketChannel):
         self._telemetry = telemetry
         self._connections = connections
         self._serve_http = serve_http
-        self._takes_http2 = takes_http2
+        self._accepts_http2 = accepts_http2
         self._stats = telemetry.stats
-        self._served: DownstreamConnection | None = None
+        self._codec: DownstreamConnection | None = None
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
         self._stats.total += 1
         self._stats.active += 1
         self._connections.add(self)
-        if self._takes_http2:
+        if self._accepts_http2:
             ProtocolDetector(self, self._serve, _ignore_abort)
         else:
             self._serve(False)
@@ -59,14 +59,14 @@ class HttpAppConnection(SocketChannel):
             asyncio.get_running_loop().call_soon(self.terminate, text)
 
     def _serve(self, http2: bool) -> None:
-        self._served = self._serve_http(self, http2)
+        self._codec = self._serve_http(self, http2)
 
     def on_closed(self) -> None:
         self._stats.active -= 1
         self._stats.bytes_in += self.received
         self._stats.bytes_out += self.sent
         self._connections.discard(self)
-        self._served = None  # break the reference cycle
+        self._codec = None  # break the reference cycle
         if self.on_close is not None:
             self.on_close(self)
 
@@ -76,13 +76,13 @@ class HttpAppConnection(SocketChannel):
         return None
 
     @property
-    def served(self) -> DownstreamConnection | None:
+    def codec(self) -> DownstreamConnection | None:
         """The codec that serves the requests; None until the HTTP version is known."""
-        return self._served
+        return self._codec
 
     def terminate(self, reason: str) -> None:
         """Abort the connection, with everything in flight."""
-        if self._served is not None:
-            self._served.terminate(StreamClosed(reason))
+        if self._codec is not None:
+            self._codec.terminate(StreamClosed(reason))
         else:
             self.abort(StreamClosed(reason))

@@ -36,9 +36,9 @@ log = logging.getLogger("lictor.proxy.public")
 
 CONNECTIONS_MAX = 20_000
 """Maximum connections to one listener."""
-COUNTED_FROM = CONNECTIONS_MAX // 8
+FAIR_SHARE_THRESHOLD = CONNECTIONS_MAX // 8
 """Per-client connection limits apply only once the listener has this many connections."""
-RECOUNT_S = 1.0
+RECOUNT_INTERVAL_S = 1.0
 
 
 class IngressListener:
@@ -54,13 +54,13 @@ class IngressListener:
         self._speaks_http = True
         self.upstream, self._poller, self._metrics, self._tickets = upstream, poller, metrics, tickets
         self._connections = FairShares(CONNECTIONS_MAX)
-        self._counted_s = float("-inf")
+        self._recounted_at = float("-inf")
         self._handshaking: dict[TlsTransport, tuple[float, str, HandshakeSlots]] = {}
         """Handshakes in progress, each with its deadline, client and slot; the earliest first."""
-        self._counted = "lictor_public_handshakes_total", (("listener", upstream.name),)
+        self._handshake_counter = "lictor_public_handshakes_total", (("listener", upstream.name),)
         """The counter of handshakes."""
         self._log = BurstLog(log)
-        self._slow = SlowClients(upstream, self.refused)
+        self._slow_clients = SlowClients(upstream, self.record_rejection)
 
     def update(self, spec: IngressListenerSpec) -> None:
         """Apply the listener's configuration. Call before the first connection."""
@@ -82,13 +82,13 @@ class IngressListener:
     def tick(self) -> None:
         """Reload changed certificate files, rotate ticket keys, and close slow connections. Called every second."""
         now = time.monotonic()
-        self._end_handshakes(now)
-        self._slow.tick(now)
+        self._abort_overdue(now)
+        self._slow_clients.tick(now)
         if self.certificates is not None:
             self.certificates.use_ticket_keys(self._tickets.keys_for(self.upstream.name))
-        if self.certificates is not None and (renewed := self.certificates.renewed()) is not None:
+        if self.certificates is not None and (reloaded := self.certificates.reload()) is not None:
             log.info("listener %s: certificates reloaded", self.upstream.name)
-            self.certificates = renewed
+            self.certificates = reloaded
 
     def trusts(self, accepted: AcceptedSocket) -> bool:
         """Whether a connection comes from one of the listener's trusted proxies."""
@@ -103,7 +103,7 @@ class IngressListener:
         client, is_proxy = client_of(str(accepted.address[0])), self.trusts(accepted)
         if not self._may_connect(client, is_proxy=is_proxy):
             accepted.close()
-            self.refused("too-many-connections")
+            self.record_rejection("too-many-connections")
         elif self._tls is None:
             TcpTransport(self._poller, self._protocol(accepted)).accepted(accepted.fd, accepted.address)
         elif (context := self._context()) is None:
@@ -111,7 +111,7 @@ class IngressListener:
             self._failed("no-certificate-here", "the listener has no usable certificate")
         elif not slots.acquire(client, is_proxy=is_proxy):
             accepted.close()
-            self.refused("too-many-handshakes")
+            self.record_rejection("too-many-handshakes")
         else:
             self._start_handshake(accepted, context, slots, client)
 
@@ -122,15 +122,15 @@ class IngressListener:
     def _protocol(self, accepted: AcceptedSocket) -> AppConnection | HttpAppConnection:
         protocol = self.upstream.connection_for(accepted)
         if isinstance(protocol, HttpAppConnection):
-            self._slow.add(protocol, time.monotonic())
+            self._slow_clients.add(protocol, time.monotonic())
         return protocol
 
     def _may_connect(self, client: str, *, is_proxy: bool) -> bool:
-        if len(self.upstream.connections) < COUNTED_FROM:
+        if len(self.upstream.connections) < FAIR_SHARE_THRESHOLD:
             return True
         now = time.monotonic()
-        if now - self._counted_s > RECOUNT_S:
-            self._counted_s = now
+        if now - self._recounted_at > RECOUNT_INTERVAL_S:
+            self._recounted_at = now
             self._connections.recount(self._clients())
         return self._connections.acquire(client, is_proxy=is_proxy)
 
@@ -149,7 +149,7 @@ class IngressListener:
             context,
             server=True,
             on_handshake_done=self._handshake_done,
-            on_hello=hello.take if hello is not None else None,
+            on_hello=hello.feed if hello is not None else None,
         )
         if hello is not None:
             transport.get_extra_info("ssl_object").hello = hello
@@ -157,14 +157,14 @@ class IngressListener:
         try:
             transport.accepted(accepted.fd, accepted.address)
         except OSError:
-            self._ended(transport)
+            self._release_slot(transport)
             raise
 
     def _handshake_done(self, transport: TlsTransport, error: Exception | None) -> None:
         """Count a finished handshake."""
-        in_time = self._ended(transport)
+        in_time = self._release_slot(transport)
         if error is None:
-            self._metrics.counters[self._counted] += 1
+            self._metrics.counters[self._handshake_counter] += 1
         else:
             self.handshake_failed(error if in_time else TimeoutError())
 
@@ -175,16 +175,16 @@ class IngressListener:
         else:
             self._failed(*explain_handshake_failure(error))
 
-    def _ended(self, transport: TlsTransport) -> bool:
+    def _release_slot(self, transport: TlsTransport) -> bool:
         """Release a handshake's slot; return False if it timed out."""
-        due, client, slots = self._handshaking.pop(transport)
+        deadline, client, slots = self._handshaking.pop(transport)
         slots.release(client)
-        return due > 0
+        return deadline > 0
 
-    def _end_handshakes(self, now: float) -> None:
+    def _abort_overdue(self, now: float) -> None:
         """Abort the handshakes that are overdue at ``now``."""
-        late = list(takewhile(lambda item: item[1][0] <= now, self._handshaking.items()))
-        for transport, (_, client, slots) in late:
+        overdue = list(takewhile(lambda item: item[1][0] <= now, self._handshaking.items()))
+        for transport, (_, client, slots) in overdue:
             self._handshaking[transport] = (0.0, client, slots)
             transport.abort()
 
@@ -195,9 +195,9 @@ class IngressListener:
 
     def close(self) -> None:
         """Abort the handshakes in progress."""
-        self._end_handshakes(float("inf"))
+        self._abort_overdue(float("inf"))
 
-    def refused(self, reason: str, detail: str = "") -> None:
+    def record_rejection(self, reason: str, detail: str = "") -> None:
         """Count and log a connection that was closed."""
         self._metrics.count("lictor_refused_total", direction="outbound", reason=reason)
         self._log.warning(f"listener {self.upstream.name} is closing connections: {detail or reason}")

@@ -83,7 +83,7 @@ class IngressPort:
             preread.start()
         else:
             accepted.close()
-            self._default.refused("too-many-handshakes")
+            self._default.record_rejection("too-many-handshakes")
 
     def _header_read(self, preread: Preread, error: Exception | None) -> None:
         self._slots.release(self._waiting.pop(preread)[1])
@@ -93,7 +93,9 @@ class IngressPort:
         preread.accepted.close()
         if isinstance(error, BadProxyHeader | TimeoutError):  # a TCP health check merely disconnects
             reason = "it sent no PROXY protocol header in time" if isinstance(error, TimeoutError) else str(error)
-            self._default.refused("proxy-protocol", f"{preread.accepted.address[0]} is a trusted proxy, but {reason}")
+            self._default.record_rejection(
+                "proxy-protocol", f"{preread.accepted.address[0]} is a trusted proxy, but {reason}"
+            )
 
     def _server_name_read(self, preread: Preread, error: Exception | None) -> None:
         self._slots.release(self._waiting.pop(preread)[1])
@@ -106,7 +108,9 @@ class IngressPort:
         else:
             accepted.close(ALERT_UNRECOGNIZED_NAME)
             sent = f"the SNI {accepted.server_name!r}" if accepted.server_name else "a client without SNI"
-            self._default.refused("unknown-sni", f"no listener on its port has a Hostname that matches {sent}")
+            self._default.record_rejection(
+                "unknown-sni", f"no listener on its port has a Hostname that matches {sent}"
+            )
 
     def _listener_for(self, server_name: str) -> IngressListener | None:
         hostname = self._hostnames.match(server_name)

@@ -96,17 +96,17 @@ class IngressUpstream(Upstream):
         self._client_addresses = lists
         self._tcp.client_addresses = AddressLists(lists) if lists is not None else None
         for connection in list(self.connections):
-            if isinstance(connection, TcpCall) and (reason := connection.address_problem()):
+            if isinstance(connection, TcpCall) and (reason := connection.address_error()):
                 connection.terminate(reason)
 
     def _drain_connections(self) -> None:
         """Make HTTP clients reconnect once their requests in flight have finished."""
         for connection in list(self.connections):
             if isinstance(connection, HttpAppConnection):
-                if connection.served is None:
+                if connection.codec is None:
                     connection.terminate("the listener has changed")
                 else:
-                    connection.served.drain()
+                    connection.codec.drain()
 
     def share_port(self, hostname: str, hostnames: Hostnames | None, hosts: dict[str, VirtualHost]) -> None:
         """Record the hostnames on the listener's port; None if no other listener shares the port.

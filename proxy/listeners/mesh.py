@@ -18,7 +18,7 @@ from proxy.channels.peer_channel import PeerChannel
 from proxy.clusters.pools import HTTP2_PROTOCOLS
 from proxy.config.configuration import Configuration
 from proxy.errors import BadCertificate, StreamClosed
-from proxy.identity.contexts import PeerProof, explain_handshake_failure, proof_of
+from proxy.identity.contexts import HandshakeResult, explain_handshake_failure, handshake_result
 from proxy.identity.peer import check_trusted
 from proxy.listeners.mesh_port import MeshPort
 from proxy.logs.limited_log import BurstLog
@@ -66,8 +66,8 @@ class MeshListener:
         tasks: Tasks,
         memory: MemoryBudget | None = None,
     ) -> None:
-        self.sessions: dict[MuxSession, PeerProof] = {}
-        self.callers: dict[InboundPeerChannel, PeerProof] = {}
+        self.sessions: dict[MuxSession, HandshakeResult] = {}
+        self.callers: dict[InboundPeerChannel, HandshakeResult] = {}
         self._config = config
         self._inbound = inbound
         self._metrics = metrics
@@ -137,34 +137,36 @@ class MeshListener:
             return
         source = ""
         try:
-            proof = proof_of(transport.get_extra_info("ssl_object"))
-            source = proof.identity.service
-            self._check(proof)
+            handshake = handshake_result(transport.get_extra_info("ssl_object"))
+            source = handshake.identity.service
+            self._check(handshake)
         except BadCertificate as error:
             transport.abort()
             self._failed(address, error.cause, str(error), source)
             return
-        self._metrics.count("lictor_handshakes_total", direction="inbound", resumed="yes" if proof.resumed else "no")
-        if proof.alpn == ALPN:
-            self._begin_session(caller, proof, address)
+        self._metrics.count(
+            "lictor_handshakes_total", direction="inbound", resumed="yes" if handshake.resumed else "no"
+        )
+        if handshake.alpn == ALPN:
+            self._start_session(caller, handshake, address)
         elif not caller.lost:
-            self.callers[caller] = proof
-            caller.call = self._inbound.admit_connection(caller, proof.identity, proof.sha256)
+            self.callers[caller] = handshake
+            caller.call = self._inbound.admit_connection(caller, handshake.identity, handshake.sha256)
             if caller.call is not None:
                 caller.start_forwarding()
 
-    def _begin_session(self, caller: InboundPeerChannel, proof: PeerProof, address: str) -> None:
+    def _start_session(self, caller: InboundPeerChannel, handshake: HandshakeResult, address: str) -> None:
         session = MuxSession(
-            identity=proof.identity,
-            name=f"{proof.identity.service} ({proof.identity.instance}) from {address}",
+            identity=handshake.identity,
+            name=f"{handshake.identity.service} ({handshake.identity.instance}) from {address}",
             acceptor=self._inbound.admit_stream,
             on_lost=lambda session, _: self.sessions.pop(session, None) and None,
             max_streams=MAX_STREAMS,
             memory=self._memory,
             poller=self._poller,
-            certificate_sha256=proof.sha256,
+            certificate_sha256=handshake.sha256,
         )
-        self.sessions[session] = proof
+        self.sessions[session] = handshake
         caller.hand_over_to(session)
         if self._closed and not session.closed:  # draining began meanwhile: tell the peer right away
             session.close(frames.DRAINING, "sidecar is draining", self._replaced)
@@ -186,41 +188,41 @@ class MeshListener:
         else:
             self._log.warning(line)
 
-    def _check(self, proof: PeerProof) -> None:
+    def _check(self, handshake: HandshakeResult) -> None:
         """Raise :class:`BadCertificate` unless a peer may connect.
 
         A resumed handshake proves only what was true at the full one, so everything is checked again.
         """
-        if (problem := self._problem(proof)) is not None:
-            raise problem
+        if (failure := self._peer_error(handshake)) is not None:
+            raise failure
         material = self._config.material
         if material is not None:
-            check_trusted(proof.chain_der, material.bundle, time.time())
+            check_trusted(handshake.chain_der, material.bundle, time.time())
 
-    def _problem(self, proof: PeerProof) -> BadCertificate | None:
+    def _peer_error(self, handshake: HandshakeResult) -> BadCertificate | None:
         """Return the reason to disconnect an established peer, if there is one."""
         config = self._config
         me, material = config.self, config.material
         if me is None or material is None or config.revocations is None:
             return BadCertificate("not-ready", "sidecar has no configuration yet")
-        return material.problem(proof, me.trust_domain, config.revoked)
+        return material.peer_error(handshake, me.trust_domain, config.revoked)
 
     # Revocation and shutdown
 
     def recheck(self) -> None:
         """Close the sessions and calls that are no longer trusted, and invalidate all resumable TLS sessions."""
         if self._config.material is not None:
-            self._config.material.forget_sessions()
-        for session, proof in list(self.sessions.items()):
-            if problem := self._problem(proof):
-                self._metrics.count("lictor_cut_total", direction="inbound", reason=problem.cause)
-                self._log.warning(f"session with {session.name} ended: {problem}")
-                session.kill(StreamClosed(str(problem)), frames.REVOKED)
-        for caller, proof in list(self.callers.items()):
-            if problem := self._problem(proof):
-                self._metrics.count("lictor_cut_total", direction="inbound", reason=problem.cause)
+            self._config.material.invalidate_sessions()
+        for session, handshake in list(self.sessions.items()):
+            if failure := self._peer_error(handshake):
+                self._metrics.count("lictor_cut_total", direction="inbound", reason=failure.cause)
+                self._log.warning(f"session with {session.name} ended: {failure}")
+                session.kill(StreamClosed(str(failure)), frames.REVOKED)
+        for caller, handshake in list(self.callers.items()):
+            if failure := self._peer_error(handshake):
+                self._metrics.count("lictor_cut_total", direction="inbound", reason=failure.cause)
                 if caller.call is not None:
-                    caller.call.terminate(frames.REVOKED, str(problem))
+                    caller.call.terminate(frames.REVOKED, str(failure))
                 else:
                     caller.abort()
 

@@ -38,7 +38,7 @@ class ListenerPorts:
             raise PortUnavailable(f"upstream {name} is specified twice")
         sock = self._sockets.bind("upstream", name, host or LOOPBACK, port, FIRST_UPSTREAM_PORT, shared=self._shared)
         self.adopt(name, sock)
-        self._keep()
+        self._store_sockets()
 
     def adopt(self, name: str, sock: socket.socket) -> None:
         """Add a socket that is already listening."""
@@ -71,7 +71,7 @@ class ListenerPorts:
                 self._open_ipv6(spec)
             else:
                 self._open(spec)
-        self._keep()
+        self._store_sockets()
 
     def _release(self, specs: dict[str, ListenerSpec]) -> dict[tuple[str, int], Port]:
         """Remove the ports whose listener is gone or has moved, and return them by address."""
@@ -101,7 +101,7 @@ class ListenerPorts:
     def _open_ipv6(self, spec: Ipv6SocketSpec) -> None:
         """Open a port's IPv6 socket if possible. A failure is not an error: IPv4 clients are still served."""
         try:
-            inherited = self._sockets.take("upstream", spec.name, spec.host, spec.port)
+            inherited = self._sockets.take_inherited("upstream", spec.name, spec.host, spec.port)
             self.adopt(spec.name, inherited or bind_ipv6_only(spec.port, shared=self._shared))
         except OSError as error:
             serves_ipv4 = spec.name not in map(ipv6_socket_name, self.unbound)
@@ -109,7 +109,7 @@ class ListenerPorts:
                 self._ipv4_only.add(spec.port)
                 log.warning("port %d serves IPv4 only: cannot listen on [::]: %s", spec.port, error.strerror)
 
-    def _keep(self) -> None:
+    def _store_sockets(self) -> None:
         self._sockets.keep("upstream", {name: port.sock for name, port in self.by_name.items()})
 
     def close(self) -> None:

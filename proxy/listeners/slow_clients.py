@@ -16,9 +16,9 @@ from proxy.listeners import ingress_upstream
 from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.upstream import Upstream
 
-PACE_S = 60.0
-PACE_BYTES = 30_000
-"""Minimum bytes that a client must send or read in each :data:`PACE_S` while a request waits for it."""
+MIN_RATE_WINDOW_S = 60.0
+MIN_RATE_BYTES = 30_000
+"""Minimum bytes that a client must send or read in each :data:`MIN_RATE_WINDOW_S` while a request waits for it."""
 CLIENT_WAIT_S = 5.0
 """How long a request may wait for its client under memory pressure."""
 
@@ -26,64 +26,67 @@ CLIENT_WAIT_S = 5.0
 class SlowClients:
     """Periodically checks the connections to one listener."""
 
-    def __init__(self, upstream: Upstream, refused: Callable[[str], None]) -> None:
-        """``refused`` is called with the reason for each connection that is closed."""
-        self._upstream, self._refused = upstream, refused
-        self._silent: dict[HttpAppConnection, float] = {}
+    def __init__(self, upstream: Upstream, on_reject: Callable[[str], None]) -> None:
+        """``on_reject`` is called with the reason for each connection that is closed."""
+        self._upstream, self._on_reject = upstream, on_reject
+        self._awaiting_request: dict[HttpAppConnection, float] = {}
         """New connections, with the time by which their first request must have begun; the earliest first."""
         self._watched: dict[HttpAppConnection, tuple[float, int]] = {}
         """All other connections, with the time of their next check and their byte count at the last one."""
 
     def add(self, connection: HttpAppConnection, now: float) -> None:
         """Watch a new connection until it ends."""
-        self._silent[connection] = now + ingress_upstream.HEAD_TIMEOUT_S
+        self._awaiting_request[connection] = now + ingress_upstream.HEAD_TIMEOUT_S
         connection.on_close = self._forget
 
     def _forget(self, connection: HttpAppConnection) -> None:
         """Release a closed connection immediately: it holds its TLS state and buffers."""
-        self._silent.pop(connection, None)
+        self._awaiting_request.pop(connection, None)
         self._watched.pop(connection, None)
 
     def tick(self, now: float) -> None:
         """End connections that are too slow. Called every second."""
-        for connection, _ in list(takewhile(lambda item: item[1] <= now, self._silent.items())):
+        for connection, _ in list(takewhile(lambda item: item[1] <= now, self._awaiting_request.items())):
             self._forget(connection)
             if connection not in self._upstream.connections:
                 continue  # its handshake failed
-            if connection.served is None:
+            if connection.codec is None:
                 connection.terminate("it sent no request")
             else:
                 self._keep_watching(connection, now)
         for connection, (_, before) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
             self._forget(connection)
-            if _waits_since(connection, now - PACE_S) and _bytes_transferred(connection) - before < PACE_BYTES:
-                self._refused("slow-client")
+            if (
+                _waits_since(connection, now - MIN_RATE_WINDOW_S)
+                and _bytes_transferred(connection) - before < MIN_RATE_BYTES
+            ):
+                self._on_reject("slow-client")
                 connection.terminate("its client is too slow")
             else:
                 self._keep_watching(connection, now)
         memory = self._upstream.cluster.memory
         if memory.used * 2 > memory.limit:
-            self._free(now)
+            self._free_memory(now)
 
     def _keep_watching(self, connection: HttpAppConnection, now: float) -> None:
-        self._watched[connection] = (now + PACE_S, _bytes_transferred(connection))
+        self._watched[connection] = (now + MIN_RATE_WINDOW_S, _bytes_transferred(connection))
 
-    def _free(self, now: float) -> None:
+    def _free_memory(self, now: float) -> None:
         """End the waiting connections of the client that has the most of them."""
         waiting: defaultdict[str, list[HttpAppConnection]] = defaultdict(list)
         for connection in self._upstream.connections:
             if isinstance(connection, HttpAppConnection) and _waits_since(connection, now - CLIENT_WAIT_S):
                 waiting[client_of(source_address(connection))].append(connection)
         for connection in max(waiting.values(), key=len, default=[]):
-            self._refused("client-holds-memory")
+            self._on_reject("client-holds-memory")
             connection.terminate("its client is stalled while the proxy is low on memory")
 
 
-def _waits_since(connection: HttpAppConnection, then: float) -> bool:
-    served = connection.served
-    return served is not None and served.waiting_for_client(then)
+def _waits_since(connection: HttpAppConnection, since: float) -> bool:
+    codec = connection.codec
+    return codec is not None and codec.waiting_for_client(since)
 
 
 def _bytes_transferred(connection: HttpAppConnection) -> int:
-    served = connection.served
-    return served.bytes_moved() if served is not None else 0
+    codec = connection.codec
+    return codec.bytes_moved() if codec is not None else 0

@@ -15,7 +15,7 @@ from raftstate.model.address import is_ip
 
 NAME_MAX = 200
 """Longest socket name; service managers accept up to 255 characters."""
-FREED_WITHIN_S = 2.0
+CLOSE_WAIT_S = 2.0
 """How long the service manager may take to close a socket."""
 Keep = Callable[[str, socket.socket], None]
 
@@ -47,22 +47,22 @@ class SocketStore:
         clients can wait, or that process still serves them."""
         self._keep, self._forget = keep, forget
         self._started = False
-        self._freed_by = 0.0
+        self._retry_bind_until = 0.0
         """The time until which a closed inherited socket may still occupy its port."""
-        self._held: dict[str, dict[str, socket.socket]] = {}
+        self._current: dict[str, dict[str, socket.socket]] = {}
         """By kind and name."""
 
     def bind(
         self, kind: str, name: str, host: str, port: int, first: int = 0, *, shared: bool = False
     ) -> socket.socket:
         """Return the inherited socket for this purpose, or bind a new one. Raises :class:`PortUnavailable`."""
-        if (inherited := self.take(kind, name, host, port)) is not None:
+        if (inherited := self.take_inherited(kind, name, host, port)) is not None:
             return inherited
         while True:
             try:
                 return bind(host, port, first, shared=shared)
             except PortUnavailable:
-                if time.monotonic() > self._freed_by:
+                if time.monotonic() > self._retry_bind_until:
                     raise
                 time.sleep(0.01)  # only at startup, while the service manager closes a socket on this port
 
@@ -70,12 +70,13 @@ class SocketStore:
         """Return ``count`` sockets at one address (SO_REUSEPORT), reusing inherited ones."""
         sockets = [self.bind(kind, name, host, port, first)]
         while (
-            len(sockets) < count and (inherited := self.take(kind, f"{name} {len(sockets)}", host, port)) is not None
+            len(sockets) < count
+            and (inherited := self.take_inherited(kind, f"{name} {len(sockets)}", host, port)) is not None
         ):
             sockets.append(inherited)
         return share(sockets, count)
 
-    def take(self, kind: str, name: str, host: str, port: int) -> socket.socket | None:
+    def take_inherited(self, kind: str, name: str, host: str, port: int) -> socket.socket | None:
         """Return the inherited socket for this purpose, if it has that address; port 0 matches any."""
         sock = self._inherited.pop(stored_name(kind, name), None)
         if sock is None:
@@ -85,26 +86,26 @@ class SocketStore:
             return sock
         sock.close()
         self._forget(stored_name(kind, name))
-        self._freed_by = time.monotonic() + FREED_WITHIN_S
+        self._retry_bind_until = time.monotonic() + CLOSE_WAIT_S
         return None
 
     def keep(self, kind: str, sockets: Mapping[str, socket.socket]) -> None:
         """Keep these sockets for the next process, replacing those of the same kind."""
-        before = self._held.get(kind, {})
-        self._held[kind] = dict(sockets)
+        before = self._current.get(kind, {})
+        self._current[kind] = dict(sockets)
         if self._started:
             self._notify(kind, before)
 
     def _notify(self, kind: str, before: Mapping[str, socket.socket]) -> None:
-        now = self._held[kind]
+        current = self._current[kind]
         for name, sock in before.items():
-            if now.get(name) is not sock:
+            if current.get(name) is not sock:
                 self._forget(stored_name(kind, name))
-        for name, sock in now.items():
+        for name, sock in current.items():
             if before.get(name) is not sock:
                 self._keep(stored_name(kind, name), sock)
 
-    def begin(self) -> None:
+    def finish_startup(self) -> None:
         """Close the inherited sockets that are unused, and store the others with the service manager."""
         for name, sock in self._inherited.items():
             sock.close()
@@ -112,14 +113,14 @@ class SocketStore:
         self._inherited.clear()
         if not self._started:
             self._started = True
-            for kind in self._held:
+            for kind in self._current:
                 self._notify(kind, {})
 
     def all(self) -> dict[str, socket.socket]:
         """Return the open sockets by the names under which the next process finds them."""
         return {
             stored_name(kind, name): sock
-            for kind, sockets in self._held.items()
+            for kind, sockets in self._current.items()
             for name, sock in sockets.items()
             if sock.fileno() >= 0
         }

@@ -80,7 +80,7 @@ class Upstream:
         if spec is not None and (before is None or before.config != spec.config):
             for text in ignored_settings(spec.config)[:20]:
                 log.warning("upstream %s: ignoring the setting %s", self.name, text[:300])
-        gone = self.cluster.update(spec, self._config.self)
+        removed = self.cluster.update(spec, self._config.self)
         self.cluster.options = replace(self.cluster.options, http=self._http_options(self.cluster.options.http))
         router.telemetry.update(spec, self._config.self)
         self._update_routes(spec)
@@ -95,18 +95,18 @@ class Upstream:
                     if connection.instance is not None
                 ],
             )
-        if gone:
-            router.pools.retire(gone)
+        if removed:
+            router.pools.retire(removed)
             calls = [
                 (connection, connection.instance)
                 for connection in self.connections
-                if connection.instance and connection.instance.key in gone
+                if connection.instance and connection.instance.key in removed
             ]
             for call, instance in calls:
                 if isinstance(call, TcpCall):
-                    call.leave(self._gone(instance))
+                    call.switch_instance(self._removal_reason(instance))
             self._terminate_later(GRACE_PERIOD_S, calls)
-        return list(gone)
+        return list(removed)
 
     def _update_routes(self, spec: SidecarUpstream | None) -> None:
         router = self.router
@@ -175,7 +175,7 @@ class Upstream:
         connection = RoutedHttp2Connection if http2 else RoutedHttp1Connection
         return connection(self._manager(), Client(channel, self.http_counters), self.router)
 
-    def _gone(self, instance: Instance) -> str:
+    def _removal_reason(self, instance: Instance) -> str:
         return f"{instance.key.instance} is no longer an instance of {self.name}"
 
     def _terminate_later(self, delay_s: float, calls: Sequence[tuple[ClientConnection, Instance]]) -> None:
@@ -186,14 +186,14 @@ class Upstream:
         """End the calls that are still connected to the same instances."""
         for call, instance in calls:
             if call in self.connections and call.instance is instance:
-                call.terminate(self._gone(instance))
+                call.terminate(self._removal_reason(instance))
 
     def drain(self) -> None:
         """Accept no more requests; HTTP connections close once those in flight finish."""
         if self._http is not None:
             self._http.drain()
         for connection in list(self.connections):
-            if isinstance(connection, HttpAppConnection) and connection.served is None:
+            if isinstance(connection, HttpAppConnection) and connection.codec is None:
                 connection.terminate("the sidecar is draining")
 
     def retire(self) -> None:

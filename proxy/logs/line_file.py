@@ -13,39 +13,39 @@ TRANSIENT = frozenset(
     (errno.ENOSPC, errno.EDQUOT, errno.EIO, errno.EROFS, errno.ESTALE, errno.ENXIO, errno.EMFILE, errno.ENFILE)
 )
 """Transient errors of a disk, a pipe or the host, as opposed to a wrong path. They do not prevent startup."""
-_OWN = {"/dev/stdout": 1, "/dev/stderr": 2}
+_STANDARD_STREAMS = {"/dev/stdout": 1, "/dev/stderr": 2}
 """Paths of this process's own output, which may be a socket and so cannot be opened by path."""
 
 
 class LineFile:
     """A file identified by its path. It is reopened or recreated after it is replaced or deleted."""
 
-    def __init__(self, path: str, mode: int = 0o644, *, make_folder: bool = False) -> None:
+    def __init__(self, path: str, mode: int = 0o644, *, create_directory: bool = False) -> None:
         """Open the file. Raises OSError, except for :data:`TRANSIENT` errors, after which each write retries."""
         self.name, self._mode = path, mode
         self._descriptor = -1
         self._opened: tuple[int, int] | None = None
         """Device and inode of the open file."""
         try:
-            if make_folder:
-                self._make_folder()
+            if create_directory:
+                self._create_directory()
             self._open()
         except OSError as error:
             if error.errno not in TRANSIENT:
                 raise
 
     def _open(self) -> None:
-        if self.name in _OWN:
-            fresh = os.dup(_OWN[self.name])
+        if self.name in _STANDARD_STREAMS:
+            descriptor = os.dup(_STANDARD_STREAMS[self.name])
         else:
             # Do not wait for the reader of a named pipe.
             flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC | os.O_NONBLOCK
-            fresh = os.open(self.name, flags, self._mode)
+            descriptor = os.open(self.name, flags, self._mode)
         self.close()
-        self._descriptor = fresh
-        self._opened = _identity(os.fstat(fresh))
+        self._descriptor = descriptor
+        self._opened = _identity(os.fstat(descriptor))
 
-    def _make_folder(self) -> None:
+    def _create_directory(self) -> None:
         os.makedirs(os.path.dirname(self.name) or ".", exist_ok=True)
 
     def is_regular(self) -> bool:
@@ -67,7 +67,7 @@ class LineFile:
             if self._descriptor >= 0 and _identity(os.stat(self.name)) == self._opened:
                 return
         try:
-            self._make_folder()
+            self._create_directory()
             self._open()
         except OSError:
             if self._descriptor < 0 or not os.fstat(self._descriptor).st_nlink:

@@ -82,15 +82,15 @@ class LineWriter:
         self,
         sink: Sink,
         *,
-        gather_s: float = 0.0,
-        held_bytes_max: int = QUEUE_BYTES_MAX,
+        batch_delay_s: float = 0.0,
+        queue_bytes_max: int = QUEUE_BYTES_MAX,
         dropped: Counter | None = None,
     ) -> None:
-        """``gather_s``: how long to batch lines before writing them."""
+        """``batch_delay_s``: how long to batch lines before writing them."""
         self.sink = sink
         self.notice: Callable[[str], bytes] | None = None
         """Formats the notice about missing lines like the other lines. If None, the notice is logged instead."""
-        self._gather_s, self._held_bytes_max = gather_s, held_bytes_max
+        self._batch_delay_s, self._queue_bytes_max = batch_delay_s, queue_bytes_max
         self._dropped = dropped or DROPPED.labels(sink.name)
         self._changed = threading.Condition()
         """Guards the attributes below."""
@@ -101,7 +101,7 @@ class LineWriter:
         self._idle = self._flush_requested = self._closed = False
         self._missing = 0
         """Lines dropped since the last notice."""
-        self._why = ""
+        self._drop_reason = ""
         self._broken = False
         """Whether the last attempt failed."""
 
@@ -113,7 +113,7 @@ class LineWriter:
     def put(self, lines: bytes) -> None:
         """Queue complete lines. Never blocks on the sink, and never raises."""
         with self._changed:
-            if self._closed or self._buffered_bytes > self._held_bytes_max:
+            if self._closed or self._buffered_bytes > self._queue_bytes_max:
                 self._drop(lines.count(b"\n"), "they could not be written fast enough")
                 return
             if self._thread is None and not self._start():
@@ -152,11 +152,11 @@ class LineWriter:
         self._thread = thread
         return True
 
-    def _drop(self, count: int, why: str) -> None:
+    def _drop(self, count: int, reason: str) -> None:
         with self._changed:
             self._dropped.add(count)
             self._missing += count
-            self._why = why
+            self._drop_reason = reason
 
     # The thread
 
@@ -177,24 +177,24 @@ class LineWriter:
             retry_s = RETRY_S if self._missing and self.notice is not None else None
             self._changed.wait_for(lambda: self._lines or self._closed, retry_s)
             self._idle = False
-            if self._gather_s:
-                self._changed.wait_for(lambda: self._flush_requested or self._closed, self._gather_s)
+            if self._batch_delay_s:
+                self._changed.wait_for(lambda: self._flush_requested or self._closed, self._batch_delay_s)
             lines, self._lines = self._lines, []
             if not lines and self._closed:
                 return None
-        return [b"".join(lines)] if self._gather_s else lines
+        return [b"".join(lines)] if self._batch_delay_s else lines
 
     def _write(self, lines: bytes) -> None:
         """Write lines; after a failure, drop the rest."""
         missing = self._missing
-        text = f"{missing} line{'' if missing == 1 else 's'} missing here: {self._why}" if missing else ""
-        left = memoryview((self.notice(text) if missing and self.notice is not None else b"") + lines)
+        text = f"{missing} line{'' if missing == 1 else 's'} missing here: {self._drop_reason}" if missing else ""
+        remaining = memoryview((self.notice(text) if missing and self.notice is not None else b"") + lines)
         try:
-            left = left[self.sink.write(left) :]
-            while left:
-                left = left[self.sink.write(left) :]
+            remaining = remaining[self.sink.write(remaining) :]
+            while remaining:
+                remaining = remaining[self.sink.write(remaining) :]
         except OSError as error:
-            self._fail(error.strerror or str(error), min(bytes(left).count(b"\n"), lines.count(b"\n")))
+            self._fail(error.strerror or str(error), min(bytes(remaining).count(b"\n"), lines.count(b"\n")))
             return
         with self._changed:
             self._missing -= missing
@@ -202,8 +202,8 @@ class LineWriter:
             log.warning("%s: %s", self.sink.name, text)
         self._broken = False
 
-    def _fail(self, why: str, count: int) -> None:
-        self._drop(count, why)
+    def _fail(self, reason: str, count: int) -> None:
+        self._drop(count, reason)
         if not self._broken:
             self._broken = True
-            log.warning("%s cannot be written: %s; its lines are dropped until it recovers", self.sink.name, why)
+            log.warning("%s cannot be written: %s; its lines are dropped until it recovers", self.sink.name, reason)

@@ -16,10 +16,10 @@ from proxy.logs.line_writer import Descriptor, LineWriter
 class LineStream(io.TextIOBase):
     """Standard output or error, written through a :class:`LineWriter`."""
 
-    def __init__(self, writer: LineWriter, instead_of: TextIO) -> None:
+    def __init__(self, writer: LineWriter, original: TextIO) -> None:
         self.writer = writer
-        self._replaced_stream = instead_of
-        self._begun = ""
+        self._replaced_stream = original
+        self._partial_line = ""
         """An incomplete line."""
 
     @property
@@ -41,17 +41,17 @@ class LineStream(io.TextIOBase):
 
     def write(self, text: str) -> int:
         """Queue the complete lines of a text."""
-        lines, end, rest = (self._begun + text).rpartition("\n")
-        self._begun = rest
+        lines, end, rest = (self._partial_line + text).rpartition("\n")
+        self._partial_line = rest
         if end:
             self._put(lines + end)
         return len(text)
 
     def flush(self) -> None:
         """Queue an incomplete line, such as a prompt or a progress bar."""
-        begun, self._begun = self._begun, ""
-        if begun:
-            self._put(begun)
+        partial_line, self._partial_line = self._partial_line, ""
+        if partial_line:
+            self._put(partial_line)
 
     def _put(self, text: str) -> None:
         self.writer.put(text.encode(self.encoding, "backslashreplace"))

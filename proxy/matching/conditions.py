@@ -29,11 +29,11 @@ LAST_VALUE: Final = 2
 class DecodedRequest:
     """A request in the form that conditions match."""
 
-    def __init__(self, asked: RequestView) -> None:
-        path, _, self.query = asked.target.partition(b"?")
+    def __init__(self, view: RequestView) -> None:
+        path, _, self.query = view.target.partition(b"?")
         self.path = path.decode("latin-1")
-        self.method = asked.method.decode("latin-1")
-        self.headers = asked.headers
+        self.method = view.method.decode("latin-1")
+        self.headers = view.headers
         self._query: dict[str, str] | None = None
         self._choice = EVERY_VALUE
 
@@ -123,7 +123,7 @@ def _header(condition: HeaderMatch) -> _Test:
         return lambda request: bool(request.values(name)) is not invert
     test = value_test(condition)
 
-    def holds(request: DecodedRequest) -> bool:
+    def matches(request: DecodedRequest) -> bool:
         values = request.values(name)
         if not values:
             if not invert:
@@ -131,7 +131,7 @@ def _header(condition: HeaderMatch) -> _Test:
             values = [b""]
         return any(test(value) for value in values) is not invert
 
-    return holds
+    return matches
 
 
 def _parameter(condition: QueryCondition) -> _Test:

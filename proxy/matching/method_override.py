@@ -21,8 +21,8 @@ def overriding_methods(method: str, headers: Headers) -> list[str]:
     """Return the methods other than ``method`` that an app may execute. Apps ignore their case."""
     if not headers.has_any(_OVERRIDE_NAMES):
         return []
-    named: set[bytes] = set()
+    methods: set[bytes] = set()
     for name in OVERRIDE_HEADERS:
         for value in headers.values_folded(name):
-            named.update(value.split(b","))
-    return sorted({item.decode("latin-1").strip().upper() for item in named} - {method, ""})
+            methods.update(value.split(b","))
+    return sorted({item.decode("latin-1").strip().upper() for item in methods} - {method, ""})

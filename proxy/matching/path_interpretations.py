@@ -71,7 +71,7 @@ def escapes_prefix(prefix: str, rest: str) -> bool:
     depth = 0
     for segment in (last_segment + rest).split("/"):
         # Within one segment as sent, only ".." counts: an escaped slash may not be a separator to the app.
-        decoded = _repaired(unquote(unquote(segment, "latin-1"), "latin-1"))
+        decoded = _decode_leniently(unquote(unquote(segment, "latin-1"), "latin-1"))
         names = [re.split("[;#]", name)[0] for name in _SEPARATOR.split(decoded)]
         if ".." in names:
             depth -= names.count("..")
@@ -124,7 +124,7 @@ def _without_final_dot_segment(path: str) -> str:
     return (_without_dot_segments(path).rstrip("/") or "/") if path.endswith(("/.", "/..")) else path
 
 
-def _repaired(decoded: str) -> str:
+def _decode_leniently(decoded: str) -> str:
     """Return a path as lenient decoders read it: with overlong UTF-8 and ``%uXXXX``, and without invalid bytes."""
     decoded = _MICROSOFT_ESCAPE.sub(lambda escape: chr(int(escape[1], 16)), decoded)
     if decoded.isascii() and decoded.isprintable():
@@ -152,5 +152,5 @@ _AFTER_DECODING: Final[tuple[_Step, ...]] = (
     lambda path: path.replace(_KEPT_SLASH, "/"),
     partial(_STRUCTURE.sub, lambda escape: unquote(escape[0])),
     lambda path: path.partition("\0")[0],
-    _repaired,
+    _decode_leniently,
 )

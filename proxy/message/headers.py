@@ -128,8 +128,8 @@ class Headers:
         block = self._block
         if block is None:
             fields: list[Any] = self.fields()  # as above
-            kept = [field for field in fields if not names.includes(field[0])]
-            return self if len(kept) == len(fields) else Headers(kept)
+            remaining = [field for field in fields if not names.includes(field[0])]
+            return self if len(remaining) == len(fields) else Headers(remaining)
         pieces: list[bytes] = []
         run: i64 = 0  # the offset after the last line that was removed
         at: i64 = 0
@@ -159,10 +159,10 @@ class Headers:
             return Headers(fields)
         lines: list[bytes] = []
         for line in self._block.split(b"\r\n"):
-            spelled, _, old = line.partition(b":")
-            value = values.get(old.strip(b" \t")) if spelled.lower() == name else None
+            raw_name, _, old = line.partition(b":")
+            value = values.get(old.strip(b" \t")) if raw_name.lower() == name else None
             if value is None or value:
-                lines.append(line if value is None else spelled + b": " + value)
+                lines.append(line if value is None else raw_name + b": " + value)
         return Headers(None, b"\r\n".join(lines))
 
     def with_host(self, host: bytes) -> Headers:
@@ -209,8 +209,8 @@ def _value(block: bytes, start: i64, end: i64) -> bytes:
 
 def _block_of(fields: list[Field]) -> bytes:
     pieces: list[bytes] = []
-    every: list[Any] = fields  # as above
-    for field in every:
+    untyped: list[Any] = fields  # as above
+    for field in untyped:
         pieces += (b"\r\n", field[0], b": ", field[1])
     return b"".join(pieces)
 

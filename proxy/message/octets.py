@@ -54,9 +54,9 @@ def printable_end(data: bytes, at: i64) -> i64:
         # Eight bytes at a time. The first byte outside the range gets its top bit set by subtracting 0x20 or by
         # adding 1. Bytes inside the range do not, and they pass no carry on.
         word = read_i64_le(data, at)
-        outside = ((word - _EACH_20) | (word + _EACH_01)) >> 7 & _EACH_01
-        if outside:
-            before = (outside - 1) & ~outside & _EACH_01  # 1 in each byte before that one
+        out_of_range = ((word - _EACH_20) | (word + _EACH_01)) >> 7 & _EACH_01
+        if out_of_range:
+            before = (out_of_range - 1) & ~out_of_range & _EACH_01  # 1 in each byte before that one
             return at + (before * _EACH_01 >> 56 & 0xFF)  # the product's top byte is their sum
         at += 8
     while at < size:

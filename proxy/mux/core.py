@@ -24,7 +24,7 @@ MAX_STREAMS: Final = 4096
 OUT_HIGH_BYTES: Final = 256 * 1024
 """Streams wait for their turn while this much is queued in ``out``."""
 OUT_MAX_BYTES: Final = 4 * 1024 * 1024
-"""A peer that makes us queue this much without reading is cut off."""
+"""A peer that makes us queue this much without reading is disconnected."""
 TURN_BYTES: Final = 64 * 1024
 """Bytes that a waiting stream may send in its turn while others wait."""
 GROWTH_BYTES: Final = 64 * 1024 * 1024
@@ -35,7 +35,7 @@ _DATA: Final = frames.DATA << 24
 
 
 def _noop() -> None:
-    """Callback of a session that is over."""
+    """Callback of a session that has ended."""
 
 
 class StreamOwner(Protocol):
@@ -56,7 +56,7 @@ class MuxStream:
 
     __slots__ = (
         "_core", "_credit", "_header", "_header_size", "_window", "accepted", "closed", "data_sent", "fin_in",
-        "fin_out", "fin_wanted", "id", "owner", "peer", "pending", "service",
+        "fin_out", "fin_requested", "id", "owner", "peer", "pending", "service",
     )  # fmt: skip
 
     def __init__(self, core: MuxCore, stream_id: int, service: str, peer: Channel, owner: StreamOwner | None) -> None:
@@ -74,16 +74,16 @@ class MuxStream:
         self.closed = False
         self.data_sent = False
         self.fin_in = False
-        self.fin_wanted = False
+        self.fin_requested = False
         self.fin_out = False
         self.pending: deque[Data] | None = None
-        """Data of the peer that is not sent yet; while there is any, the peer is paused. Created when first
+        """Data from the peer that has not been sent yet; while there is any, the peer is paused. Created when first
         needed."""
 
     # Channel
 
     def write(self, data: Data) -> None:
-        if self.fin_wanted or self.closed:
+        if self.fin_requested or self.closed:
             return
         core, credit = self._core, self._credit
         size = len(data)
@@ -112,9 +112,9 @@ class MuxStream:
             core.wake()
 
     def write_eof(self) -> None:
-        if self.fin_wanted or self.closed:
+        if self.fin_requested or self.closed:
             return
-        self.fin_wanted = True
+        self.fin_requested = True
         if not self.pending:
             self._send_fin()
 
@@ -147,18 +147,18 @@ class MuxStream:
         """Refuse the stream. None of its data may have reached the app."""
         if not self.closed:
             self._core.send_control(frames.coded(frames.REFUSE, self.id, code, text))
-            self._core.forget(self)
+            self._core.remove_stream(self)
 
     def reset(self, code: int, text: str) -> None:
         """Drop both directions and notify the other side. The peer channel is not called."""
         if not self.closed:
             self._core.send_control(frames.coded(frames.RESET, self.id, code, text))
-            self._core.forget(self)
+            self._core.remove_stream(self)
 
     # Used by the core
 
-    def take_turn(self, budget: int) -> bool:
-        """Send up to ``budget`` bytes of what waits; return whether there is more to send in another turn."""
+    def send_pending(self, budget: int) -> bool:
+        """Send up to ``budget`` pending bytes; return whether there is more to send in another turn."""
         core, credit, pending = self._core, self._credit, self.pending
         while pending and budget and credit.left:
             data = pending[0]
@@ -179,7 +179,7 @@ class MuxStream:
             return credit.left > 0
         # Also when the peer has ended its data: a socket learns of its loss by reading.
         self.peer.resume_reading()
-        if self.fin_wanted and not self.fin_out and not self.pending and not self.closed:
+        if self.fin_requested and not self.fin_out and not self.pending and not self.closed:
             self._send_fin()
         return False
 
@@ -187,7 +187,7 @@ class MuxStream:
         self.fin_out = True
         self._core.send_control(frames.frame(frames.FIN, self.id))
         if self.fin_in:
-            self._core.forget(self)
+            self._core.remove_stream(self)
 
     def on_data(self, payload: bytes | memoryview) -> None:
         if self.fin_in:
@@ -219,7 +219,7 @@ class MuxStream:
         self.fin_in = True
         self.peer.write_eof()
         if self.fin_out and not self.closed:
-            self._core.forget(self)
+            self._core.remove_stream(self)
 
     def on_window(self, credit: int) -> None:
         waiting = self.pending and not self._credit.left
@@ -249,7 +249,7 @@ class MuxStream:
 
 
 class MuxCore:
-    """Either side of a session. ``acceptor`` takes the streams that the peer opens; None on the dialing side."""
+    """Either side of a session. ``acceptor`` receives the streams that the peer opens; None on the dialing side."""
 
     def __init__(
         self,
@@ -287,7 +287,7 @@ class MuxCore:
         """Streams with data to send and credit for it, in turn order."""
 
     def wake(self) -> None:
-        """Record that there is something to send, or that the session is over. The session overrides this."""
+        """Record that there is something to send, or that the session has ended. The session overrides this."""
 
     # Called by the session
 
@@ -295,9 +295,9 @@ class MuxCore:
         """Process bytes from the peer. Raises :class:`MuxError`, after which the session must end."""
         streams, parser = self.streams, self._parser
         at, size = 0, len(data)
-        whole = parser.between_frames
+        at_boundary = parser.between_frames
         # Whole DATA frames are by far the most frequent input: they need neither tuples nor a list.
-        while whole and size - at > frames.HEADER_BYTES and data[at] == frames.DATA:
+        while at_boundary and size - at > frames.HEADER_BYTES and data[at] == frames.DATA:
             start = at + frames.HEADER_BYTES
             stop = start + (data[at + 1] << 16 | data[at + 2] << 8 | data[at + 3])
             if stop > size or stop == start:
@@ -337,7 +337,7 @@ class MuxCore:
             stream = next(iter(waiting))
             del waiting[stream]
             # A stream that waits alone sends everything in one frame, which is one write on the other side.
-            if not stream.closed and stream.take_turn(TURN_BYTES if waiting else OUT_HIGH_BYTES):
+            if not stream.closed and stream.send_pending(TURN_BYTES if waiting else OUT_HIGH_BYTES):
                 waiting[stream] = None
 
     def open(self, service: str, peer: Channel, owner: StreamOwner) -> MuxStream:
@@ -395,7 +395,7 @@ class MuxCore:
         for stream in list(self.streams.values()):
             if not stream.closed:
                 peer = stream.peer
-                self.forget(stream)
+                self.remove_stream(stream)
                 peer.abort(error)
 
     def peername(self) -> object:
@@ -403,7 +403,7 @@ class MuxCore:
         return None
 
     def release(self) -> None:
-        """Release the session, which is over."""
+        """Release the session after it has ended."""
         self.on_pong = _noop
         self._acceptor = None
 
@@ -428,7 +428,7 @@ class MuxCore:
         if len(self.waiting) == 1 and not self.blocked:
             self.wake()
 
-    def forget(self, stream: MuxStream) -> None:
+    def remove_stream(self, stream: MuxStream) -> None:
         if self.streams.pop(stream.id, None) is None:
             return
         self.waiting.pop(stream, None)
@@ -463,7 +463,7 @@ class MuxCore:
         elif kind == frames.RESET:
             code, text = frames.decode_coded(payload)
             peer = stream.peer
-            self.forget(stream)
+            self.remove_stream(stream)
             reason = f"{frames.CODE_NAMES.get(code, code)}: {text}"
             # The app of an accepted stream may end while nothing of the data has reached it.
             peer.abort(StreamRefused(code, reason) if code == frames.APP_DOWN else StreamClosed(reason))
@@ -476,7 +476,7 @@ class MuxCore:
         else:
             code, text = frames.decode_coded(payload)
             owner, stream.owner = stream.owner, None
-            self.forget(stream)
+            self.remove_stream(stream)
             if owner is not None:
                 owner.stream_refused(stream, code, text)
 

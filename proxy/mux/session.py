@@ -27,9 +27,9 @@ KEEPALIVE_S: Final = 15.0
 """A session is pinged after being idle this long, and considered lost after twice as long."""
 JOIN_BYTES: Final = 64 * 1024
 """Output up to this size is joined into one write; longer output is not copied."""
-FEW_STREAMS: Final = 2
+UNBATCHED_STREAMS_MAX: Final = 2
 """With at most this many open streams, frames are sent immediately: there is nothing to batch."""
-FIRST_PINGS: Final = 4
+INITIAL_PINGS: Final = 4
 """Initial pings of a session, to measure the round-trip time; later there is one with each keepalive."""
 CLOSE_WAIT_S: Final = 1.0
 """How long the accepting side of a finished session waits for the dialing side to close it."""
@@ -94,7 +94,7 @@ class MuxSession(TransportProtocol):
         self.core.growth.window_max = NEAR_WINDOW_BYTES
         self.round_trip_s = float("inf")
         """The shortest round-trip time measured."""
-        self._asked: float | None = None
+        self._ping_sent_at: float | None = None
         """When the unacknowledged ping was sent."""
         self._on_lost = on_lost
         self._keepalive_s = keepalive_s
@@ -103,13 +103,13 @@ class MuxSession(TransportProtocol):
         self._poller = poller
         """The poller that handles the transport's events; output is flushed at the end of each of its batches."""
         self._flush_due = False
-        self._heard = True
+        self._received_data = True
         self._pinged = False
         self._ending = False
         self._timer: asyncio.TimerHandle | None = None
         self._error: Exception | None = None
         self._idle_since: float | None = None
-        self._opened = -1
+        self._last_stream_id = -1
         """The id of the newest stream at the last keepalive."""
 
     def peername(self) -> object:
@@ -125,7 +125,7 @@ class MuxSession(TransportProtocol):
         self._ping()
 
     def data_received(self, data: bytes) -> None:
-        self._heard = True
+        self._received_data = True
         if self.closed:
             return
         try:
@@ -191,7 +191,7 @@ class MuxSession(TransportProtocol):
         poller = self._poller
         if poller is not None and poller.in_batch:
             poller.flushes.append(self)
-        elif len(self.core.streams) <= FEW_STREAMS:
+        elif len(self.core.streams) <= UNBATCHED_STREAMS_MAX:
             self.flush()
         elif poller is not None:
             poller.flush_later(self)
@@ -240,37 +240,40 @@ class MuxSession(TransportProtocol):
             transport.close()
         elif not self._ending:
             self._ending = True
-            self._loop.call_later(CLOSE_WAIT_S, self._part)
+            self._loop.call_later(CLOSE_WAIT_S, self._close_if_idle)
 
-    def _part(self) -> None:
+    def _close_if_idle(self) -> None:
         self._ending = False
         if self._transport is not None and not self.core.streams:  # else an OPEN has crossed our GOAWAY
             self._transport.close()
 
     def _ping(self) -> None:
-        self._asked = time.monotonic()  # the loop's clock may be cached for a whole iteration
+        self._ping_sent_at = time.monotonic()  # the loop's clock may be cached for a whole iteration
         self.core.ping()
 
     def _pong(self) -> None:
-        if self._asked is None:
+        if self._ping_sent_at is None:
             return
-        self.round_trip_s = min(self.round_trip_s, time.monotonic() - self._asked)
-        self._asked = None
+        self.round_trip_s = min(self.round_trip_s, time.monotonic() - self._ping_sent_at)
+        self._ping_sent_at = None
         self.core.growth.window_max = window_for(self.round_trip_s)
-        if self.core.pongs < FIRST_PINGS:
+        if self.core.pongs < INITIAL_PINGS:
             self._ping()
 
     def _keepalive(self) -> None:
-        if not self._heard and self._pinged:
+        if not self._received_data and self._pinged:
             self.kill(StreamClosed(f"session with {self.name} does not respond to pings"), frames.TIMED_OUT)
             return
-        self._pinged = not self._heard
+        self._pinged = not self._received_data
         if not self.closed:
             self._ping()
-        self._heard = False
+        self._received_data = False
         newest = self.core.newest_stream
-        if self.core.streams or newest != self._opened:
-            self._idle_since, self._opened = None, newest  # streams opened and closed since the last check count too
+        if self.core.streams or newest != self._last_stream_id:
+            self._idle_since, self._last_stream_id = (
+                None,
+                newest,
+            )  # streams opened and closed since the last check count too
         elif self._idle_since is None:
             self._idle_since = self._loop.time()
         self._timer = self._loop.call_later(self._keepalive_s, self._keepalive)

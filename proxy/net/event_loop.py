@@ -31,7 +31,7 @@ class SidecarLoop(asyncio.SelectorEventLoop):
 
     def __init__(self) -> None:
         self.host = WaitState()
-        """The state shared with the leading poller. Its presence shows a poller that it may lead."""
+        """The state shared with the leading poller. A poller can lead only if its loop has this attribute."""
         self.selector = Selector(self.host)
         super().__init__(self.selector)
 

@@ -32,31 +32,31 @@ class _Truncated(Exception):
     """The data ends too early."""
 
 
-class _Bytes:
+class _Reader:
     """A reader of TLS's length-prefixed fields."""
 
     def __init__(self, data: bytes) -> None:
         self._data, self._at = data, 0
 
     def number(self, size: int) -> int:
-        return int.from_bytes(self.take(size))
+        return int.from_bytes(self.read(size))
 
-    def take(self, size: int) -> bytes:
-        taken = self._data[self._at : self._at + size]
-        if len(taken) < size:
+    def read(self, size: int) -> bytes:
+        chunk = self._data[self._at : self._at + size]
+        if len(chunk) < size:
             raise _Truncated
         self._at += size
-        return taken
+        return chunk
 
     def field(self, length_size: int) -> bytes:
-        return self.take(self.number(length_size))
+        return self.read(self.number(length_size))
 
     @property
-    def left(self) -> bool:
+    def has_more(self) -> bool:
         return self._at < len(self._data)
 
 
-def bytes_wanted(data: bytes) -> int:
+def bytes_needed(data: bytes) -> int:
     """Return how many bytes are needed to read the whole ClientHello.
 
     It may span several TCP segments: with a post-quantum key, as OpenSSL 3.5 sends it, it is 1.5 KB long.
@@ -71,11 +71,11 @@ def bytes_wanted(data: bytes) -> int:
 def alpn_offered(data: bytes) -> tuple[str, ...]:
     """Return the protocols that a ClientHello offers; none if the data is not a complete ClientHello."""
     try:
-        record = _Bytes(data)
+        record = _Reader(data)
         if record.number(1) != _HANDSHAKE:
             return ()
-        record.take(2)
-        handshake = _Bytes(record.field(2))
+        record.read(2)
+        handshake = _Reader(record.field(2))
         if handshake.number(1) != _CLIENT_HELLO:
             return ()
         body = _extension(handshake.field(3), _ALPN)
@@ -96,8 +96,8 @@ def server_name(data: bytes) -> str | None:
         body = _extension(hello, _SERVER_NAME)
         if not body:
             return ""
-        names = _Bytes(_Bytes(body).field(2))
-        names.take(1)  # the type; only host_name is defined
+        names = _Reader(_Reader(body).field(2))
+        names.read(1)  # the type; only host_name is defined
         name = names.field(2)
     except _Truncated:
         raise BadClientHello("its ClientHello is malformed") from None
@@ -108,15 +108,15 @@ def server_name(data: bytes) -> str | None:
 
 def _reassembled(data: bytes) -> bytes | None:
     """Return the body of the ClientHello, which may span several records; None if more data is needed."""
-    records, message = _Bytes(data), b""
+    records, message = _Reader(data), b""
     try:
         for _ in range(RECORDS_MAX):
             if records.number(1) != _HANDSHAKE:
                 raise BadClientHello("it does not speak TLS")
-            records.take(2)
+            records.read(2)
             if (length := records.number(2)) > MESSAGE_BYTES_MAX:
                 break
-            message += records.take(length)
+            message += records.read(length)
             if len(message) >= 4:
                 size = 4 + int.from_bytes(message[1:4])
                 if message[0] != _CLIENT_HELLO or size > MESSAGE_BYTES_MAX:
@@ -130,12 +130,12 @@ def _reassembled(data: bytes) -> bytes | None:
 
 def _extension(body: bytes, wanted: int) -> bytes:
     """Return an extension of a ClientHello; empty if it is absent."""
-    hello = _Bytes(body)
-    hello.take(2 + 32)
+    hello = _Reader(body)
+    hello.read(2 + 32)
     for length_size in (1, 2, 1):  # session id, cipher suites, compression methods
         hello.field(length_size)
-    extensions = _Bytes(hello.field(2) if hello.left else b"")
-    while extensions.left:
+    extensions = _Reader(hello.field(2) if hello.has_more else b"")
+    while extensions.has_more:
         kind, content = extensions.number(2), extensions.field(2)
         if kind == wanted:
             return content
@@ -143,7 +143,7 @@ def _extension(body: bytes, wanted: int) -> bytes:
 
 
 def _names(body: bytes) -> tuple[str, ...]:
-    listed, names = _Bytes(_Bytes(body).field(2)), []
-    while listed.left:
+    listed, names = _Reader(_Reader(body).field(2)), []
+    while listed.has_more:
         names.append(listed.field(1).decode("ascii", "replace"))
     return tuple(names)

@@ -25,7 +25,7 @@ async def resolve_with_ttl(host: str, port: int) -> tuple[list[Address], float]:
 
     response: Future[pycares.AddrInfoResult] = Future()
 
-    def take(result: pycares.AddrInfoResult, error: int | None) -> None:
+    def on_result(result: pycares.AddrInfoResult, error: int | None) -> None:
         if response.set_running_or_notify_cancel():
             if error is None:
                 response.set_result(result)
@@ -36,7 +36,7 @@ async def resolve_with_ttl(host: str, port: int) -> tuple[list[Address], float]:
         # A new channel for each query, because a channel caches answers and the list of name servers.
         channel = pycares.Channel(tries=TRIES)
         try:
-            channel.getaddrinfo(host, port, type=socket.SOCK_STREAM, callback=take)
+            channel.getaddrinfo(host, port, type=socket.SOCK_STREAM, callback=on_result)
             found = await asyncio.wrap_future(response)
         finally:
             channel.close()

@@ -39,7 +39,7 @@ HIGH_BYTES: Final = 64 * 1024
 _WRITEV_PIECES: Final = 16
 LINGER_RESET: Final = struct.pack("ii", 1, 0)
 """Value of SO_LINGER that makes closing a connection reset it."""
-_MORE: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR | select.EPOLLPRI
+_READ_AGAIN_EVENTS: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR | select.EPOLLPRI
 """Events after which even a short read may leave more to read: EOF, or the data after an urgent byte."""
 
 KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
@@ -57,9 +57,9 @@ _OPEN: Final = 1
 _BROKEN: Final = 2
 """A write has failed. Data that the peer sent earlier is still in the socket buffer, and is read."""
 _CLOSING: Final = 3
-_GONE: Final = 4
+_CLOSED: Final = 4
 
-RESET_WITHIN_S: Final = 0.5
+RESET_FLUSH_TIMEOUT_S: Final = 0.5
 """How long a reset waits for the peer to receive the data written before it."""
 _RESET_CHECK_S: Final = 0.01
 _SIOCOUTQNSD: Final = 0x894B
@@ -90,9 +90,32 @@ class TcpTransport(Handler):
     """
 
     __slots__ = (
-        "_addresses", "_eof_in", "_eof_out", "_error", "_fd", "_high", "_low", "_paused", "_poller", "_protocol",
-        "_queue", "_queued", "_read_asks", "_read_bytes", "_read_max", "_reset_by", "_sends", "_silent_checks",
-        "_small_reads", "_sock", "_state", "_thorough", "_unread", "_watches_writes", "_write_paused", "peername",
+        "_addresses",
+        "_eof_in",
+        "_eof_out",
+        "_error",
+        "_fd",
+        "_high",
+        "_low",
+        "_paused",
+        "_poller",
+        "_protocol",
+        "_queue",
+        "_queued",
+        "_read_bytes",
+        "_read_max",
+        "_read_size_boxed",
+        "_read_until_empty",
+        "_reset_deadline",
+        "_sends",
+        "_small_reads",
+        "_sock",
+        "_state",
+        "_unacked_checks",
+        "_unread",
+        "_watches_writes",
+        "_write_paused",
+        "peername",
     )  # fmt: skip
 
     def __init__(self, poller: Poller, protocol: TransportProtocol, read_max: int = READ_MAX_BYTES) -> None:
@@ -109,14 +132,14 @@ class TcpTransport(Handler):
         self._error: Exception | None = None
         self._read_max = read_max
         self._read_bytes = READ_FIRST_BYTES
-        self._read_asks: Any = self._read_bytes
+        self._read_size_boxed: Any = self._read_bytes
         """The read size as a boxed integer, which compiled code would otherwise allocate for each read."""
         self._small_reads = 0
         """Small reads in a row, up to SMALL_READS."""
         self._paused = False
         self._unread = False
         """Whether data arrived while paused: no further event will report it."""
-        self._thorough = False
+        self._read_until_empty = False
         """Whether to keep reading even after a short read, because an edge-triggered event comes only once."""
         self._eof_in = False
         self._eof_out = False
@@ -125,11 +148,11 @@ class TcpTransport(Handler):
         self._high, self._low = HIGH_BYTES, HIGH_BYTES // 4
         self._write_paused = False
         self._watches_writes = False
-        self._silent_checks = 0
+        self._unacked_checks = 0
         """Checks in a row in which sent data was not acknowledged."""
         self._sends = 0
         """Writes so far; on a dialed connection the second one sets TCP_NODELAY."""
-        self._reset_by = 0.0
+        self._reset_deadline = 0.0
         """The deadline for a pending reset, by ``time.monotonic``; 0.0 if there is none."""
 
     # Connecting
@@ -144,7 +167,7 @@ class TcpTransport(Handler):
             os.set_blocking(fd, False)
             self._poller.add(fd, self, READ)
         except OSError:
-            self._state = _GONE
+            self._state = _CLOSED
             os.close(fd)
             raise
         self._protocol.connection_made(self)
@@ -202,10 +225,14 @@ class TcpTransport(Handler):
     def on_ready(self, events: int) -> None:
         state = self._state
         # Every event of a dialed connection reports it writable as well.
-        if events | _OUT == _IN_OUT and state == _OPEN and not (self._queued or self._paused or self._thorough):
+        if (
+            events | _OUT == _IN_OUT
+            and state == _OPEN
+            and not (self._queued or self._paused or self._read_until_empty)
+        ):
             # By far the most frequent case.
             try:
-                data = _read(self._fd, self._read_asks)
+                data = _read(self._fd, self._read_size_boxed)
             except BlockingIOError:
                 return
             except OSError as error:
@@ -214,16 +241,16 @@ class TcpTransport(Handler):
             if data:
                 size = len(data)
                 if size == self._read_bytes:
-                    self._read_more()
+                    self._grow_read_size()
                 elif size >= READ_SMALL_BYTES:
                     self._small_reads = 0
                 elif self._small_reads < SMALL_READS:
                     self._small_reads += 1
                     if self._small_reads == SMALL_READS:
-                        self._read_asks = self._read_bytes = READ_SMALL_BYTES
+                        self._read_size_boxed = self._read_bytes = READ_SMALL_BYTES
                 self._protocol.data_received(data)
             else:
-                self._ended_by_peer()
+                self._handle_eof()
         elif state == _OPEN:
             if self._queued and events & _WRITABLE:
                 self._drain()
@@ -255,7 +282,7 @@ class TcpTransport(Handler):
         self.end(error)
 
     def finish(self) -> None:
-        if self._reset_by:
+        if self._reset_deadline:
             self._reset_now()
 
     def check_peer(self, silence_ms: int = PEER_CHECK_MS) -> None:
@@ -267,15 +294,15 @@ class TcpTransport(Handler):
             self.end(error)
             return
         if not _number_at(info, _UNACKNOWLEDGED_AT)[0] or _number_at(info, _LAST_ACK_AT)[0] < silence_ms:
-            self._silent_checks = 0
+            self._unacked_checks = 0
             return
-        self._silent_checks += 1
-        if self._silent_checks >= SILENT_CHECKS_MAX:
-            self._break(TimeoutError(errno.ETIMEDOUT, "the peer stopped acknowledging data"))
+        self._unacked_checks += 1
+        if self._unacked_checks >= SILENT_CHECKS_MAX:
+            self._write_failed(TimeoutError(errno.ETIMEDOUT, "the peer stopped acknowledging data"))
 
     def _readable(self, events: int) -> None:
-        if events & _MORE:
-            self._thorough = True
+        if events & _READ_AGAIN_EVENTS:
+            self._read_until_empty = True
             if self._eof_in:
                 # Further reads would report the end of the data again.
                 if events & select.EPOLLERR:
@@ -288,41 +315,41 @@ class TcpTransport(Handler):
         if not data:
             return
         if len(data) == self._read_bytes:
-            self._read_more()
+            self._grow_read_size()
             self._protocol.data_received(data)
             return
         self._protocol.data_received(data)
-        if self._thorough:
+        if self._read_until_empty:
             if not self.is_reading():
                 self._unread = True
             elif data := self._receive():
                 self._poller.mark_readable(self)
                 self._protocol.data_received(data)
 
-    def _read_more(self) -> None:
+    def _grow_read_size(self) -> None:
         """Raise the read size after a read that filled its buffer."""
         self._small_reads = 0
         if self._read_bytes == READ_SMALL_BYTES:
             self._read_bytes = READ_FIRST_BYTES
         elif self._read_bytes < self._read_max:
             self._read_bytes = min(self._read_bytes * 4, self._read_max)
-        self._read_asks = self._read_bytes
+        self._read_size_boxed = self._read_bytes
         self._poller.mark_readable(self)
 
     def _receive(self) -> bytes:
         """Read once, and handle the end of the data and errors."""
         try:
-            data = _read(self._fd, self._read_asks)
+            data = _read(self._fd, self._read_size_boxed)
         except BlockingIOError:
             return b""
         except OSError as error:
             self.end(error)
             return b""
         if not data:
-            self._ended_by_peer()
+            self._handle_eof()
         return data
 
-    def _break(self, error: Exception) -> None:
+    def _write_failed(self, error: Exception) -> None:
         """After a failed write, stop writing and close once the received data has been read.
 
         An app that rejects an upload responds and closes, which only the next write reveals.
@@ -346,7 +373,7 @@ class TcpTransport(Handler):
         data, error = b"", self._error
         if not self._eof_in and self._state == _BROKEN:
             try:
-                data = _read(self._fd, self._read_asks)
+                data = _read(self._fd, self._read_size_boxed)
             except OSError:
                 pass  # nothing is left to read, and nothing more can be written
         if data:
@@ -360,7 +387,7 @@ class TcpTransport(Handler):
         if self._state == _BROKEN:
             self.end(error)
 
-    def _ended_by_peer(self) -> None:
+    def _handle_eof(self) -> None:
         if not self._eof_in:
             self._eof_in = True
             if not self._protocol.eof_received():
@@ -403,7 +430,7 @@ class TcpTransport(Handler):
                 self._enqueue(data)  # another address may accept
                 self._connect_failed(error)
             else:
-                self._break(error)
+                self._write_failed(error)
             return
         if state == _CONNECTING:
             self._connected()
@@ -443,7 +470,7 @@ class TcpTransport(Handler):
             except BlockingIOError:
                 break
             except OSError as error:
-                self._break(error)
+                self._write_failed(error)
                 return
             self._queued -= sent
             while sent:
@@ -456,9 +483,9 @@ class TcpTransport(Handler):
         if self._write_paused and self._queued <= self._low:
             self._write_paused = False
             self._protocol.resume_writing()
-        if not self._queued and self._state != _GONE:
+        if not self._queued and self._state != _CLOSED:
             if self._state == _CLOSING:
-                if not self._reset_by:
+                if not self._reset_deadline:
                     self.end(None)
             elif self._eof_out:
                 self._shut_down()
@@ -486,7 +513,7 @@ class TcpTransport(Handler):
             self._queue = deque()  # makes _finish_connecting handle the end
 
     def keep_alive(self) -> None:
-        """Let the kernel probe a silent peer, and end the connection when it does not answer."""
+        """Let the kernel probe a silent peer, and end the connection when it does not respond."""
         if self._fd < 0:
             return
         try:
@@ -498,7 +525,7 @@ class TcpTransport(Handler):
         try:
             with_socket(self._fd, lambda sock: sock.shutdown(socket.SHUT_WR))
         except OSError as error:
-            self._break(error)
+            self._write_failed(error)
 
     # As asyncio.Transport: closing
 
@@ -521,17 +548,17 @@ class TcpTransport(Handler):
     def reset(self) -> None:
         """Reset the connection, so that the other side does not mistake truncated data for complete.
 
-        Pending data is sent first, if the other side receives it within :data:`RESET_WITHIN_S`.
+        Pending data is sent first, if the peer receives it within :data:`RESET_FLUSH_TIMEOUT_S`.
         """
         if self._state == _OPEN:
             self._state = _CLOSING
-            self._reset_by = monotonic() + RESET_WITHIN_S
+            self._reset_deadline = monotonic() + RESET_FLUSH_TIMEOUT_S
             self._reset_when_sent()
-        elif not self._reset_by:
+        elif not self._reset_deadline:
             self._reset_now()
 
     def _reset_when_sent(self) -> None:
-        if self._state == _CLOSING and monotonic() < self._reset_by and (self._queued or self._has_unsent()):
+        if self._state == _CLOSING and monotonic() < self._reset_deadline and (self._queued or self._has_unsent()):
             asyncio.get_running_loop().call_later(_RESET_CHECK_S, self._reset_when_sent)
         else:
             self._reset_now()
@@ -544,7 +571,7 @@ class TcpTransport(Handler):
             return False
 
     def _reset_now(self) -> None:
-        if self._state != _GONE and self._fd >= 0:
+        if self._state != _CLOSED and self._fd >= 0:
             try:
                 with_socket(self._fd, lambda sock: sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET))
             except OSError:
@@ -554,9 +581,9 @@ class TcpTransport(Handler):
     def end(self, error: Exception | None) -> None:
         """End the connection now; the protocol gets ``error``."""
         state = self._state
-        if state == _GONE:
+        if state == _CLOSED:
             return
-        self._state = _GONE
+        self._state = _CLOSED
         self._error = error
         self._queue, self._queued = None, 0
         self._poller.close_later(self._release_unconnected if state == _CONNECTING else self._release)
@@ -616,12 +643,12 @@ def _tcp_info(fd: int) -> bytes:
         sock.detach()
 
 
-def with_socket(fd: int, use: Any) -> Any:
-    """Call ``use`` with a socket object for a descriptor that stays open. Returns or raises what ``use`` does."""
+def with_socket(fd: int, action: Any) -> Any:
+    """Call ``action`` with a socket object for a descriptor that stays open. Return its result."""
     # Given family and type, the constructor needs no system calls; the calls made here do not depend on the family.
     sock = socket.SocketType(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK, 0, fd)
     try:
-        return use(sock)
+        return action(sock)
     finally:
         sock.detach()
 

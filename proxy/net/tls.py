@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from proxy.net.poller import Poller
 from proxy.net.protocol import NO_PROTOCOL, TransportProtocol
-from proxy.net.tcp import READ_MAX_BYTES, RESET_WITHIN_S, Address, TcpTransport
+from proxy.net.tcp import READ_MAX_BYTES, RESET_FLUSH_TIMEOUT_S, Address, TcpTransport
 
 RECORD_BYTES: Final = 16 * 1024
 """Maximum plaintext in one record (RFC 8446, section 5.1), and so from one decryption."""
@@ -34,11 +34,12 @@ class TlsTransport(TransportProtocol):
     :meth:`handshake` only."""
 
     __slots__ = (
+        "_close_timer",
         "_closing",
         "_decrypt",
         "_done",
         "_encrypt",
-        "_encrypted",
+        "_feed",
         "_handshake_step",
         "_in_handshake",
         "_incoming",
@@ -47,12 +48,11 @@ class TlsTransport(TransportProtocol):
         "_on_handshake_done",
         "_on_hello",
         "_outgoing",
-        "_parting",
         "_peer_ended",
-        "_plain",
         "_protocol",
-        "_put",
+        "_read_ciphertext",
         "_server",
+        "_tcp",
         "_wrote_eof",
     )  # fmt: skip
 
@@ -85,10 +85,10 @@ class TlsTransport(TransportProtocol):
         inner: Any = getattr(self._object, "_sslobj", self._object)
         self._decrypt, self._encrypt = inner.read, inner.write
         self._handshake_step = inner.do_handshake
-        self._encrypted = self._outgoing.read
-        self._put = self._incoming.write
+        self._read_ciphertext = self._outgoing.read
+        self._feed = self._incoming.write
         self._protocol = protocol
-        self._plain = TcpTransport(poller, self, READ_BYTES)
+        self._tcp = TcpTransport(poller, self, READ_BYTES)
         self._server = server
         self._in_handshake = True
         """Whether the handshake is in progress."""
@@ -102,7 +102,7 @@ class TlsTransport(TransportProtocol):
         self._missing = _UNKNOWN
         """Bytes needed to complete the partial record that OpenSSL holds; 0 if it holds none."""
         self._peer_ended = self._wrote_eof = False
-        self._parting: asyncio.TimerHandle | None = None
+        self._close_timer: asyncio.TimerHandle | None = None
 
     async def handshake(self) -> None:
         """Wait for the end of the handshake, after :meth:`accepted` or :meth:`connect`. The caller sets the time
@@ -122,11 +122,11 @@ class TlsTransport(TransportProtocol):
 
     def accepted(self, fd: int, peername: tuple[Any, ...]) -> None:
         """Use an accepted connection. Raises OSError."""
-        self._plain.accepted(fd, peername)
+        self._tcp.accepted(fd, peername)
 
     def connect(self, addresses: Sequence[Address]) -> None:
         """Connect to the first address that accepts."""
-        self._plain.connect(addresses)
+        self._tcp.connect(addresses)
 
     # Handshake
 
@@ -141,7 +141,7 @@ class TlsTransport(TransportProtocol):
         except ssl.SSLError as error:
             self._send()  # the alert with the reason
             self._handshake_failed(error)
-            self._plain.close()
+            self._tcp.close()
             return
         self._in_handshake = False
         self._on_hello = None
@@ -181,7 +181,7 @@ class TlsTransport(TransportProtocol):
         if self._in_handshake:
             if self._on_hello is not None:
                 self._on_hello(data)
-            self._put(data)
+            self._feed(data)
             self._continue_handshake()
             return
         ended = False
@@ -189,25 +189,25 @@ class TlsTransport(TransportProtocol):
         try:
             if size > 5 and data[3] << 8 | data[4] == size - 5 and not self._missing:
                 # Exactly one record, by its length field (RFC 8446, section 5.1), which bounds the plaintext.
-                self._put(data)
-                clear = self._decrypt(size)
-                ended = not clear
+                self._feed(data)
+                plaintext = self._decrypt(size)
+                ended = not plaintext
             elif self._missing != _UNKNOWN:
-                clear, ended = self._decrypt_records(data)
+                plaintext, ended = self._decrypt_records(data)
             else:
-                clear, ended = self._decrypt_any(data)
+                plaintext, ended = self._decrypt_any(data)
         except ssl.SSLWantReadError:
             self._send()  # no app data: a ticket, or a key update that needs a reply
             return
         except ssl.SSLZeroReturnError:  # an empty read, after both directions have ended
-            clear, ended = b"", True
+            plaintext, ended = b"", True
         except ssl.SSLError as error:
-            self._broken(error)
+            self._fail(error)
             return
-        if clear:
-            self._protocol.data_received(clear)
+        if plaintext:
+            self._protocol.data_received(plaintext)
         if ended:
-            self._ended_by_peer(notified=True)
+            self._handle_eof(notified=True)
 
     def _decrypt_records(self, data: bytes) -> tuple[bytes, bool]:
         """Return the content of the records that ``data`` completes, and whether the peer has ended its direction.
@@ -224,37 +224,37 @@ class TlsTransport(TransportProtocol):
                     missing = _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
                 if not missing or missing > _RECORD_MAX_BYTES:
                     # Leave an incomplete or invalid header to OpenSSL.
-                    clear, ended = self._decrypt_any(view[at:])
-                    pieces.append(clear)
+                    plaintext, ended = self._decrypt_any(view[at:])
+                    pieces.append(plaintext)
                     return b"".join(pieces), ended
-            taken = min(missing, size - at)
-            self._put(view[at : at + taken])
-            at += taken
-            self._missing = missing - taken
-            if taken == missing:
+            count = min(missing, size - at)
+            self._feed(view[at : at + count])
+            at += count
+            self._missing = missing - count
+            if count == missing:
                 try:
-                    clear = self._decrypt(RECORD_BYTES)
+                    plaintext = self._decrypt(RECORD_BYTES)
                 except ssl.SSLWantReadError:
                     self._send()  # as above
                     continue
                 except ssl.SSLZeroReturnError:
                     return b"".join(pieces), True
-                if not clear:
+                if not plaintext:
                     return b"".join(pieces), True
-                pieces.append(clear)
+                pieces.append(plaintext)
         return b"".join(pieces), False
 
     def _decrypt_any(self, data: bytes | memoryview) -> tuple[bytes, bool]:
         """As :meth:`_decrypt_records`, when the position of the next record is unknown."""
         self._missing = _UNKNOWN
-        self._put(data)
+        self._feed(data)
         pieces: list[bytes] = []
         try:
             while True:
-                clear = self._decrypt(RECORD_BYTES)
-                if not clear:
+                plaintext = self._decrypt(RECORD_BYTES)
+                if not plaintext:
                     return b"".join(pieces), True
-                pieces.append(clear)
+                pieces.append(plaintext)
                 if not self._incoming.pending:
                     break
             self._missing = 0
@@ -264,28 +264,28 @@ class TlsTransport(TransportProtocol):
             return b"".join(pieces), True
         return b"".join(pieces), False
 
-    def _broken(self, error: ssl.SSLError) -> None:
+    def _fail(self, error: ssl.SSLError) -> None:
         self._send()
         self._closing = True
-        self._plain.end(error)
+        self._tcp.end(error)
 
     def eof_received(self) -> bool:
-        self._ended_by_peer(notified=False)
+        self._handle_eof(notified=False)
         return True  # keep it open: close() ends it
 
-    def _ended_by_peer(self, *, notified: bool) -> None:
+    def _handle_eof(self, *, notified: bool) -> None:
         """Handle EOF from the peer.
 
         After a close_notify (``notified``) we may keep writing. A TCP EOF without one may mean a lost connection.
         """
         if self._in_handshake:
             self._handshake_failed(ConnectionAbortedError("peer closed the connection during the handshake"))
-            self._plain.close()
+            self._tcp.close()
         elif not self._peer_ended:
             self._peer_ended = True
             keep_open = not self._closing and self._protocol.eof_received()
             if self._closing:
-                self._plain.close()
+                self._tcp.close()
             elif not (keep_open and notified) or self._wrote_eof:
                 self.close()
 
@@ -294,8 +294,8 @@ class TlsTransport(TransportProtocol):
         self.connection_lost(error)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        if self._parting is not None:
-            self._parting.cancel()
+        if self._close_timer is not None:
+            self._close_timer.cancel()
         if self._in_handshake:
             self._handshake_failed(exc or ConnectionAbortedError("connection was lost"))
         else:
@@ -323,9 +323,9 @@ class TlsTransport(TransportProtocol):
                 while sent < len(data):
                     sent += self._encrypt(view[sent:])
         except ssl.SSLError as error:
-            self._broken(error)
+            self._fail(error)
             return
-        self._plain.write(self._encrypted())
+        self._tcp.write(self._read_ciphertext())
 
     def write_pieces(self, pieces: Sequence[bytes | bytearray | memoryview]) -> None:
         """Write the pieces as if they were joined, with one system call.
@@ -358,20 +358,20 @@ class TlsTransport(TransportProtocol):
             if head:
                 self._encrypt(b"".join(head))
         except ssl.SSLError as error:
-            self._broken(error)
+            self._fail(error)
             return
-        self._plain.write(self._encrypted())
+        self._tcp.write(self._read_ciphertext())
 
     def _send(self) -> None:
         if self._outgoing.pending:
-            self._plain.write(self._outgoing.read())
+            self._tcp.write(self._outgoing.read())
 
     def write_eof(self) -> None:
         """End our direction with a close_notify. The connection ends once the peer has ended its own."""
         if not self._closing and not self._wrote_eof:
-            self._notify()
+            self._send_close_notify()
 
-    def _notify(self) -> None:
+    def _send_close_notify(self) -> None:
         self._wrote_eof = True
         try:
             self._object.unwrap()
@@ -381,68 +381,68 @@ class TlsTransport(TransportProtocol):
 
     def close(self) -> None:
         if not self._closing:
-            self._part(CLOSE_WAIT_S)
+            self._shut_down(CLOSE_WAIT_S)
 
     def reset(self) -> None:
         """Close without a close_notify, which tells the peer that the data is truncated.
 
-        Pending data is sent first, if the peer receives it within :data:`~proxy.net.tcp.RESET_WITHIN_S`.
+        Pending data is sent first, if the peer receives it within :data:`~proxy.net.tcp.RESET_FLUSH_TIMEOUT_S`.
         """
         if not self._closing:
             self._wrote_eof = True
-            self._part(RESET_WITHIN_S)
+            self._shut_down(RESET_FLUSH_TIMEOUT_S)
 
-    def _part(self, wait_s: float) -> None:
+    def _shut_down(self, wait_s: float) -> None:
         self._closing = True
         if self._in_handshake:
-            self._plain.close()
+            self._tcp.close()
             return
         if not self._wrote_eof:
-            self._notify()
+            self._send_close_notify()
         if self._peer_ended:
-            self._plain.close()
+            self._tcp.close()
         else:
             # If we closed now, further data from the peer would trigger a reset and discard our data in transit.
-            self._plain.resume_reading()
-            self._plain.write_eof()
-            self._parting = asyncio.get_running_loop().call_later(wait_s, self._plain.abort)
+            self._tcp.resume_reading()
+            self._tcp.write_eof()
+            self._close_timer = asyncio.get_running_loop().call_later(wait_s, self._tcp.abort)
 
     def abort(self) -> None:
         self._closing = True
-        self._plain.abort()
+        self._tcp.abort()
 
     def is_closing(self) -> bool:
-        return self._closing or self._plain.is_closing()
+        return self._closing or self._tcp.is_closing()
 
     def can_write_eof(self) -> bool:
         return True
 
     def keep_alive(self) -> None:
         """Let the kernel detect a peer that has vanished."""
-        self._plain.keep_alive()
+        self._tcp.keep_alive()
 
     def pause_reading(self) -> None:
         if not self._closing:
-            self._plain.pause_reading()
+            self._tcp.pause_reading()
 
     def resume_reading(self) -> None:
-        self._plain.resume_reading()
+        self._tcp.resume_reading()
 
     def is_reading(self) -> bool:
-        return self._plain.is_reading()
+        return self._tcp.is_reading()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        self._plain.set_write_buffer_limits(high, low)
+        self._tcp.set_write_buffer_limits(high, low)
 
     def get_write_buffer_limits(self) -> tuple[int, int]:
-        return self._plain.get_write_buffer_limits()
+        return self._tcp.get_write_buffer_limits()
 
     def get_write_buffer_size(self) -> int:
-        return self._plain.get_write_buffer_size()
+        return self._tcp.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return ``ssl_object``; other names are looked up on the TCP transport."""
-        return self._object if name == "ssl_object" else self._plain.get_extra_info(name, default)
+        return self._object if name == "ssl_object" else self._tcp.get_extra_info(name, default)
 
     def set_protocol(self, protocol: TransportProtocol) -> None:
         self._protocol = protocol

@@ -9,7 +9,7 @@ from __future__ import annotations
 import ipaddress
 from collections.abc import Sequence
 
-_KNOWN_MAX = 4096
+_CACHE_MAX = 4096
 
 
 def normalize_address(text: str) -> str:
@@ -32,23 +32,23 @@ class TrustedProxies:
     def __init__(self, networks: Sequence[str] = ()) -> None:
         """``networks``: addresses and networks that are already validated."""
         self._networks = [ipaddress.ip_network(network, strict=False) for network in networks]
-        self._known: dict[str, bool] = {}
+        self._cache: dict[str, bool] = {}
 
     def __contains__(self, address: str) -> bool:
         if not self._networks:
             return False
-        known = self._known.get(address)
-        if known is None:
-            known = self._find(address)
-            if len(self._known) < _KNOWN_MAX:
-                self._known[address] = known
-        return known
+        trusted = self._cache.get(address)
+        if trusted is None:
+            trusted = self._find(address)
+            if len(self._cache) < _CACHE_MAX:
+                self._cache[address] = trusted
+        return trusted
 
     def _find(self, address: str) -> bool:
-        plain = normalize_address(address)
-        if not plain:
+        normalized = normalize_address(address)
+        if not normalized:
             return False
-        found = ipaddress.ip_address(plain)
+        found = ipaddress.ip_address(normalized)
         return any(found in network for network in self._networks if network.version == found.version)
 
     def client(self, forwarded_for: Sequence[bytes], peer: str) -> str:

@@ -54,8 +54,8 @@ class IngressGatewayRole(Role):
             if (bound := context.ports.by_name.get(specs[0].name)) is None:
                 continue
             for spec in specs:
-                known = listeners_before.pop(spec.name, None)
-                self.listeners[spec.name] = known if known is not None else self._new_listener(spec.name)
+                existing = listeners_before.pop(spec.name, None)
+                self.listeners[spec.name] = existing if existing is not None else self._new_listener(spec.name)
                 self.listeners[spec.name].update(spec)
             members = [(spec, self.listeners[spec.name]) for spec in specs]
             if (port := ports_before.pop(number, None)) is None:
@@ -113,8 +113,8 @@ class IngressGatewayRole(Role):
     def _certificate_lifetimes(self) -> Iterator[tuple[Labels, float]]:
         for name, listener in self.listeners.items():
             if listener.certificates is not None:
-                for host, life_s in listener.certificates.lifetimes:
-                    yield (("listener", name), ("host", host)), life_s
+                for host, lifetime_s in listener.certificates.lifetimes:
+                    yield (("listener", name), ("host", host)), lifetime_s
 
     async def close(self) -> None:
         for port in self._ports.values():

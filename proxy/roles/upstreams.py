@@ -36,7 +36,7 @@ class Upstreams:
         self.by_name: dict[str, Upstream] = {}
         self.ingress_mirrors = Mirrors(self.mirror_target)
         """The requests that ingress listeners mirror."""
-        self._leaving: list[tuple[float, Upstream]] = []
+        self._draining: list[tuple[float, Upstream]] = []
         """Removed upstreams that still have connections, each with the deadline for those."""
 
     def get(self, name: str) -> Upstream:
@@ -81,20 +81,20 @@ class Upstreams:
             self.ingress(listener.name)
         for name in specs:
             self.get(name)
-        gone = [key for name, upstream in self.by_name.items() for key in upstream.update(specs.get(name))]
-        if gone:
-            kept = {key for upstream in self._all() for key in upstream.cluster.keys}
-            for key in gone:
-                if key not in kept:
+        removed = [key for name, upstream in self.by_name.items() for key in upstream.update(specs.get(name))]
+        if removed:
+            in_use = {key for upstream in self._all() for key in upstream.cluster.keys}
+            for key in removed:
+                if key not in in_use:
                     self._pool.drop(key, f"{key.instance} is no longer an instance of {key.service}")
 
     def _remove(self, name: str) -> None:
         upstream = self.by_name.pop(name)
         upstream.drain()
-        self._leaving.append((asyncio.get_running_loop().time() + REMOVED_UPSTREAM_DRAIN_S, upstream))
+        self._draining.append((asyncio.get_running_loop().time() + REMOVED_UPSTREAM_DRAIN_S, upstream))
 
     def _all(self) -> list[Upstream]:
-        return [*self.by_name.values(), *(upstream for _, upstream in self._leaving)]
+        return [*self.by_name.values(), *(upstream for _, upstream in self._draining)]
 
     def block_if_revoked(self) -> None:
         """End all calls, and refuse new ones, while our own identity is revoked."""
@@ -108,10 +108,10 @@ class Upstreams:
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Run timers. ``sweep``: also close idle connections."""
-        for due, upstream in self._leaving:
-            if now >= due:
+        for deadline, upstream in self._draining:
+            if now >= deadline:
                 _terminate_all(upstream, f"{upstream.name} is no longer an upstream")
-        self._leaving = [item for item in self._leaving if item[1].connections]
+        self._draining = [item for item in self._draining if item[1].connections]
         for upstream in self._all():
             upstream.tick(now)
             if sweep:

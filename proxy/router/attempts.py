@@ -31,8 +31,8 @@ REPLAY_BYTES: Final = 64 * 1024
 """Bytes of a request that are buffered for a retry; a longer request is sent once."""
 BACKOFF_FACTOR_MAX: Final = 10.0
 """The pause between attempts grows to at most this many times a route's backoff."""
-_RETRIABLE_REFUSALS: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY})
-"""Refusals that say nothing about the other instances."""
+_RETRIABLE_CODES: Final = frozenset({frames.DRAINING, frames.NOT_READY, frames.TOO_MANY})
+"""Rejection codes that apply to one instance only, so another may accept the request."""
 _GRPC_AS_HTTP: Final = {b"2": 500, b"4": 504, b"13": 500, b"14": 503, b"15": 500, b"8": 503}
 """gRPC statuses that count as failures of the instance."""
 _NONE_TRIED: Final[frozenset[Key]] = frozenset()
@@ -59,7 +59,7 @@ class Attempts:
         """Whether the request was ever sent to an instance."""
         self.queued: QueuedRequest | None = None
         """Set while the request waits for a connection slot."""
-        self._counted = 0
+        self._attempts_used = 0
         self._tried = _NONE_TRIED
         self._may_repeat_instance = False
         self._failure = ""
@@ -125,7 +125,7 @@ class Attempts:
         return base_s * (1.0 + random() * spread) if base_s else 0.0
 
     def pick(self) -> Instance | None:
-        """Start an attempt, preferably at an instance that was not tried yet. If None, send :meth:`no_instance`."""
+        """Start an attempt, preferably at an instance that was not tried yet. If None, use :meth:`no_instance`."""
         now = monotonic()
         instance = self._picker.pick(now, self._tried, self._hash)
         if instance is None and self._may_repeat_instance:
@@ -144,7 +144,7 @@ class Attempts:
             if self.number:
                 self._cluster.count("lictor_retries_total")
             self.number += 1
-            self._counted += 1
+            self._attempts_used += 1
             self.instance = instance
             instance.active += 1
         return instance
@@ -186,7 +186,7 @@ class Attempts:
             status = _GRPC_AS_HTTP.get(grpc_status, status) if grpc_status else status
             self._cluster.report_response(self.instance, status)
 
-    def retries_status(self, status: int, grpc_status: bytes, *, replayable: bool) -> bool:
+    def should_retry_status(self, status: int, grpc_status: bytes, *, replayable: bool) -> bool:
         """Whether the route retries on this status. If so, the response is discarded and the attempt ends."""
         route = self._route
         if route is None or not (status in route.retry_statuses or grpc_status in route.retry_grpc):
@@ -198,7 +198,7 @@ class Attempts:
         self._fail(f"it responded with {rendered}", may_repeat_instance=True)
         return True
 
-    def retries_timeout(self, expired: int, *, replayable: bool) -> bool:
+    def should_retry_timeout(self, expired: int, *, replayable: bool) -> bool:
         """Whether a request whose response did not start in time is retried."""
         if self.instance is None or expired == timeouts.IDLE:
             return False
@@ -211,7 +211,7 @@ class Attempts:
             return False
         return self.repeatable and self._may_retry(replayable) and self._acquire_retry()
 
-    def retries_reset(self, *, replayable: bool) -> bool:
+    def should_retry_reset(self, *, replayable: bool) -> bool:
         """Whether a request that the instance reset is retried."""
         if self._route is None or not self._route.retry_resets or not self._may_retry(replayable):
             return False
@@ -225,7 +225,7 @@ class Attempts:
             return self._unavailable(failure)
         if self.instance is not None:
             self._cluster.report_unreachable(self.instance, failure)
-        return self._retry(failure, replayable=replayable, free=True, may_repeat_instance=False)
+        return self._retry(failure, replayable=replayable, budget_exempt=True, may_repeat_instance=False)
 
     def refused(self, refusal: StreamRefused, *, replayable: bool) -> LocalReply | None:
         """Handle a stream that the instance's sidecar refused."""
@@ -238,15 +238,15 @@ class Attempts:
             return LocalReply(
                 403, INTENTION_DENIED, f"destination {instance.key.service!r} denies calls of this service"
             )
-        elif refusal.code not in _RETRIABLE_REFUSALS:
+        elif refusal.code not in _RETRIABLE_CODES:
             return LocalReply(502, UPSTREAM_FAILED, f"{instance.key.instance} refused the call: {cause}")
-        return self._retry(str(refusal), replayable=replayable, free=True, may_repeat_instance=False)
+        return self._retry(str(refusal), replayable=replayable, budget_exempt=True, may_repeat_instance=False)
 
     def not_processed(self, failure: str, *, counts: bool) -> LocalReply | None:
         """Handle a replayable request that the server did not process. ``counts``: it uses up an attempt."""
         if not counts:
-            self._counted -= 1
-        return self._retry(failure, replayable=True, free=True, may_repeat_instance=True)
+            self._attempts_used -= 1
+        return self._retry(failure, replayable=True, budget_exempt=True, may_repeat_instance=True)
 
     def report_lost(self, failure: str) -> None:
         """Report to outlier detection that the connection ended without a response."""
@@ -257,24 +257,26 @@ class Attempts:
         """Handle the lost connection of a replayable request that is :attr:`repeatable`, or was not sent."""
         route = self._route
         repeat = may_repeat_instance or (route is not None and (route.counts_resets or route.retry_resets))
-        return self._retry(failure, replayable=True, free=False, may_repeat_instance=repeat)
+        return self._retry(failure, replayable=True, budget_exempt=False, may_repeat_instance=repeat)
 
     @property
     def repeatable(self) -> bool:
         """Whether the request may be sent again although an app may have processed it."""
         return self._idempotent or (self._route is not None and self._route.retry_resets)
 
-    def _retry(self, failure: str, *, replayable: bool, free: bool, may_repeat_instance: bool) -> LocalReply | None:
+    def _retry(
+        self, failure: str, *, replayable: bool, budget_exempt: bool, may_repeat_instance: bool
+    ) -> LocalReply | None:
         self._fail(failure, may_repeat_instance=may_repeat_instance)
         if not self._may_retry(replayable):
             return self._unavailable(failure)
-        if not free and not self._acquire_retry():
+        if not budget_exempt and not self._acquire_retry():
             return self._unavailable(f"{failure}; no more retries")
         return None
 
     def _may_retry(self, replayable: bool) -> bool:
         in_time = self._timeouts is None or self._timeouts.finish_by > monotonic()
-        return replayable and in_time and self._counted < self._limit
+        return replayable and in_time and self._attempts_used < self._limit
 
     def _acquire_retry(self) -> bool:
         return self._limits.retries.try_acquire(monotonic())

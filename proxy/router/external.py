@@ -1,7 +1,7 @@
 """Forwards requests from the mesh to an external service, through the same kind of router as any other cluster.
 
-Each attempt gets the ``Host`` of its endpoint. If no endpoint can be reached, the request is refused instead of
-answered, so that the caller's sidecar can try another gateway.
+Each attempt gets the ``Host`` of its endpoint. If no endpoint can be reached, the request is refused rather than
+given a response, so that the caller's sidecar can try another gateway.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class EgressHttp1Connection(RoutedHttp1Connection):
 
     def _connect(self, message: Message) -> None:
         if self._server is not None and is_retiring(self._server.channel):
-            self._drop_server()  # pinned by a login, and so not checked by the pool
+            self._drop_server()  # pinned by authentication, and so not checked by the pool
         super()._connect(message)
 
     def _send(self, message: Message, server: UpstreamConnection) -> None:
@@ -115,8 +115,8 @@ class EgressHttp1Connection(RoutedHttp1Connection):
 
 
 class EgressHttp2Connection(RoutedHttp2Connection):
-    """An HTTP/2 connection from the mesh to an external service. How an endpoint failed to respond to a request is
-    remembered in its exchange."""
+    """An HTTP/2 connection from the mesh to an external service. The reason why an endpoint failed to respond
+    is stored in the request's exchange."""
 
     def __init__(self, manager: ConnectionManager, client: EgressClient, router: Router) -> None:
         self._caller = client

@@ -157,7 +157,7 @@ class RoutedHttp1Connection(Http1Connection):
 
     def _should_discard(self, status: int) -> bool:
         attempts = self._attempts
-        return attempts is not None and attempts.retries_status(status, b"", replayable=self._replay is not None)
+        return attempts is not None and attempts.should_retry_status(status, b"", replayable=self._replay is not None)
 
     def _retry(self, server: UpstreamConnection, error: Exception | None, message: Message) -> bool:
         attempts, replayable = self._attempts, self._replay is not None
@@ -181,7 +181,7 @@ class RoutedHttp1Connection(Http1Connection):
 
     def _retry_timeout(self, message: Message, expired: int) -> bool:
         attempts = self._attempts
-        if attempts is None or not attempts.retries_timeout(expired, replayable=self._replay is not None):
+        if attempts is None or not attempts.should_retry_timeout(expired, replayable=self._replay is not None):
             return False
         self._next_attempt(message)
         return True

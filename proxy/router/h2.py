@@ -1,7 +1,7 @@
 """Forwards HTTP/2 requests to a cluster: each stream is load balanced separately, on shared connections.
 
 :mod:`proxy.router.attempts` makes the decisions; this module moves the stream between connections. A request that was
-not processed (RFC 9113, sections 6.8 and 8.7) and cannot be replayed is answered with REFUSED_STREAM.
+not processed (RFC 9113, sections 6.8 and 8.7) and cannot be replayed is reset with REFUSED_STREAM.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ class RoutedHttp2Connection(Http2Connection):
     def _retry_timeout(self, exchange: StreamExchange, expired: int) -> bool:
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
-        if attempts is None or not attempts.retries_timeout(expired, replayable=exchange.can_be_resent):
+        if attempts is None or not attempts.should_retry_timeout(expired, replayable=exchange.can_be_resent):
             return False
         self._continue(exchange, attempts, None)
         return True
@@ -156,7 +156,7 @@ class RoutedHttp2Connection(Http2Connection):
         attempts = exchange.attempts
         if status >= 200 and attempts is not None:
             grpc_status = message.grpc_status if end else b""
-            if attempts.retries_status(status, grpc_status, replayable=exchange.can_be_resent):
+            if attempts.should_retry_status(status, grpc_status, replayable=exchange.can_be_resent):
                 self._release_server(exchange, ErrorCodes.CANCEL)
                 self._continue(exchange, attempts, None)
                 return
@@ -187,7 +187,7 @@ class RoutedHttp2Connection(Http2Connection):
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
-        if attempts is not None and attempts.retries_reset(replayable=exchange.can_be_resent):
+        if attempts is not None and attempts.should_retry_reset(replayable=exchange.can_be_resent):
             self._continue(exchange, attempts, None)
         else:
             super().server_reset(exchange, code)

@@ -40,7 +40,7 @@ class AppHttp2Connection(Http2Connection):
         self._apps: list[Http2UpstreamConnection] = []
         """Connections to the app that may take requests, the oldest first."""
         self._waiting: dict[int, StreamExchange] = {}
-        """Exchanges that wait until a connection to the app takes them, by the client's stream id."""
+        """Exchanges that wait for a connection to the app, by the client's stream id."""
         self._connecting = False
         self._connect_after = 0.0
         """The earliest time to try an additional connection after one has failed."""
@@ -104,7 +104,7 @@ class AppHttp2Connection(Http2Connection):
         super().flush()
 
     def _exchange_ended(self, exchange: StreamExchange) -> None:
-        # A cancelled request is released at once: the app may stay silent for as long as it likes.
+        # A cancelled request is released at once: the app may never respond.
         self._waiting.pop(exchange.client_stream_id, None)
 
     async def _connect(self) -> None:

@@ -55,19 +55,19 @@ class Mirrors:
         self._counts: dict[str, MirrorCounts] = {}
         self.in_flight: set[_MirrorClient] = set()
 
-    def use(self, entries: Iterable[RequestTests], more: Iterable[str] = ()) -> None:
-        """Keep counters for the mirror targets in ``entries`` and ``more``, and drop all others."""
-        services = [*(mirror.service for entry in entries for mirror in entry.mirrors), *more]
+    def use(self, entries: Iterable[RequestTests], extra: Iterable[str] = ()) -> None:
+        """Keep counters for the mirror targets in ``entries`` and ``extra``, and drop all others."""
+        services = [*(mirror.service for entry in entries for mirror in entry.mirrors), *extra]
         self._counts = {service: self._counts.get(service, MirrorCounts(service)) for service in services}
 
     def counts(self) -> tuple[MirrorCounts, ...]:
         """Return the outcomes, by service."""
         return tuple(self._counts.values())
 
-    def count(self, more: MirrorCounts) -> None:
+    def count(self, extra: MirrorCounts) -> None:
         """Add an outcome, unless the service is no longer mirrored to."""
-        if (before := self._counts.get(more.service)) is not None:
-            self._counts[more.service] = before + more
+        if (before := self._counts.get(extra.service)) is not None:
+            self._counts[extra.service] = before + extra
 
     def send(
         self, request: MirroredRequest, body: bytes | None, status: int, grpc_status: bytes, seconds: float
@@ -107,7 +107,7 @@ class _MirrorClient:
         self._status = 0
         self._grpc_status = b""
         self._started = monotonic()
-        self._timer = asyncio.get_running_loop().call_later(TIMEOUT_S, self._give_up)
+        self._timer = asyncio.get_running_loop().call_later(TIMEOUT_S, self._abandon)
         mirrors.in_flight.add(self)
 
     def send(self, head: RequestView, body: bytes) -> None:
@@ -133,7 +133,7 @@ class _MirrorClient:
     def resume_reading(self) -> None:
         """Do nothing: reading is never paused."""
 
-    def _give_up(self) -> None:
+    def _abandon(self) -> None:
         self._end(complete=False)
         self.peer.abort()
 
@@ -195,7 +195,7 @@ class _Http2Client(_MirrorClient):
         asyncio.get_running_loop().call_soon(self._receive, bytes(data))
 
     def write_eof(self) -> None:
-        asyncio.get_running_loop().call_soon(self._give_up)
+        asyncio.get_running_loop().call_soon(self._abandon)
 
     def _receive(self, data: bytes) -> None:
         if self not in self._mirrors.in_flight:
@@ -225,4 +225,4 @@ class _Http2Client(_MirrorClient):
             piece, self._body = self._body[:room], self._body[room:]
             self._core.send_data(self._stream_id, piece, end=not self._body)
         if self._core.has_output:
-            self.peer.write(self._core.to_send())
+            self.peer.write(self._core.take_output())

@@ -30,7 +30,7 @@ class Weights:
         return min(bisect_right(self._bounds, random() * self._bounds[-1]), self.count - 1)
 
 
-class Share:
+class WeightedDestination:
     """A destination, with the split that leads there if there is one."""
 
     def __init__(self, destination: Destination, split: Split | None) -> None:
@@ -38,15 +38,15 @@ class Share:
         self.split = split
 
 
-class Shares:
-    """A compiled service-splitter. A resolver is represented as a splitter with one share."""
+class Splitter:
+    """A compiled service-splitter. A resolver is represented as a splitter with one destination."""
 
-    def __init__(self, shares: list[Share]) -> None:
+    def __init__(self, shares: list[WeightedDestination]) -> None:
         self.shares = shares
         self._weights = Weights([share.split.weight if share.split is not None else 100.0 for share in shares])
 
-    def pick(self, random: Callable[[], float]) -> Share:
-        """Return the share for the next call."""
+    def pick(self, random: Callable[[], float]) -> WeightedDestination:
+        """Return the destination for the next call."""
         return self.shares[self._weights.pick(random)]
 
 
@@ -62,12 +62,12 @@ class Rules:
         self.unconditional = self._conditions[0].always
         """Whether every request takes the first route."""
 
-    def match(self, asked: RequestView | None) -> Route:
+    def match(self, view: RequestView | None) -> Route:
         """Return the first route that a request matches. A TCP connection gets the last route, the catch-all."""
-        if asked is not None:
+        if view is not None:
             if self.unconditional:
                 return self._routes[0]
-            request = DecodedRequest(asked)
+            request = DecodedRequest(view)
             for position, conditions in enumerate(self._conditions):
                 if conditions.matches(request):
                     return self._routes[position]
@@ -88,11 +88,11 @@ class PlanNodes:
         """``before``: the previous plan's nodes. Unchanged routers keep their compiled expressions."""
         self._plan = plan
         self._balancers = balancers
-        self._shares: dict[str, Shares] = {}
+        self._shares: dict[str, Splitter] = {}
         self._destinations: dict[str, Destination] = {}
-        kept = before._rules if before is not None else {}
+        previous = before._rules if before is not None else {}
         self._rules: dict[str, Rules] = {
-            name: item for name, item in kept.items() if item.node == plan.nodes.get(name)
+            name: item for name, item in previous.items() if item.node == plan.nodes.get(name)
         }
 
     def rules(self, name: str) -> Rules | None:
@@ -104,15 +104,17 @@ class PlanNodes:
                 found = self._rules[name] = Rules(node)
         return found
 
-    def shares(self, name: str) -> Shares:
+    def shares(self, name: str) -> Splitter:
         """Return a splitter or a resolver."""
         found = self._shares.get(name)
         if found is None:
             node = self._plan.nodes.get(name)
             if isinstance(node, SplitterNode):
-                found = Shares([Share(self._destination(split.next_node), split) for split in node.splits])
+                found = Splitter(
+                    [WeightedDestination(self._destination(split.next_node), split) for split in node.splits]
+                )
             else:
-                found = Shares([Share(self._destination(name), None)])
+                found = Splitter([WeightedDestination(self._destination(name), None)])
             self._shares[name] = found
         return found
 
@@ -125,11 +127,11 @@ class PlanNodes:
             targets = (node.target, *node.failover)
             if missing := [target for target in targets if target not in self._balancers]:
                 raise ValueError(f"the plan has no target {missing[0]!r}")
-            named = ", ".join(
+            description = ", ".join(
                 self._plan.targets[target].description for target in targets if target in self._plan.targets
             )
             balancers = tuple(self._balancers[target] for target in targets)
             first = self._plan.targets.get(node.target)
             service, protocol = (first.service, first.protocol) if first is not None else ("", "")
-            found = self._destinations[name] = Destination(balancers, node, named, service, protocol)
+            found = self._destinations[name] = Destination(balancers, node, description, service, protocol)
         return found

@@ -16,7 +16,7 @@ _COOKIE = re.compile(rb"\s*([^=;\s]+)\s*=\s*\"?([^;\"]*)")
 
 
 def hash_request(
-    policies: Sequence[HashPolicy], asked: RequestView, source_ip: str, random: Callable[[], float]
+    policies: Sequence[HashPolicy], view: RequestView, source_ip: str, random: Callable[[], float]
 ) -> tuple[int | None, tuple[str, ...]]:
     """Return a request's hash (None: nothing to hash) and the cookies to set with the response."""
     parts: list[bytes] = []
@@ -26,19 +26,19 @@ def hash_request(
         if policy.source_ip:
             value = source_ip.encode() or None
         elif policy.field == "header":
-            values = asked.headers.values(policy.field_value.lower().encode())
+            values = view.headers.values(policy.field_value.lower().encode())
             value = b",".join(values) if values else None
         elif policy.field == "query_parameter":
-            text = parameters(asked.target.partition(b"?")[2]).get(policy.field_value)
+            text = parameters(view.target.partition(b"?")[2]).get(policy.field_value)
             value = None if text is None else text.encode("latin-1", "replace")
         elif policy.field == "cookie":
-            value = _cookie(asked.headers, policy.field_value.encode())
+            value = _cookie(view.headers, policy.field_value.encode())
             if value is None and (policy.cookie_ttl_s or policy.cookie_session):
-                built = f"{int(random() * 2**53):014x}{int(random() * 2**53):014x}"
-                value = built.encode()
+                generated = f"{int(random() * 2**53):014x}{int(random() * 2**53):014x}"
+                value = generated.encode()
                 age = f"; Max-Age={math.ceil(policy.cookie_ttl_s)}" if policy.cookie_ttl_s else ""
                 path = f"; Path={policy.cookie_path}" if policy.cookie_path else ""
-                cookies = (*cookies, f"{policy.field_value}={built}{age}{path}; HttpOnly")
+                cookies = (*cookies, f"{policy.field_value}={generated}{age}{path}; HttpOnly")
         if value is not None:
             parts.append(value)
             if policy.terminal:

@@ -54,10 +54,10 @@ class Destination:
     """A resolver's target, with the targets that take over when it has no healthy instance."""
 
     def __init__(
-        self, balancers: tuple[Balancer, ...], node: ResolverNode, named: str, service: str, protocol: str
+        self, balancers: tuple[Balancer, ...], node: ResolverNode, description: str, service: str, protocol: str
     ) -> None:
         self.balancers = balancers
-        self.named = named
+        self.description = description
         """A description of the targets, for messages."""
         self.service = service
         """The first target's service."""
@@ -83,7 +83,7 @@ class Destination:
     def unavailable_reason(self) -> str:
         """Return why no instance is available for a first attempt."""
         has_instances = any(balancer.instances for balancer in self.balancers)
-        return f"{self.named} has no {'healthy ' if has_instances else ''}instance"
+        return f"{self.description} has no {'healthy ' if has_instances else ''}instance"
 
 
 class HeaderEdits:

@@ -17,7 +17,7 @@ from raftstate.model.keyed_changes import changed_items
 from raftstate.model.plan import Backend, GatewayRoute, GatewayRule, Match, precedence
 
 ANY_HOST: Final = "*"
-COPIES_MAX: Final = 4
+INLINE_MAX: Final = 4
 """A route with at most this many hosts or matches is copied into each host's table. Larger routes get one table that
 their hosts share, so memory grows with hosts plus matches rather than with their product."""
 _EXACT: Final = "="
@@ -195,16 +195,18 @@ class RouteIndex:
     def find(self, request: DecodedRequest) -> IndexedMatch | None:
         """Return the most specific match of a request; None if there is no route for it."""
         if len(self._hosts) == 1 and ANY_HOST in self._hosts:
-            return self._at(ANY_HOST, request)
+            return self._find_at_host(ANY_HOST, request)
         name = host_of(request)
-        if "*" not in name and (found := self._at(name, request)) is not None:
+        if "*" not in name and (found := self._find_at_host(name, request)) is not None:
             return found
         for length in self._wildcards.descending:
             if length <= len(name):  # ``*`` stands for at least one character
-                found = self._at("*" + name[1 - length :], request) or self._at(name[: length - 1] + "*", request)
+                found = self._find_at_host("*" + name[1 - length :], request) or self._find_at_host(
+                    name[: length - 1] + "*", request
+                )
                 if found is not None:
                     return found
-        return self._at(ANY_HOST, request)
+        return self._find_at_host(ANY_HOST, request)
 
     def find_any(self, spellings: list[DecodedRequest]) -> IndexedMatch | None:
         """Return the most specific match of any of a request's spellings."""
@@ -215,7 +217,7 @@ class RouteIndex:
                 best = found
         return best
 
-    def _at(self, hostname: str, request: DecodedRequest) -> IndexedMatch | None:
+    def _find_at_host(self, hostname: str, request: DecodedRequest) -> IndexedMatch | None:
         host = self._hosts.get(hostname)
         return host.find(request) if host is not None else None
 
@@ -241,7 +243,7 @@ class RouteIndex:
         if not matches:
             return
         shared: _PathTable | None = None
-        if len(matches) > COPIES_MAX and len(route.hosts) > COPIES_MAX:
+        if len(matches) > INLINE_MAX and len(route.hosts) > INLINE_MAX:
             shared = _PathTable()
             shared.add(matches)
         for hostname in route.hosts:

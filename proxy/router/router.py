@@ -42,9 +42,9 @@ class Router:
 
     def admit(self, route: RouteSettings | None) -> LocalReply | None:
         """Return the reply to a request that cannot be attempted now, or None."""
-        problem = self.unavailable()
-        if problem:
-            return self.unavailable_reply(problem, route, reached=False)
+        error = self.unavailable()
+        if error:
+            return self.unavailable_reply(error, route, reached=False)
         limits = self.limits_of(route)
         if limits.in_flight >= limits.options.requests_max:
             return self.overflow(f"has {limits.in_flight} requests in flight already", route)
@@ -79,13 +79,13 @@ class Router:
             return Timeouts(request_s, options.try_timeout_s, idle_s, monotonic())
         return None
 
-    def unavailable_reply(self, problem: str, route: RouteSettings | None, *, reached: bool) -> LocalReply:
+    def unavailable_reply(self, error: str, route: RouteSettings | None, *, reached: bool) -> LocalReply:
         """Return the reply to a request that no instance served. ``reached``: an instance received and counted it."""
         if not reached:
-            self.telemetry.not_forwarded(problem, route.service if route is not None else "")
-        return LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self.cluster.options.http.service!r}: {problem}")
+            self.telemetry.not_forwarded(error, route.service if route is not None else "")
+        return LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self.cluster.options.http.service!r}: {error}")
 
-    def overflow(self, problem: str, route: RouteSettings | None) -> LocalReply:
+    def overflow(self, error: str, route: RouteSettings | None) -> LocalReply:
         """Return the reply to a request that exceeds one of the cluster's limits."""
-        self.telemetry.not_forwarded(problem, route.service if route is not None else "")
-        return LocalReply(503, CIRCUIT_BREAKER, f"{self.cluster.options.http.service!r}: {problem}", ENVOY_OVERLOADED)
+        self.telemetry.not_forwarded(error, route.service if route is not None else "")
+        return LocalReply(503, CIRCUIT_BREAKER, f"{self.cluster.options.http.service!r}: {error}", ENVOY_OVERLOADED)

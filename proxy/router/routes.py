@@ -23,7 +23,7 @@ from proxy.matching.interpretations import Interpretation, interpretations_as, o
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
 from proxy.matching.path_interpretations import TooManyInterpretations
 from proxy.message.head import RequestView
-from proxy.router.plan_nodes import PlanNodes, Rules, Share
+from proxy.router.plan_nodes import PlanNodes, Rules, WeightedDestination
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
 from proxy.router.rule_ambiguity import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
@@ -33,8 +33,8 @@ from raftstate.model.plan import Backend, Plan, Route, RouterNode
 from raftstate.model.route_traffic import NO_ROUTE
 
 ROUTE_CACHE_SIZE: Final = 16_384
-"""Combinations of match, backend, router rule and split are compiled when a request takes them. There may be far more
-of them than the plan has parts, so only this many are kept."""
+"""Combinations of match, backend, router rule and split are compiled on first use. Their number can far exceed the
+size of the plan, so only this many are cached."""
 
 
 class Routing:
@@ -85,26 +85,26 @@ class Routing:
         """Return the route of a TCP connection: the last route, which is the catch-all."""
         return self._route_from(self._plan.start, None, None, None)
 
-    def request(self, asked: RequestView) -> PlanRoute:
+    def request(self, view: RequestView) -> PlanRoute:
         """Return the route of a request."""
         if self._only is not None:
             return self._only
-        match = self._index.find(DecodedRequest(asked)) if self._plan.http_routes else None
+        match = self._index.find(DecodedRequest(view)) if self._plan.http_routes else None
         backend = match.backend(self._random) if match is not None else None
-        return self._route_from(self._start_node(backend), asked, match, backend)
+        return self._route_from(self._start_node(backend), view, match, backend)
 
-    def to_service(self, service: str, asked: RequestView) -> PlanRoute | None:
+    def to_service(self, service: str, view: RequestView) -> PlanRoute | None:
         """Return the route of a gateway's own request to a service; None if the plan does not include it."""
         entrance = self._plan.entrances.get(service)
-        return self._route_from(entrance, asked, None, None) if entrance is not None else None
+        return self._route_from(entrance, view, None, None) if entrance is not None else None
 
     def optional_filters(self) -> frozenset[object]:
         """Return the settings of the optional filters that a gateway's rules use."""
         return frozenset([item for used in self._index.optional_filters.values() for item in used])
 
-    def selects_one_rule(self, asked: RequestView) -> bool:
+    def selects_one_rule(self, view: RequestView) -> bool:
         """Whether all interpretations of a path select the same rule and router route, within their prefixes."""
-        request = DecodedRequest(asked)
+        request = DecodedRequest(view)
         if self._only is not None:
             return stays_in_prefix(None, request.path)
         match = self._index.find(request)
@@ -115,19 +115,19 @@ class Routing:
             for backend in backends or (None,):
                 rules = self._nodes.rules(self._start_node(backend))
                 if rules is not None and not rules.unconditional:
-                    forwarded = asked if match is None else self._as_forwarded(asked, match, backend)
+                    forwarded = view if match is None else self._as_forwarded(view, match, backend)
                     if not selects_one_router_rule(rules, forwarded):
                         return False
         except TooManyInterpretations:
             return False
         return True
 
-    def evades_guard(self, asked: RequestView, route: PlanRoute) -> bool:
+    def bypasses_restriction(self, view: RequestView, route: PlanRoute) -> bool:
         """Whether an app may read a request as one whose rule has an access restriction that ``route`` lacks."""
         if self._only is not None:
             return False
         try:
-            interpretations = other_interpretations(DecodedRequest(asked), by_values=self.by_values)
+            interpretations = other_interpretations(DecodedRequest(view), by_values=self.by_values)
         except TooManyInterpretations:
             return True
         for interpretation in interpretations:
@@ -137,20 +137,20 @@ class Routing:
                 return True
         return False
 
-    def allows_overrides(self, asked: RequestView, route: PlanRoute) -> bool:
+    def allows_overrides(self, view: RequestView, route: PlanRoute) -> bool:
         """Whether every override method would reach the same services, with no additional access restrictions.
 
         The JWT requirements of those methods are left to :meth:`jwt_of_other_methods`.
         """
-        overrides = overriding_methods(asked.method_name, asked.headers)
-        if not overrides and not (asked.method == b"HEAD" and self._index.has_guards):
+        overrides = overriding_methods(view.method_name, view.headers)
+        if not overrides and not (view.method == b"HEAD" and self._index.has_guards):
             return True
-        request = DecodedRequest(asked)
+        request = DecodedRequest(view)
         own = self._index.find(request)
         if len(overrides) > OVERRIDES_MAX or own is None:
             return len(overrides) <= OVERRIDES_MAX
         for method in self._other_methods(request):
-            as_other = RequestView(method.encode("latin-1", "replace"), asked.target, asked.headers)
+            as_other = RequestView(method.encode("latin-1", "replace"), view.target, view.headers)
             other = self._index.find(DecodedRequest(as_other))
             if method in overrides and (other is None or not _services(own) <= _services(other)):
                 return False
@@ -160,9 +160,9 @@ class Routing:
                         return False
         return True
 
-    def jwt_of_other_methods(self, asked: RequestView) -> tuple[JwtRequirement, ...]:
+    def jwt_of_other_methods(self, view: RequestView) -> tuple[JwtRequirement, ...]:
         """Return the JWT requirements of the other methods that an app may treat the request as having."""
-        request = DecodedRequest(asked)
+        request = DecodedRequest(view)
         found: list[JwtRequirement] = []
         for method in self._other_methods(request):
             for interpretation in interpretations_as(method, request, by_values=self.by_values):
@@ -172,7 +172,7 @@ class Routing:
         return tuple(found)
 
     def _other_methods(self, request: DecodedRequest) -> list[str]:
-        """Most frameworks run the handler of GET for HEAD, so that counts too, unless HEAD has a rule of its own."""
+        """Return the override methods. HEAD implies GET, as in most frameworks, unless HEAD has its own rule."""
         methods = overriding_methods(request.method, request.headers)
         if self.guarded and (request.method == "HEAD" or "HEAD" in methods):
             for interpretation in interpretations_as("HEAD", request, by_values=self.by_values):
@@ -227,34 +227,34 @@ class Routing:
         return plan.start if backend is None else plan.entrances.get(backend.service, plan.start)
 
     def _route_from(
-        self, name: str, asked: RequestView | None, match: IndexedMatch | None, backend: Backend | None
+        self, name: str, view: RequestView | None, match: IndexedMatch | None, backend: Backend | None
     ) -> PlanRoute:
         """Return the route starting at a node. At a gateway, ``match`` and ``backend`` selected that node."""
         rule = None
         if (rules := self._nodes.rules(name)) is not None:
-            if asked is not None and match is not None and not rules.unconditional:
-                asked = self._as_forwarded(asked, match, backend)
-            rule = rules.match(asked)
+            if view is not None and match is not None and not rules.unconditional:
+                view = self._as_forwarded(view, match, backend)
+            rule = rules.match(view)
             name = rule.next_node
         return self._route(match, backend, rule, self._nodes.shares(name).pick(self._random))
 
-    def _as_forwarded(self, asked: RequestView, match: IndexedMatch, backend: Backend | None) -> RequestView:
+    def _as_forwarded(self, view: RequestView, match: IndexedMatch, backend: Backend | None) -> RequestView:
         """Return a request after the filters of a gateway's rule, as the service's router sees it."""
         own = self._route(match, backend, None, self._nodes.shares(self._no_route()).shares[0])
-        headers = asked.headers.with_host(own.host_rewrite) if own.host_rewrite else asked.headers
+        headers = view.headers.with_host(own.host_rewrite) if own.host_rewrite else view.headers
         for edit in own.request_edits:
             headers = edit.apply(headers)
         try:
-            return RequestView(asked.method, rewritten(asked.target, own.rewrites), headers)
+            return RequestView(view.method, rewritten(view.target, own.rewrites), headers)
         except BadRequest:
-            return asked  # every route that it may take has the same rewrite, whose filter rejects it
+            return view  # every route that it may take has the same rewrite, whose filter rejects it
 
     def _no_route(self) -> str:
         start = self._plan.nodes[self._plan.start]
         return start.routes[-1].next_node if isinstance(start, RouterNode) else self._plan.start
 
     def _route(
-        self, match: IndexedMatch | None, backend: Backend | None, rule: Route | None, share: Share
+        self, match: IndexedMatch | None, backend: Backend | None, rule: Route | None, share: WeightedDestination
     ) -> PlanRoute:
         key = (match, id(backend), id(rule), share)
         route = self._routes.get(key)
@@ -282,7 +282,7 @@ def _lacks_guard(route: PlanRoute, other: IndexedMatch) -> bool:
     return any(guard not in route.guards for guard in other.rule.action.guards)
 
 
-def route_of(plan: Plan, asked: RequestView | None) -> Route | None:
-    """Return the route of a request, or of a TCP connection if ``asked`` is None; None if the plan has no router."""
+def route_of(plan: Plan, view: RequestView | None) -> Route | None:
+    """Return the route of a request, or of a TCP connection if ``view`` is None; None if the plan has no router."""
     start = plan.nodes.get(plan.start)
-    return Rules(start).match(asked) if isinstance(start, RouterNode) and start.routes else None
+    return Rules(start).match(view) if isinstance(start, RouterNode) and start.routes else None

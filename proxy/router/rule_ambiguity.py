@@ -27,9 +27,9 @@ def selects_one_gateway_rule(index: RouteIndex, request: DecodedRequest, match: 
     return stays_in_prefix(match.match if match is not None else None, request.path)
 
 
-def selects_one_router_rule(rules: Rules, asked: RequestView) -> bool:
+def selects_one_router_rule(rules: Rules, view: RequestView) -> bool:
     """Whether all interpretations of the path select the same route. Raises ``TooManyInterpretations``."""
-    request, rule = DecodedRequest(asked), rules.match(asked)
+    request, rule = DecodedRequest(view), rules.match(view)
     for interpretation in _interpretations(request):
         if rules.match_any(interpretation) is not rule:
             return False

@@ -33,7 +33,7 @@ MAX_ATTEMPTS = 5
 OPEN_DELAY_TURNS = 2
 """Event loop iterations for which OPEN waits for the app's first bytes. None arrive if the server speaks first."""
 ACCEPT_TIMEOUT_S = 10.0
-_COUNTED: Final = frozenset({frames.DENIED, frames.APP_DOWN})
+_COUNTED_BY_PEER: Final = frozenset({frames.DENIED, frames.APP_DOWN})
 """Refusals that the callee's sidecar already counts in its own call metrics."""
 
 
@@ -149,7 +149,7 @@ class TcpCall:
         """Session on which the stream will be opened, when the app has sent something or a moment has passed."""
         self._stream_full = False
         self._attempts = 0
-        self._counted = False
+        self._counted_by_peer = False
         """Whether the last instance's sidecar has refused the call, and counted that."""
         self._tried: set[Key] = set()
         self._picker: InstancePicker = self._cluster.balancer
@@ -159,7 +159,7 @@ class TcpCall:
         """Make the first attempt."""
         router, connections = self._calls.router, self._calls.connections
         connections.add(self)
-        if self._calls.client_addresses is not None and (problem := self.address_problem()):
+        if self._calls.client_addresses is not None and (problem := self.address_error()):
             asyncio.get_running_loop().call_soon(self._deny, problem)
             return
         reason, limit = router.unavailable(), self._cluster.options.connections_max
@@ -176,15 +176,15 @@ class TcpCall:
                 self._hash = hash_connection(destination.hash_policies, source_address(self.app))
             self._attempt()
 
-    def address_problem(self) -> str:
+    def address_error(self) -> str:
         """Return why the listener's address lists reject the client; empty if they do not."""
         lists, address = self._calls.client_addresses, normalize_address(source_address(self.app))
         return "" if lists is None or lists.admits(address) else f"ClientAddresses does not allow {address}"
 
     # Attempts
 
-    def _attempt(self, *, free: bool = True) -> None:
-        """``free``: the last attempt reached no app, so this one does not use the retry budget.
+    def _attempt(self, *, budget_exempt: bool = True) -> None:
+        """``budget_exempt``: the last attempt reached no app, so this one does not use the retry budget.
 
         Hundreds of calls may be waiting for one connection to an instance that goes away.
         """
@@ -200,7 +200,7 @@ class TcpCall:
             )
             return
         if self._attempts:
-            if self._attempts >= MAX_ATTEMPTS or not (free or cluster.retries.try_acquire(now)):
+            if self._attempts >= MAX_ATTEMPTS or not (budget_exempt or cluster.retries.try_acquire(now)):
                 self._fail("retries", f"{self.reason}; no more retries")
                 return
             cluster.count("lictor_retries_total")
@@ -266,7 +266,7 @@ class TcpCall:
             stream.reset(frames.TIMED_OUT, "not accepted in time")
             self.stream_lost(stream, "instance did not accept in time")
 
-    def leave(self, reason: str) -> None:
+    def switch_instance(self, reason: str) -> None:
         """Try another instance, unless this one has accepted or may have received data."""
         stream = self._stream
         if not self._unaccepted or (stream is not None and stream.data_sent):
@@ -278,11 +278,11 @@ class TcpCall:
         self.reason = reason
         self._attempt()
 
-    def _retry(self, instance: Instance, reason: str, *, free: bool = True) -> None:
-        """Report a failed instance, and try the next one; ``free`` as for :meth:`_attempt`."""
+    def _retry(self, instance: Instance, reason: str, *, budget_exempt: bool = True) -> None:
+        """Report a failed instance, and try the next one; ``budget_exempt`` as for :meth:`_attempt`."""
         self.reason = reason
         self._cluster.report_unreachable(instance, reason)
-        self._attempt(free=free)
+        self._attempt(budget_exempt=budget_exempt)
 
     def stream_lost(self, stream: MuxStream, reason: str) -> None:
         """Handle a stream that ended before it was accepted: try the next instance if nothing was sent on it."""
@@ -290,7 +290,7 @@ class TcpCall:
         if stream.data_sent or self.instance is None:
             self._fail("lost", reason)
         else:
-            self._retry(self.instance, reason, free=False)
+            self._retry(self.instance, reason, budget_exempt=False)
 
     def _join(self, channel: Channel) -> None:
         """Connect the app directly to the instance that accepted, which replaces this object as its peer."""
@@ -328,7 +328,7 @@ class TcpCall:
             self._drop_deadline()
             self._replay = []
             self._calls.router.telemetry.connection_refused(cause, text)
-            if not self._counted:
+            if not self._counted_by_peer:
                 self._calls.router.telemetry.not_forwarded(text)
             self.app.abort(StreamClosed(text))
 
@@ -371,7 +371,7 @@ class TcpCall:
         if stream is not self._stream or not self._unaccepted or self.instance is None:
             return
         instance, self._stream = self.instance, None
-        self._counted = code in _COUNTED
+        self._counted_by_peer = code in _COUNTED_BY_PEER
         reason = f"{instance.key.instance} refused: {frames.CODE_NAMES.get(code, str(code))}: {text}"
         self._cluster.count("lictor_refusals_received_total", reason=frames.CODE_NAMES.get(code, "other"))
         if code in INSTANCE_FAILURE_CODES:
@@ -443,12 +443,12 @@ class _UnacceptedStream:
         self.stream: MuxStream | None = None
 
     def write(self, data: Data) -> None:
-        self._violated("data before the stream was accepted")
+        self._protocol_error("data before the stream was accepted")
 
     def write_eof(self) -> None:
-        self._violated("end before the stream was accepted")
+        self._protocol_error("end before the stream was accepted")
 
-    def _violated(self, reason: str) -> None:
+    def _protocol_error(self, reason: str) -> None:
         # Reset it, or it would stay open and its data would be mistaken for the next attempt's.
         if self.stream is not None:
             self.stream.reset(frames.PROTOCOL_ERROR, reason)

@@ -1,4 +1,4 @@
-"""Graceful shutdown: the order in which a proxy stops taking calls."""
+"""Graceful shutdown: the order in which a proxy stops accepting calls."""
 
 from __future__ import annotations
 
@@ -47,12 +47,12 @@ class Drain:
                     if replaced:
                         self._hand_over()
                     await self._drain_inbound(mesh, replaced=replaced)
-                await _until(lambda: not (self.app_runs or roles.inbound_calls()) or clock() >= last_calls_at)
+                await _wait_until(lambda: not (self.app_runs or roles.inbound_calls()) or clock() >= last_calls_at)
                 if not replaced:
                     self._context.ports.close()
                     self._context.upstreams.drain()
                 # While a peer keeps its session, a call that it starts is rejected instead of lost.
-                await _until(lambda: not roles.live_calls() and not (mesh is not None and mesh.sessions))
+                await _wait_until(lambda: not roles.live_calls() and not (mesh is not None and mesh.sessions))
         except TimeoutError:
             if calls := roles.live_calls():
                 log.warning("%d calls were still in flight at the drain timeout", calls)
@@ -73,10 +73,10 @@ class Drain:
             # Idle HTTP connections close only after that, when no request can be in transit to them.
             with suppress(TimeoutError):
                 async with asyncio.timeout(GOAWAY_TIMEOUT_S):
-                    await _until(lambda: mesh.drain_acknowledged)
+                    await _wait_until(lambda: mesh.drain_acknowledged)
         self._roles.drain()
 
 
-async def _until(condition: Callable[[], bool]) -> None:
+async def _wait_until(condition: Callable[[], bool]) -> None:
     while not condition():  # noqa: ASYNC110 - polled, so that calls do not pay for signalling their end
         await asyncio.sleep(POLL_S)

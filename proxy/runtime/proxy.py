@@ -233,9 +233,9 @@ class Proxy:
         """Register a callback for when :meth:`unknown_keys` has a new entry."""
         self.config.tokens.on_unknown_key = call
 
-    def tap(self, taps: Sequence[Tap], take: OnCall) -> None:
-        """Pass the inbound and ingress calls that match one of ``taps`` to ``take``, replacing earlier taps."""
-        self.context.telemetry.tap(taps, take)
+    def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
+        """Pass the inbound and ingress calls that match one of ``taps`` to ``on_call``, replacing earlier taps."""
+        self.context.telemetry.tap(taps, on_call)
         for calls in self.roles.admissions():
             calls.service.observe(self.context.telemetry.inbound)
         self.upstreams.observe_ingress()

@@ -50,7 +50,7 @@ class Roles:
 
     def tick(self, now: float, *, sweep: bool) -> None:
         """Run timers, once a second. ``sweep``: also clean up, and retry the ports that could not be opened."""
-        for calls in self._called():
+        for calls in self._active_admissions():
             calls.tick(now)
         for role in self._all:
             role.tick(now, sweep=sweep)
@@ -66,14 +66,14 @@ class Roles:
         """Return the admission control of each service that receives calls from the mesh."""
         return list(chain.from_iterable(role.admissions() for role in self._all))
 
-    def _called(self) -> Iterator[InboundCalls]:
+    def _active_admissions(self) -> Iterator[InboundCalls]:
         """Yield the admission control of the app, and of each external service that has been called."""
         yield from self.sidecar.admissions()
         yield from filter(attrgetter("was_called"), self.terminating.admissions())
 
     def inbound_calls(self) -> int:
         """Return the number of calls from the mesh that are in flight."""
-        return sum(len(calls.live.all) for calls in self._called())
+        return sum(len(calls.live.all) for calls in self._active_admissions())
 
     def live_calls(self) -> int:
         """Return the number of calls in flight, in both directions."""
@@ -82,7 +82,9 @@ class Roles:
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""
         ports = self._context.ports
-        inbound = tuple(failure for calls in self._called() for failure in calls.service.traffic.failures())
+        inbound = tuple(
+            failure for calls in self._active_admissions() for failure in calls.service.traffic.failures()
+        )
         own = ProxyReport(
             error="; ".join(ports.errors),
             observations=ProxyObservations(inbound, ports.unbound),

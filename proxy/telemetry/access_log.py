@@ -126,7 +126,7 @@ class AccessLog:
     def __init__(self, path: str) -> None:
         """Open the file. Raises OSError."""
         file = LineFile("/dev/stdout" if path == "-" else path, 0o640)
-        self._writer = LineWriter(file, gather_s=FLUSH_S, held_bytes_max=LINES_MAX_BYTES, dropped=Counter())
+        self._writer = LineWriter(file, batch_delay_s=FLUSH_S, queue_bytes_max=LINES_MAX_BYTES, dropped=Counter())
         self._encoder = msgspec.json.Encoder()
         self._clock = LineClock()
 

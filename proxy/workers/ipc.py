@@ -27,7 +27,7 @@ MAX_MESSAGE_BYTES = 256 << 20
 _LENGTH = struct.Struct(">I")
 
 
-class Begin(msgspec.Struct, tag="begin"):
+class Init(msgspec.Struct, tag="begin"):
     """First message to a worker: the listening sockets it inherited, by descriptor."""
 
     public_fd: int
@@ -59,7 +59,7 @@ class AppEnded(msgspec.Struct, tag="app-ended"):
     """The app makes no more calls."""
 
 
-class Ask(msgspec.Struct, tag="ask"):
+class ReportRequest(msgspec.Struct, tag="ask"):
     """Request a :class:`Report` with this number."""
 
     number: int
@@ -116,7 +116,7 @@ class UnknownKeys(msgspec.Struct, tag="unknown-keys"):
     providers: tuple[str, ...]
 
 
-ToWorker = Begin | Configure | Drain | AppEnded | Ask | Reopen | Observe
+ToWorker = Init | Configure | Drain | AppEnded | ReportRequest | Reopen | Observe
 FromWorker = Started | Applied | Report | Observed | Logged | UnknownKeys
 
 

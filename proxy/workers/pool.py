@@ -15,7 +15,7 @@ from proxy.workers.sockets import WorkerSockets
 log = logging.getLogger("lictor.proxy")
 
 START_TIMEOUT_S = 30.0
-END_GRACE_S = 3.0
+EXIT_GRACE_S = 3.0
 _BACKOFF_MIN_S, _BACKOFF_MAX_S = 0.05, 5.0
 _STABLE_S = 10.0
 """A worker that ran for this long is replaced without backoff."""
@@ -33,7 +33,7 @@ class WorkerPool:
         self._spare: dict[int, WorkerProcess] = {}
         """Workers that have started and have no configuration yet."""
         self._supervising: list[asyncio.Task[None]] = []
-        self._grace_s = END_GRACE_S
+        self._grace_s = EXIT_GRACE_S
 
     @property
     def serving(self) -> list[WorkerProcess]:
@@ -62,18 +62,20 @@ class WorkerPool:
                 self._spare[index] = await self._spawn(index)
             async with asyncio.timeout(START_TIMEOUT_S):
                 for worker in self._spare.values():
-                    await worker.started()
+                    await worker.wait_started()
         except (OSError, TimeoutError) as error:
             log.warning("not all workers have started yet: %s", str(error) or "timed out")
 
     def supervise(self, on_start: Callable[[WorkerProcess], None], on_exit: Callable[[WorkerProcess], None]) -> None:
         """Keep the workers running from now on. ``on_start`` must send each its configuration."""
-        self._supervising = [self._tasks.spawn(self._keep(index, on_start, on_exit)) for index in range(self._size)]
+        self._supervising = [
+            self._tasks.spawn(self._keep_running(index, on_start, on_exit)) for index in range(self._size)
+        ]
 
     async def _spawn(self, index: int) -> WorkerProcess:
         return await WorkerProcess.start(index, *self._sockets.descriptors(index), self._options)
 
-    async def _keep(
+    async def _keep_running(
         self, index: int, on_start: Callable[[WorkerProcess], None], on_exit: Callable[[WorkerProcess], None]
     ) -> None:
         clock = asyncio.get_running_loop().time
@@ -110,7 +112,7 @@ class WorkerPool:
     async def wait(self, timeout_s: float) -> None:
         """Wait for draining workers to exit, for ``timeout_s`` and a grace period."""
         if self.workers:
-            await asyncio.wait(self._supervising, timeout=timeout_s + END_GRACE_S)
+            await asyncio.wait(self._supervising, timeout=timeout_s + EXIT_GRACE_S)
 
     async def kill(self) -> None:
         """Kill all workers. Idempotent."""

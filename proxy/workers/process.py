@@ -17,7 +17,7 @@ from proxy.logs.backlog import printed
 from proxy.roles.options import SidecarOptions
 from proxy.telemetry.metrics import Snapshot
 from proxy.telemetry.tap import OnCall
-from proxy.workers.ipc import Applied, Begin, FromWorker, Link, Logged, Observed, Report, Started, UnknownKeys
+from proxy.workers.ipc import Applied, FromWorker, Init, Link, Logged, Observed, Report, Started, UnknownKeys
 from raftstate.model.request_limits import Demand, merge_demands
 
 log = logging.getLogger("lictor.proxy")
@@ -36,7 +36,7 @@ class WorkerProcess:
         self.applied = -1
         self.changed = asyncio.Event()
         """Set when ``applied`` grows, or the worker has ended."""
-        self.gone = False
+        self.exited = False
         self.report = Report(0, Snapshot())
         self.reports: dict[int, asyncio.Future[Report]] = {}
         """Pending report requests, by number."""
@@ -66,7 +66,7 @@ class WorkerProcess:
         reader, writer = await asyncio.open_connection(sock=ours)
         worker = cls(index, process, Link(reader, writer, FromWorker))
         own, log_level = replace(options, shared=True, worker=index), logging.getLogger().getEffectiveLevel()
-        worker.link.send(Begin(public_fd, upstream_fds, own, log_level, forward_log=True))
+        worker.link.send(Init(public_fd, upstream_fds, own, log_level, forward_log=True))
         return worker
 
     async def receive_messages(self) -> None:
@@ -77,7 +77,7 @@ class WorkerProcess:
         except ProxyError as error:
             log.warning("replacing worker %d: %s", self.index, error)
 
-    async def started(self) -> None:
+    async def wait_started(self) -> None:
         """Wait until the process runs, or has ended. Call before :meth:`receive_messages`."""
         try:
             await self.link.receive()
@@ -109,16 +109,16 @@ class WorkerProcess:
 
     def disconnect(self) -> None:
         """Close the link, and wake everything that waits for the worker's messages."""
-        self.gone = True
+        self.exited = True
         self.changed.set()
         for waiter in self.reports.values():
             waiter.cancel()
         self.reports.clear()
         self.link.close()
 
-    async def has_applied(self, number: int) -> None:
+    async def wait_applied(self, number: int) -> None:
         """Wait until the worker has applied an update, or has ended."""
-        while self.applied < number and not self.gone:
+        while self.applied < number and not self.exited:
             self.changed.clear()
             await self.changed.wait()
 

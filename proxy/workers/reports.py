@@ -9,7 +9,7 @@ from proxy.logs.line_writer import DROPPED, dropped_lines
 from proxy.roles import report
 from proxy.roles.report import ProxyReport
 from proxy.telemetry.metrics import Snapshot, merged
-from proxy.workers.ipc import Ask
+from proxy.workers.ipc import ReportRequest
 from proxy.workers.pool import WorkerPool
 from proxy.workers.process import WorkerProcess
 from raftstate.model.request_limits import Demand
@@ -25,7 +25,7 @@ class WorkerReports:
         self._pool = pool
         self._number = 0
         self._exited_metrics = Snapshot()
-        self._past = ProxyReport()
+        self._exited_report = ProxyReport()
 
     async def poll(self) -> None:
         """Refresh the reports regularly, so that counters survive a worker's crash."""
@@ -39,7 +39,7 @@ class WorkerReports:
         number, workers = self._number, self._pool.serving
         for worker in workers:
             worker.reports[number] = asyncio.get_running_loop().create_future()
-            worker.link.send(Ask(number))
+            worker.link.send(ReportRequest(number))
         if workers:
             await asyncio.wait([worker.reports[number] for worker in workers], timeout=TIMEOUT_S)
         for worker in workers:
@@ -49,11 +49,11 @@ class WorkerReports:
         """Keep the counters of a worker that has exited."""
         self._exited_metrics = merged([self._exited_metrics, worker.report.metrics.ended()])
         counters = ProxyReport(traffic=callers.ended(worker.report.traffic), routes=worker.report.routes)
-        self._past = report.merged([self._past, counters])
+        self._exited_report = report.merged([self._exited_report, counters])
 
     def merged(self) -> ProxyReport:
         """Return the latest reports as one."""
-        return report.merged([self._past, *(worker.report for worker in self._pool.workers.values())])
+        return report.merged([self._exited_report, *(worker.report for worker in self._pool.workers.values())])
 
     def live_calls(self) -> int:
         """Return the number of calls in flight in the latest reports."""
@@ -72,10 +72,10 @@ class WorkerReports:
         await self.refresh()
         workers = self._pool.workers.values()
         parent = Snapshot(gauges=[(DROPPED.name, *sample) for sample in dropped_lines()])
-        whole = merged([self._exited_metrics, parent, *(worker.report.metrics for worker in workers)])
-        whole.gauges.append(("lictor_workers", (), len(workers)))
-        whole.gauges.append(("lictor_worker_restarts_total", (), self._pool.restarts))
-        return whole
+        total = merged([self._exited_metrics, parent, *(worker.report.metrics for worker in workers)])
+        total.gauges.append(("lictor_workers", (), len(workers)))
+        total.gauges.append(("lictor_worker_restarts_total", (), self._pool.restarts))
+        return total
 
     async def stats(self) -> dict[str, object]:
         """Return the current metrics as built-in types, with the sessions of each worker."""

@@ -19,22 +19,24 @@ from raftstate.model.sidecar import SidecarUpstream
 class WorkerSockets:
     """The sockets that the parent binds and its workers inherit."""
 
-    def __init__(self, kept: SocketStore, workers: int) -> None:
+    def __init__(self, store: SocketStore, workers: int) -> None:
         self.mesh: list[socket.socket] = []
         self.upstreams: dict[str, list[socket.socket]] = {}
-        self._kept, self._workers = kept, workers
+        self._store, self._workers = store, workers
 
     def bind(self, options: SidecarOptions) -> None:
         """Bind the mesh port and the upstreams' ports. Raises :class:`PortUnavailable`."""
-        kept, count = self._kept, self._workers
-        self.mesh = kept.bind_shared("public", "", options.public_host, options.public_port, FIRST_PUBLIC_PORT, count)
+        store, count = self._store, self._workers
+        self.mesh = store.bind_shared(
+            "public", "", options.public_host, options.public_port, FIRST_PUBLIC_PORT, count
+        )
         for name, host, port in options.upstreams:
             if name in self.upstreams:
                 raise PortUnavailable(f"upstream {name} is specified twice")
-            self.upstreams[name] = kept.bind_shared(
+            self.upstreams[name] = store.bind_shared(
                 "upstream", name, host or LOOPBACK, port, FIRST_UPSTREAM_PORT, count
             )
-        self._keep()
+        self._store_sockets()
 
     def descriptors(self, worker: int) -> tuple[int, dict[str, int]]:
         """Return one worker's descriptors: that of the mesh port, and those of the upstreams by name."""
@@ -47,15 +49,15 @@ class WorkerSockets:
             if name not in ports or ports[name] not in (0, socks[0].getsockname()[1]):
                 for sock in self.upstreams.pop(name):
                     sock.close()
-        self._keep()
+        self._store_sockets()
 
-    def _keep(self) -> None:
+    def _store_sockets(self) -> None:
         """Keep the sockets for the process that replaces this one."""
-        self._kept.keep("public", shared_names("", self.mesh))
+        self._store.keep("public", shared_names("", self.mesh))
         upstreams: dict[str, socket.socket] = {}
         for name, socks in self.upstreams.items():
             upstreams |= shared_names(name, socks)
-        self._kept.keep("upstream", upstreams)
+        self._store.keep("upstream", upstreams)
 
     def close(self) -> None:
         """Close all sockets. Idempotent."""

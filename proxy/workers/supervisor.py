@@ -137,7 +137,7 @@ class WorkerGroup:
         try:
             async with asyncio.timeout(APPLY_TIMEOUT_S):
                 for worker in workers:
-                    await worker.has_applied(number)
+                    await worker.wait_applied(number)
         except TimeoutError:
             for worker in workers:
                 if worker.applied < number:
@@ -225,9 +225,9 @@ class WorkerGroup:
         self._unknown_keys.update(providers)
         self._on_unknown_key()
 
-    def tap(self, taps: Sequence[Tap], take: OnCall) -> None:
-        """Pass the inbound calls that match one of ``taps`` to ``take``, replacing earlier taps."""
-        self._taps, self._on_call = tuple(taps), take
+    def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
+        """Pass the inbound calls that match one of ``taps`` to ``on_call``, replacing earlier taps."""
+        self._taps, self._on_call = tuple(taps), on_call
         for worker in self.pool.workers.values():
             self._observe(worker)
 

@@ -24,16 +24,16 @@ from proxy.runtime.proxy import Proxy
 from proxy.workers.ipc import (
     AppEnded,
     Applied,
-    Ask,
-    Begin,
     Configure,
     Drain,
+    Init,
     Link,
     Logged,
     Observe,
     Observed,
     Reopen,
     Report,
+    ReportRequest,
     Started,
     ToWorker,
     UnknownKeys,
@@ -47,12 +47,12 @@ log = logging.getLogger("lictor.proxy")
 class Worker:
     """A sidecar on inherited sockets, controlled by the parent process."""
 
-    def __init__(self, link: Link, begin: Begin) -> None:
+    def __init__(self, link: Link, init: Init) -> None:
         self._link = link
-        self._proxy = Proxy(begin.options)
+        self._proxy = Proxy(init.options)
         self._proxy.adopt(
-            socket.socket(fileno=begin.public_fd),
-            {name: socket.socket(fileno=fd) for name, fd in begin.upstream_fds.items()},
+            socket.socket(fileno=init.public_fd),
+            {name: socket.socket(fileno=fd) for name, fd in init.upstream_fds.items()},
         )
         self._delta_decoder = DeltaDecoder()
 
@@ -67,20 +67,20 @@ class Worker:
         # Before the listeners open: the app's first call must not find an upstream without instances.
         await proxy.apply(self._delta_decoder.apply_delta(first.update))
         running = asyncio.ensure_future(proxy.run(_no_updates()))
-        following = asyncio.ensure_future(self._follow())
+        receiving = asyncio.ensure_future(self._receive_messages())
         await asyncio.sleep(0)  # it serves from now on
         self._link.send(Applied(first.number))
         try:
-            await asyncio.wait({running, following}, return_when=asyncio.FIRST_COMPLETED)
-            if following.done():
-                following.result()
+            await asyncio.wait({running, receiving}, return_when=asyncio.FIRST_COMPLETED)
+            if receiving.done():
+                receiving.result()
         finally:
             await proxy.close()
-            for task in (running, following):
+            for task in (running, receiving):
                 task.cancel()
-            await asyncio.gather(running, following, return_exceptions=True)
+            await asyncio.gather(running, receiving, return_exceptions=True)
 
-    async def _follow(self) -> None:
+    async def _receive_messages(self) -> None:
         while (message := await self._link.receive()) is not None:
             if isinstance(message, Configure):
                 await self._proxy.apply(self._delta_decoder.apply_delta(message.update))
@@ -93,7 +93,7 @@ class Worker:
                 self._proxy.reopen_log()
             elif isinstance(message, Observe):
                 self._proxy.tap(message.taps, lambda call: self._link.send(Observed(call)))
-            elif isinstance(message, Ask):
+            elif isinstance(message, ReportRequest):
                 self._link.send(self._report(message.number))
 
     def _report(self, number: int) -> Report:
@@ -111,7 +111,7 @@ class Worker:
 
 
 async def _no_updates() -> AsyncIterator[SidecarUpdate]:
-    """Yield nothing: updates arrive through :meth:`Worker._follow`, which acknowledges each."""
+    """Yield nothing: updates arrive through :meth:`Worker._receive_messages`, which acknowledges each."""
     await asyncio.Event().wait()
     yield SidecarUpdate(version=0)
 
@@ -122,15 +122,15 @@ async def _main(descriptor: int) -> None:
         asyncio.get_running_loop().add_signal_handler(number, lambda: None)
     reader, writer = await asyncio.open_connection(sock=socket.socket(fileno=descriptor))
     link = Link(reader, writer, ToWorker)
-    begin = await link.receive()
-    if isinstance(begin, Begin):
-        line = f"%(asctime)s %(levelname)s worker {begin.options.worker}: %(message)s"
-        logging.basicConfig(level=begin.log_level, format=line, handlers=[log_handler()])
-        if begin.forward_log:
+    init = await link.receive()
+    if isinstance(init, Init):
+        line = f"%(asctime)s %(levelname)s worker {init.options.worker}: %(message)s"
+        logging.basicConfig(level=init.log_level, format=line, handlers=[log_handler()])
+        if init.forward_log:
             backlog = LogBacklog()
             backlog.on_pending(lambda: link.send(Logged(backlog.drain())))
             backlog.install()
-        await Worker(link, begin).run()
+        await Worker(link, init).run()
         await link.flush()
 
 

@@ -135,7 +135,7 @@ async def test_a_slow_foreign_peer_makes_us_hold_little_though_much_had_waited_f
             self.room(4096)
 
         def room(self, size: int) -> None:
-            fd = self.transport._plain._fd  # type: ignore[attr-defined]
+            fd = self.transport._tcp._fd  # type: ignore[attr-defined]
             with_socket(fd, lambda sock: sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, size))
 
     monkeypatch.setattr(pool, "NonMuxChannel", Narrow)

@@ -11,7 +11,7 @@ import pytest
 
 from proxy.clusters import session_pool as pool
 from proxy.errors import ConnectFailed
-from proxy.identity.contexts import PeerProof, build_material, proof_of
+from proxy.identity.contexts import HandshakeResult, build_material, handshake_result
 from proxy.listeners import mesh as listeners
 from proxy.mux import ALPN
 from raftstate.model.sidecar import key_of
@@ -24,12 +24,12 @@ def at_the_end_of_the_handshake(monkeypatch: pytest.MonkeyPatch, module: Any, ch
     """Have ``change`` called once, when TLS is done and what it proved is to be looked at."""
     left = [change]
 
-    def proof(ssl_object: ssl.SSLObject, *shown: Any) -> PeerProof:
+    def proof(ssl_object: ssl.SSLObject, *shown: Any) -> HandshakeResult:
         if left:
             left.pop()()
-        return proof_of(ssl_object, *shown)
+        return handshake_result(ssl_object, *shown)
 
-    monkeypatch.setattr(module, "proof_of", proof)
+    monkeypatch.setattr(module, "handshake_result", proof)
 
 
 @with_mesh

@@ -155,7 +155,7 @@ async def test_a_worker_that_dies_takes_its_own_connections_alone_and_the_next_o
         assert 0 < lost < 40
         kept_pid = group.pool.pids[1]
         os.kill(victim.process.pid, signal.SIGKILL)
-        await until(lambda: victim.gone)
+        await until(lambda: victim.exited)
         other = await mesh.app(naming("other"))
         moved = await mesh.member("backend", "backend-2", port=other.port)
         await moved.allow("web")

@@ -256,8 +256,8 @@ def test_it_does_not_matter_in_which_pieces_bytes_come(history: list[tuple[Any, 
             try:
                 told += [told_by_us(event) for event in core.receive(piece)]
             except Http2Error as error:
-                return told, error.code, core.to_send()
-        return told, 0, core.to_send()
+                return told, error.code, core.take_output()
+        return told, 0, core.take_output()
 
     whole, code, sent = play([data])
     places = sorted({min(cut, len(data)) for cut in cuts})

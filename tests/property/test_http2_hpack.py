@@ -17,10 +17,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.http.h2.errors import Http2Error, StreamError
-from proxy.http.h2.fields import is_never_indexed, name_problem, never_indexed, value_problem
+from proxy.http.h2.fields import is_never_indexed, name_error, never_indexed, value_error
 from proxy.http.h2.hpack import TABLE_BYTES, Decoder, Encoder
 from proxy.http.h2.hpack_tables import CODE_LENGTHS, STATIC_TABLE
-from proxy.http.h2.huffman import unhuffman
+from proxy.http.h2.huffman import huffman_decode
 
 LIST_BYTES_MAX = 64 * 1024
 names = st.sampled_from(
@@ -53,7 +53,7 @@ def verdict(theirs: TheirDecoder, block: bytes) -> list[tuple[bytes, bytes]] | N
 
 
 def well_formed(fields: list[Any]) -> bool:
-    return not any(name_problem(name) or value_problem(value) for name, value in fields)
+    return not any(name_error(name) or value_error(value) for name, value in fields)
 
 
 def table(theirs: TheirDecoder) -> list[tuple[bytes, bytes]]:
@@ -66,7 +66,7 @@ def test_the_package_reads_what_we_write(steps: list[Any]) -> None:
     ours, theirs = Encoder(), TheirDecoder()
     for step in steps:
         if isinstance(step, int):
-            ours.allow(step)
+            ours.set_table_size(step)
             theirs.max_allowed_table_size = step
         else:
             block = ours.encode(step)
@@ -131,9 +131,9 @@ def test_huffman(data: bytes) -> None:
         expected = None
     if expected is None:
         with pytest.raises(Http2Error):
-            unhuffman(data)
+            huffman_decode(data)
     else:
-        assert unhuffman(data) == expected
+        assert huffman_decode(data) == expected
 
 
 @given(st.binary(max_size=64), st.sampled_from([b"", b"\xff", b"\xff" * 4]))
@@ -141,9 +141,9 @@ def test_huffman_decodes_every_symbol_and_rejects_long_padding(text: bytes, padd
     coded = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH).encode(text + bytes(range(256)) + text)
     if padding:
         with pytest.raises(Http2Error):
-            unhuffman(coded + padding)
+            huffman_decode(coded + padding)
     else:
-        assert unhuffman(coded) == text + bytes(range(256)) + text
+        assert huffman_decode(coded) == text + bytes(range(256)) + text
 
 
 def test_the_constants_equal_those_of_the_package() -> None:
@@ -187,7 +187,7 @@ def test_the_table_stays_within_its_size_whatever_comes() -> None:
 def test_our_table_stays_within_what_is_ours_whatever_is_offered() -> None:
     ours, theirs = Encoder(), TheirDecoder()
     theirs.max_allowed_table_size = 1 << 31
-    ours.allow(1 << 31)
+    ours.set_table_size(1 << 31)
     for n in range(2000):
         fields = [(b"x-%d" % (n // 2), b"v" * 100)]
         assert theirs.decode(ours.encode(fields), raw=True) == fields

@@ -61,7 +61,7 @@ class Ends:
 
     def carry(self) -> None:
         """Give the peer what ours has sent, which stands in a queue since there is no connection."""
-        queue = self.ours._plain._queue
+        queue = self.ours._tcp._queue
         while queue:
             self.to_peer.write(bytes(queue.popleft()))
 
@@ -150,7 +150,7 @@ def test_pieces_leave_in_one_write_and_by_full_records(sizes: list[int], seed: i
     async def play() -> None:
         both = Ends()
         both.ours.write_pieces(pieces)
-        sent = list(both.ours._plain._queue or ())
+        sent = list(both.ours._tcp._queue or ())
         assert len(sent) == (1 if whole else 0)
         assert records(b"".join(sent)) == -(-len(whole) // RECORD_BYTES)
         both.carry()
@@ -160,7 +160,7 @@ def test_pieces_leave_in_one_write_and_by_full_records(sizes: list[int], seed: i
         assert heard == whole
         both.ours.abort()
         both.ours.write_pieces([b"too late"])
-        assert not both.ours._plain._queue
+        assert not both.ours._tcp._queue
         await asyncio.sleep(0)
         both.poller.close()
 

@@ -180,7 +180,8 @@ async def test_8_1_1_what_is_malformed_is_counted_told_and_logged(
         v.send(headers(ASK + LENGTH_3, stream=3) + data(b"four", stream=3))
         assert v.connection.client.counters.requests == {("", 0, "malformed"): 1, ("POST", 0, "malformed"): 1}
         assert told == [(b"", b"", 0, "malformed"), (b"POST", b"/", 0, "malformed")]
-    assert "is refused: a malformed message: invalid header name b'X-Secret'" in caplog.text
+    assert "rejected a request from" in caplog.text
+    assert "a malformed message: invalid header name b'X-Secret'" in caplog.text
     assert "s3cret" not in caplog.text
 
 

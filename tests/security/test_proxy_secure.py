@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from proxy.identity.contexts import build_material, proof_of
+from proxy.identity.contexts import build_material, handshake_result
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
 from proxy.net.tcp import numeric
@@ -103,7 +103,7 @@ async def test_what_comes_with_the_handshake_and_with_the_end_is_read_whole() ->
 
     recorder, transport, running = await with_peer(peer)
     await transport.handshake()
-    assert proof_of(transport.get_extra_info("ssl_object")).identity.instance == "backend-1"
+    assert handshake_result(transport.get_extra_info("ssl_object")).identity.instance == "backend-1"
     await until(lambda: "lost" in recorder.told)
     assert recorder.data == b"first" + sent
     assert recorder.told == ["made", "eof", "lost"]

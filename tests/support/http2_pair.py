@@ -153,12 +153,12 @@ class Pair:
             client=self.client, streams_max=STREAMS_MAX, stream_window=WINDOW, list_bytes_max=64 * 1024
         )
         self.theirs = Theirs(client=self.client)
-        self.ours.to_send()
+        self.ours.take_output()
         self.theirs.data_to_send()
         begin = b"" if self.client else PREFACE
         self.ours.receive(begin + SETTINGS + ACK)
         self.theirs.receive_data(begin + SETTINGS + ACK + ACK)  # it has sent its settings in two frames
-        self.ours.to_send()
+        self.ours.take_output()
         self.theirs.data_to_send()
 
     def come(self, data: bytes, *, strict: str = "", lenient: bool = False) -> None:
@@ -184,7 +184,7 @@ class Pair:
             self.ended = True
             return
         if refused is not None and wrong is None:
-            sent = frames_of(self.ours.to_send())
+            sent = frames_of(self.ours.take_output())
             if lenient:
                 assert [each[:3] for each in sent] in ([], [(3, 0, frames_of(data)[0][2])]), "a reset, at most"
             elif isinstance(last, StreamReset) and last.text:
@@ -199,14 +199,14 @@ class Pair:
         assert (wrong is None) == (refused is None), (wrong, refused, data)
         if wrong is not None:
             self.ended = True
-            assert [each[0] for each in frames_of(self.ours.to_send())][-1:] == [7], "and says so"
+            assert [each[0] for each in frames_of(self.ours.take_output())][-1:] == [7], "and says so"
             return
         assert [told_by_us(event) for event in ours] == told
         self.compare()
 
     def compare(self) -> None:
         """What was answered, and the windows."""
-        sent, wanted = frames_of(self.ours.to_send()), frames_of(self.theirs.data_to_send())
+        sent, wanted = frames_of(self.ours.take_output()), frames_of(self.theirs.data_to_send())
         half_closed = {
             at
             for at, stream in self.theirs.streams.items()

@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from proxy.identity.certificate_files import file_stamp, no_password
-from proxy.net.hello import bytes_wanted
+from proxy.net.hello import bytes_needed
 from proxy.net.tls_client import context_without_cas, tls_client_context
 from raftstate.model.external import ExternalTls
 from raftstate.model.plan import HTTP_PROTOCOLS
@@ -123,7 +123,7 @@ def describe_certificate(der: bytes) -> str:
 def sni_of(hello: bytes) -> str | None:
     """Return the lowercase SNI in the first bytes of a connection; empty if there is none or they are not TLS,
     None if more bytes are needed."""
-    wanted = bytes_wanted(hello)
+    wanted = bytes_needed(hello)
     if len(hello) < wanted:
         return None  # a caller that sends single bytes costs no more than others
     if wanted == 1:

@@ -71,7 +71,7 @@ BLOCK_FRAMES_MAX: Final = 64
 """Maximum number of frames that one header block may span."""
 BLOCK_BYTES_MAX: Final = 128 * 1024
 """Maximum size of an encoded header block: twice the limit of the decoded field list."""
-REFUSALS_MAX: Final = 1000
+REFUSED_STREAMS_MAX: Final = 1000
 """Streams refused for exceeding our limit before the connection ends with ENHANCE_YOUR_CALM."""
 INFORMATIONAL_MAX: Final = 100
 """Informational responses allowed for one request; no flow-control window limits them."""
@@ -80,7 +80,7 @@ _WAKE_UP_PAYLOAD: Final = b"finished"
 
 
 class Http2Core(FrameSender):
-    """One end of an HTTP/2 connection. :meth:`to_send` returns what it has to send."""
+    """One end of an HTTP/2 connection. :meth:`take_output` returns what it has to send."""
 
     def __init__(self, *, client: bool, streams_max: int, stream_window: int, list_bytes_max: int) -> None:
         """Set the limits that apply to the peer.
@@ -91,7 +91,7 @@ class Http2Core(FrameSender):
         super().__init__(
             client=client, streams_max=streams_max, stream_window=stream_window, list_bytes_max=list_bytes_max
         )
-        self._refused = 0
+        self._refused_streams = 0
         self.idle_frames = 0
         """Received frames that carry neither fields nor data."""
         self._settings_acknowledged = False
@@ -119,8 +119,8 @@ class Http2Core(FrameSender):
     def receive(self, data: bytes) -> list[Event]:
         """Return the events that ``data`` completes.
 
-        Raises :class:`Http2Error` when the connection has to end: :meth:`to_send` then returns the GOAWAY with the
-        reason, and nothing more may be received.
+        Raises :class:`Http2Error` when the connection has to end: :meth:`take_output` then returns the GOAWAY with
+        the reason, and nothing more may be received.
         """
         events: list[Event] = []
         try:
@@ -130,24 +130,24 @@ class Http2Core(FrameSender):
                 data = self._partial_frame + data
                 self._partial_frame = b""
             at = 0
-            have = len(data)
-            while have - at >= 9:
+            available = len(data)
+            while available - at >= 9:
                 if not self._settings_received:
-                    _check_first(data[at : at + 9])
+                    _check_first_frame(data[at : at + 9])
                 size = (data[at] << 16) | (data[at + 1] << 8) | data[at + 2]
                 if size > FRAME_BYTES_MAX:
                     raise frame_size_error(f"a frame of {size} bytes exceeds the limit of {FRAME_BYTES_MAX}")
-                begin = at + 9
-                if have - begin < size:
+                start = at + 9
+                if available - start < size:
                     break
                 stream_id = number_at(data, at + 5) & LAST_STREAM_ID
                 kind, flags = data[at + 3], data[at + 4]
-                at = begin + size
+                at = start + size
                 try:
-                    self._on_frame(kind, flags, stream_id, data[begin:at], events)
+                    self._on_frame(kind, flags, stream_id, data[start:at], events)
                 except StreamError as error:
                     self._fail_stream(kind, stream_id, size, error, events)
-            if at < have:
+            if at < available:
                 self._partial_frame = data[at:]
         except Http2Error as error:
             self._partial_frame = b""
@@ -171,7 +171,7 @@ class Http2Core(FrameSender):
             self._on_data(flags, stream_id, payload, events)
             return
         if kind == HEADERS:
-            self.used_frames += 1
+            self.payload_frames += 1
             self._on_headers(flags, stream_id, payload, events)
             return
         self.idle_frames += 1
@@ -227,15 +227,15 @@ class Http2Core(FrameSender):
                 raise protocol_error("DATA on an idle stream")
             # It was in flight when the stream was reset, or breaks the rules; either way it is dropped.
             self._return_to_connection(flow_bytes)
-            self._refuse_more(stream_id, events)
+            self._reset_closed_stream(stream_id, events)
             return
         stream.consume(flow_bytes)
         if not stream.head_received:
             raise malformed("DATA before a response")
         end = flags & END_STREAM != 0
         if data or end:
-            self.used_frames += 1
-            self.carried_bytes += len(data)
+            self.payload_frames += 1
+            self.data_bytes += len(data)
         else:
             self.idle_frames += 1
         stream.count(len(data), end=end)
@@ -243,7 +243,7 @@ class Http2Core(FrameSender):
             self._end_received(stream)
         events.append(DataReceived(stream_id, data, flow_bytes, end=end))
 
-    def _refuse_more(self, stream_id: int, events: list[Event]) -> None:
+    def _reset_closed_stream(self, stream_id: int, events: list[Event]) -> None:
         """Reset a stream that received frames after its end, unless they crossed our own reset (section 5.1)."""
         if stream_id in self._streams:
             events.append(StreamReset(stream_id, ErrorCodes.STREAM_CLOSED, "a frame on a half-closed stream"))
@@ -300,9 +300,9 @@ class Http2Core(FrameSender):
                 raise protocol_error("HEADERS on a stream that the peer cannot open")
             if not self._resets.has(stream_id):
                 raise Http2Error(ErrorCodes.STREAM_CLOSED, "HEADERS on a closed stream")
-            self._refuse_more(stream_id, events)
+            self._reset_closed_stream(stream_id, events)
         elif stream.end_received:
-            self._refuse_more(stream_id, events)
+            self._reset_closed_stream(stream_id, events)
         elif stream.head_received:
             message.check_trailers()
             if not end:
@@ -316,8 +316,8 @@ class Http2Core(FrameSender):
     def _on_request(self, end: bool, stream_id: int, message: FieldList, events: list[Event]) -> None:
         self.last_stream_id = stream_id
         if len(self._streams) >= self._streams_max:
-            self._refused += 1
-            if self._refused > REFUSALS_MAX:
+            self._refused_streams += 1
+            if self._refused_streams > REFUSED_STREAMS_MAX:
                 raise Http2Error(ErrorCodes.ENHANCE_YOUR_CALM, f"more than {self._streams_max} streams")
             self._send_reset(stream_id, ErrorCodes.REFUSED_STREAM)
             return
@@ -404,19 +404,19 @@ class Http2Core(FrameSender):
         for at in range(0, len(payload), 6):
             self._apply_setting((payload[at] << 8) | payload[at + 1], number_at(payload, at + 2))
         self._settings_received = True
-        grown = self._peer_window - before
-        if grown:
+        delta = self._peer_window - before
+        if delta:
             for stream in self._streams.values():
-                stream.send_window += grown
+                stream.send_window += delta
                 if stream.send_window > WINDOW_MAX:
                     raise Http2Error(ErrorCodes.FLOW_CONTROL_ERROR, "a window larger than 2^31-1 bytes")
         self._frame(SETTINGS, ACK, 0, b"")
-        events.append(SettingsReceived(windows=grown != 0))
+        events.append(SettingsReceived(windows=delta != 0))
 
     def _apply_setting(self, code: int, value: int) -> None:
         """Apply one setting (section 6.5.2); ``value`` is an unsigned 32-bit number."""
         if code == TABLE_SIZE:
-            self._encoder.allow(value)
+            self._encoder.set_table_size(value)
         elif code == ENABLE_PUSH:
             if value > 1 or (self._client and value):
                 raise protocol_error(f"ENABLE_PUSH is {value}")
@@ -444,7 +444,7 @@ class Http2Core(FrameSender):
             events.append(PingAcknowledged(0))
 
 
-def _check_first(head: bytes) -> None:
+def _check_first_frame(head: bytes) -> None:
     """Raise :class:`Http2Error` unless the first frame, whose header is ``head``, is SETTINGS (section 3.4)."""
     if head.startswith(b"HTTP/"):
         raise protocol_error("not HTTP/2: it responds with HTTP/1.1")

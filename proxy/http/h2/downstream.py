@@ -117,14 +117,14 @@ class Http2Connection(StreamRelay):
                 continue
             if exchange.to_client or exchange.transformed is not None or self._endpoint.full:
                 return True
-            sized = exchange.headers.first(b"content-length") is not None
-            if sized and not exchange.request_complete and not exchange.to_server:
+            has_length = exchange.headers.first(b"content-length") is not None
+            if has_length and not exchange.request_complete and not exchange.to_server:
                 return True
         return False
 
     def bytes_moved(self) -> int:
         """Return how many bytes of data the client has sent and read."""
-        return self._endpoint.core.carried_bytes
+        return self._endpoint.core.data_bytes
 
     def terminate(self, error: Exception | None = None) -> None:
         """Drop the connection immediately, with everything in flight."""
@@ -139,14 +139,14 @@ class Http2Connection(StreamRelay):
             self.now = monotonic()
             self._endpoint.drain()
             if not self._exchanges:
-                self._await_client()
+                self._await_drain_ack()
 
     def retire(self) -> None:
-        """The same as :meth:`drain`, which loses no request in HTTP/2."""
+        """Same as :meth:`drain`, because draining an HTTP/2 connection loses no request."""
         self.drain()
 
-    def _await_client(self) -> None:
-        """Give the client a moment to acknowledge that we are draining."""
+    def _await_drain_ack(self) -> None:
+        """Set the deadline for the client to acknowledge the GOAWAY."""
         due = self.now + self._options.linger_s
         if due < self.deadline:
             self.deadline = due
@@ -155,11 +155,11 @@ class Http2Connection(StreamRelay):
     def expire(self) -> None:
         """End exchanges whose deadline has passed, or the connection when it was idle for too long."""
         now = self.now = monotonic()
-        late = [item for item in self._exchanges.values() if item.deadline <= now]
-        for exchange in late:
+        overdue = [item for item in self._exchanges.values() if item.deadline <= now]
+        for exchange in overdue:
             if not exchange.finished:
                 self._timed_out(exchange)
-        idle = not late and not self._exchanges
+        idle = not overdue and not self._exchanges
         if idle and self._draining:
             self._drain_acknowledged = True  # or it has stopped responding
         self.flush()
@@ -174,7 +174,7 @@ class Http2Connection(StreamRelay):
 
     def _client_events(self, endpoint: Http2Endpoint, events: list[Event]) -> None:
         self.now = monotonic()
-        if self._guard.idle_frames_are_excessive(endpoint.core, self.now):
+        if self._guard.is_frame_flood(endpoint.core, self.now):
             self._terminate_abusive("sends too many empty, SETTINGS or PING frames")
             return
         try:
@@ -188,17 +188,17 @@ class Http2Connection(StreamRelay):
                     self._pump_to_client(exchange)
             self.flush()
         except Exception as error:  # a bug here must end this connection, not the whole mux session
-            log.exception("aborted an HTTP/2 connection of %s", self.client.name)
+            log.exception("aborted an HTTP/2 connection from %s", self.client.name)
             self.terminate(error)
 
     def _terminate_abusive(self, behavior: str) -> None:
-        self._manager.burst_log.warning(f"{self.client.name} {behavior}; cut off")
+        self._manager.burst_log.warning(f"{self.client.name} {behavior}; disconnected")
         self._endpoint.go_away(ErrorCodes.ENHANCE_YOUR_CALM)
         self.terminate()
 
     def _client_event(self, event: Event) -> None:
         if isinstance(event, RequestReceived):
-            self._request(event)
+            self._start_request(event)
         elif isinstance(event, DataReceived):
             exchange = self._exchanges.get(event.stream_id)
             if exchange is None:
@@ -234,7 +234,7 @@ class Http2Connection(StreamRelay):
         if exchange is None and (not event.text or event.stream_id in self._responded_early):
             return  # already responded; curl then ends its upload short of the Content-Length
         if event.text:
-            self._manager.burst_log.warning(f"a request of {self.client.name} is refused: {event.text}")
+            self._manager.burst_log.warning(f"rejected a request from {self.client.name}: {event.text}")
         if exchange is not None:
             self._record_abort(exchange, MALFORMED if event.text else ABORTED)
             self._release_server(exchange, ErrorCodes.CANCEL if event.text else event.code)
@@ -243,10 +243,10 @@ class Http2Connection(StreamRelay):
             exchange = self._new_exchange(event.stream_id)
             exchange.pipeline = self._manager.pipeline
             self._record_abort(exchange, MALFORMED)
-        if self._guard.reset_is_excessive():
+        if self._guard.record_reset():
             self._terminate_abusive("resets streams faster than it uses them")
 
-    def _request(self, event: RequestReceived) -> None:
+    def _start_request(self, event: RequestReceived) -> None:
         self._guard.stream_opened()
         if not self._exchanges:
             self.deadline = NEVER
@@ -265,7 +265,7 @@ class Http2Connection(StreamRelay):
             self._refuse(exchange)
             return
         exchange.head_bytes = head.size
-        self._account(exchange)
+        self._update_memory_usage(exchange)
         if exchange.finished:
             return
         verdict = pipeline.on_request(exchange)
@@ -297,7 +297,7 @@ class Http2Connection(StreamRelay):
 
     def _client_ended(self, endpoint: Http2Endpoint, error: Exception | None) -> None:
         if isinstance(error, Http2Error):
-            self._manager.burst_log.warning(f"an HTTP/2 connection of {self.client.name} is ended: {error}")
+            self._manager.burst_log.warning(f"closed an HTTP/2 connection from {self.client.name}: {error}")
         self.now = monotonic()
         self._finish()
 
@@ -312,9 +312,9 @@ class Http2Connection(StreamRelay):
     def flush(self) -> None:
         super().flush()
         if not self._exchanges and not self._done:
-            self._settle()
+            self._update_state()
 
-    def _settle(self) -> None:
+    def _update_state(self) -> None:
         """End a drained connection, or wait for the next request."""
         if not self._draining:
             self.deadline = self._idle_deadline()
@@ -322,7 +322,7 @@ class Http2Connection(StreamRelay):
             self._endpoint.close_gracefully()
             self._finish()
         else:
-            self._await_client()
+            self._await_drain_ack()
 
     def _idle_deadline(self) -> float:
         idle_s = self._options.idle_timeout_s

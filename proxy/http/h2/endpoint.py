@@ -73,7 +73,7 @@ class Http2Endpoint(StreamPeer):
         """Whether the channel is applying backpressure, so that no DATA frames are produced."""
         self._controls_while_full = 0
         self._linger_s = linger_s
-        self._closer: asyncio.TimerHandle | None = None
+        self._linger_timer: asyncio.TimerHandle | None = None
         """Aborts the channel when the peer does not end the connection after we have."""
         self._settings_timeout_s = settings_timeout_s
         """Set to 0 once the timer below has started."""
@@ -98,7 +98,7 @@ class Http2Endpoint(StreamPeer):
     def flush(self) -> None:
         """Send what the core has produced."""
         if self.core.has_output and not self.closed and self.channel is not NO_PEER:
-            data = self.core.to_send()
+            data = self.core.take_output()
             if self.full:
                 self._unread_bytes += len(data)
             self.channel.write(data)
@@ -189,7 +189,7 @@ class Http2Endpoint(StreamPeer):
             self.flush()
             self._release()
             self.channel.write_eof()
-            self._closer = asyncio.get_running_loop().call_later(self._linger_s, self.channel.abort)
+            self._linger_timer = asyncio.get_running_loop().call_later(self._linger_s, self.channel.abort)
 
     def terminate(self, error: Exception | None = None) -> None:
         """Drop the connection immediately."""
@@ -225,7 +225,7 @@ class Http2Endpoint(StreamPeer):
             events = self.core.receive(data if isinstance(data, bytes) else bytes(data))
         except Http2Error as error:
             on_end = self._on_end
-            self.flush()  # with the GOAWAY that the core has made
+            self.flush()  # with the GOAWAY that the core has queued
             self.close()
             on_end(self, error)
             return
@@ -243,12 +243,12 @@ class Http2Endpoint(StreamPeer):
         """Handle EOF from the peer, which in HTTP/2 ends the connection."""
         on_end = self._on_end
         self.close()
-        self._stop_closer()
+        self._stop_linger_timer()
         on_end(self, None)
 
     def abort(self, error: Exception | None = None) -> None:
         """Handle the loss of the connection."""
-        self._stop_closer()
+        self._stop_linger_timer()
         if not self.closed:
             on_end = self._on_end
             self._release()
@@ -259,10 +259,10 @@ class Http2Endpoint(StreamPeer):
             self._settings_timer.cancel()
             self._settings_timer = None
 
-    def _stop_closer(self) -> None:
-        if self._closer is not None:
-            self._closer.cancel()
-            self._closer = None
+    def _stop_linger_timer(self) -> None:
+        if self._linger_timer is not None:
+            self._linger_timer.cancel()
+            self._linger_timer = None
 
     def pause_reading(self) -> None:
         self.full = True

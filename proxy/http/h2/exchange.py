@@ -14,7 +14,7 @@ from proxy.http.h2.request import Http2Request
 from proxy.http.pipeline import NO_FILTERS
 from proxy.http.timeouts import NEVER
 
-JOINED_BYTES: Final = 16 * 1024
+COALESCE_BYTES: Final = 16 * 1024
 """Small pieces are joined up to this size: thousands of single bytes would otherwise each be an object."""
 
 
@@ -26,7 +26,7 @@ class StreamPeer:
         raise NotImplementedError
 
     def send_data(self, stream_id: int, data: bytes | bytearray, *, end: bool) -> None:
-        """Send data for which there is :meth:`sendable_bytes`."""
+        """Send data, which must not exceed :meth:`sendable_bytes`."""
         raise NotImplementedError
 
     def try_send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
@@ -42,7 +42,7 @@ class StreamPeer:
         raise NotImplementedError
 
     def grow_stream_window(self, stream_id: int) -> None:
-        """Record that everything from this side was passed on, so its window may grow."""
+        """Let a stream's window grow, because all of its data has been forwarded."""
 
 
 class Upstream(StreamPeer):
@@ -126,13 +126,13 @@ class StreamExchange(Exchange):
         self.owner = owner
         self.client_stream_id = client_stream_id
         self.finished = False
-        """Whether the exchange has ended, one way or another."""
+        """Whether the exchange has completed or was aborted."""
         self.sent_fields: FieldList | None = None
         """The request's fields for an HTTP/2 server, once they are known."""
         self.no_body = False
         """Whether the request consists of its head alone."""
         self.head_bytes = 0
-        """Bytes of memory that the head takes."""
+        """Bytes of memory that the head uses."""
         self.waiting_bytes = 0
         """Bytes in ``to_server`` and ``to_client``."""
         self.counted_bytes = 0
@@ -157,7 +157,7 @@ class StreamExchange(Exchange):
 
     @property
     def response_received(self) -> bool:
-        """Whether the server has sent all of its response, some of which waits for the client."""
+        """Whether the server has sent its whole response, but part of it is still queued for the client."""
         return len(self.to_client) > 0 and self.to_client[-1].end
 
     @property
@@ -195,7 +195,7 @@ class StreamExchange(Exchange):
 def add_data(parts: list[Part], data: bytes | bytearray, flow_bytes: int, *, end: bool) -> None:
     """Append data to the queued parts."""
     last = parts[-1] if parts else None
-    if last is None or last.end or (data and len(last.data) + len(data) > JOINED_BYTES):
+    if last is None or last.end or (data and len(last.data) + len(data) > COALESCE_BYTES):
         parts.append(Part(data, flow_bytes, end=end))
         return
     if data:

@@ -54,8 +54,8 @@ KINDS: Final[dict[bytes, int]] = {
 
 def pairs(fields: Any) -> list[Pair]:
     """Return a list of fields, typed so that compiled code does not copy them."""
-    same: list[Pair] = fields
-    return same
+    typed: list[Pair] = fields
+    return typed
 
 
 class _NeverIndexed(NamedTuple):
@@ -83,7 +83,7 @@ _NAME_OCTETS: Final = octet_set(VISIBLE.translate(None, b":ABCDEFGHIJKLMNOPQRSTU
 """Visible ASCII without capitals (section 8.2.1). Only the first octet may be a colon."""
 
 
-def name_problem(name: bytes) -> str:
+def name_error(name: bytes) -> str:
     """Return what is wrong with a field's name; empty if it is valid."""
     if not name:
         return "a header has no name"
@@ -92,7 +92,7 @@ def name_problem(name: bytes) -> str:
     return ""
 
 
-def value_problem(value: bytes) -> str:
+def value_error(value: bytes) -> str:
     """Return what is wrong with a field's value; empty if it is valid."""
     if not value:
         return ""
@@ -131,8 +131,8 @@ def check_hop_by_hop(kind: int, name: bytes, value: bytes) -> None:
 def joined_cookie(crumbs: list[Pair]) -> Pair:
     """Return the parts of a split cookie as one field (section 8.2.3)."""
     value = b"; ".join([crumb[1] for crumb in crumbs])
-    secret = any(is_never_indexed(crumb) for crumb in crumbs)
-    return never_indexed(b"cookie", value) if secret else (b"cookie", value)
+    sensitive = any(is_never_indexed(crumb) for crumb in crumbs)
+    return never_indexed(b"cookie", value) if sensitive else (b"cookie", value)
 
 
 class FieldList:

@@ -26,17 +26,17 @@ class FloodGuard:
         """Count a request."""
         self._opened += 1
 
-    def reset_is_excessive(self) -> bool:
+    def record_reset(self) -> bool:
         """Count a stream that was reset or malformed; return whether most end that way (CVE-2023-44487)."""
         self._resets += 1
         return self._resets > self._resets_max and self._resets * 2 > self._opened
 
-    def idle_frames_are_excessive(self, core: Http2Core, now: float) -> bool:
+    def is_frame_flood(self, core: Http2Core, now: float) -> bool:
         """Whether the client sends mostly frames without headers or data, and many of them."""
         if not 0 < self._idle_frames_max < core.idle_frames:
             return False
-        if now - self._counting_since < IDLE_FRAMES_S and core.idle_frames > IDLE_FRAMES_RATIO * core.used_frames:
+        if now - self._counting_since < IDLE_FRAMES_S and core.idle_frames > IDLE_FRAMES_RATIO * core.payload_frames:
             return True
-        core.idle_frames = core.used_frames = 0
+        core.idle_frames = core.payload_frames = 0
         self._counting_since = now
         return False

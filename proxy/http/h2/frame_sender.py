@@ -30,14 +30,14 @@ from proxy.http.h2.frames import (
 from proxy.http.h2.hpack import Encoder
 from proxy.http.h2.streams import WINDOW_MAX, Resets, Stream, Window
 
-_WINDOW: Final = 65535
+_INITIAL_WINDOW: Final = 65535
 """Initial size of every window (section 6.9.2)."""
 PING_PAYLOAD: Final = b"draining"
 """Payload of our PINGs."""
 
 
 class FrameSender:
-    """The sending part of :class:`proxy.http.h2.core.Http2Core`. :meth:`to_send` returns what it has to send."""
+    """The sending part of :class:`proxy.http.h2.core.Http2Core`. :meth:`take_output` returns what it has to send."""
 
     def __init__(self, *, client: bool, streams_max: int, stream_window: int, list_bytes_max: int) -> None:
         """See :class:`proxy.http.h2.core.Http2Core`."""
@@ -49,20 +49,20 @@ class FrameSender:
         self._next_id = 1
         """The id of the next stream that we open."""
         self._encoder = Encoder()
-        self._window = Window(max(streams_max * stream_window, _WINDOW))
+        self._window = Window(max(streams_max * stream_window, _INITIAL_WINDOW))
         """Bytes that the peer may send on all streams together."""
-        self._send_window = _WINDOW
+        self._send_window = _INITIAL_WINDOW
         """The connection's send window."""
         self.peer_streams_max = WINDOW_MAX
         """The peer's limit on concurrent streams."""
-        self._peer_window = _WINDOW
+        self._peer_window = _INITIAL_WINDOW
         self._peer_frame_bytes = FRAME_BYTES_MAX
         self._pings = 0
-        """PINGs of ours that the peer has not acknowledged."""
+        """Our PINGs that the peer has not acknowledged."""
         self._out: list[bytes] = []
-        self.used_frames = 0
+        self.payload_frames = 0
         """Frames with fields or data, in both directions."""
-        self.carried_bytes = 0
+        self.data_bytes = 0
         """Bytes of data, in both directions."""
         self._send_preface(list_bytes_max)
 
@@ -73,15 +73,15 @@ class FrameSender:
             self._out.append(PREFACE)
             settings += setting(ENABLE_PUSH, 0)
         self._out.append(frame(SETTINGS, 0, 0, settings))
-        if self._window.size > _WINDOW:
-            self._update_window(0, self._window.size - _WINDOW)
+        if self._window.size > _INITIAL_WINDOW:
+            self._update_window(0, self._window.size - _INITIAL_WINDOW)
 
     @property
     def has_output(self) -> bool:
         """Whether there is something to send."""
         return len(self._out) > 0
 
-    def to_send(self) -> bytes:
+    def take_output(self) -> bytes:
         """Return the pending output, and clear it."""
         if not self._out:
             return b""
@@ -106,7 +106,7 @@ class FrameSender:
         if self._client and not stream.head_sent:
             stream.no_body = message.value(b":method") == b"HEAD"
         stream.head_sent = True
-        self.used_frames += 1
+        self.payload_frames += 1
         block = self._encoder.encode_list(message)
         flags = END_STREAM if end else 0
         limit = self._peer_frame_bytes
@@ -122,7 +122,7 @@ class FrameSender:
         return True
 
     def send_data(self, stream_id: int, data: bytes, *, end: bool) -> bool:
-        """Send data, for which there must be :meth:`sendable_bytes`. Return False when the stream has ended."""
+        """Send data, which must not exceed :meth:`sendable_bytes`. Return False when the stream has ended."""
         sent = self.try_send_data(stream_id, data, end=end)
         assert sent or self.sendable_bytes(stream_id) < 0
         return sent
@@ -138,8 +138,8 @@ class FrameSender:
                 return False
             stream.send_window -= size
             self._send_window -= size
-            self.used_frames += 1
-            self.carried_bytes += size
+            self.payload_frames += 1
+            self.data_bytes += size
         self._frame(DATA, END_STREAM if end else 0, stream_id, data)
         if end:
             self._end_sent(stream)
@@ -172,9 +172,9 @@ class FrameSender:
         self._return_to_connection(size)
         stream = self._streams.get(stream_id) if stream_id else None
         if stream is not None and not stream.end_received:
-            more = stream.replenish(size)
-            if more:
-                self._update_window(stream_id, more)
+            increment = stream.replenish(size)
+            if increment:
+                self._update_window(stream_id, increment)
 
     def filled_window(self, stream_id: int) -> int:
         """Return the size of a stream's window if the peer has sent that much and is still sending, else 0."""
@@ -185,10 +185,10 @@ class FrameSender:
 
     def grow_window(self, stream_id: int, extra: int) -> None:
         """Enlarge the receive window of an open stream, and the connection's by as much."""
-        if more := self._window.grow(extra):
-            self._update_window(0, more)
-        if more := self._streams[stream_id].grow(extra):
-            self._update_window(stream_id, more)
+        if increment := self._window.grow(extra):
+            self._update_window(0, increment)
+        if increment := self._streams[stream_id].grow(extra):
+            self._update_window(stream_id, increment)
 
     def shrink_window(self, extra: int) -> None:
         """Reduce the connection's receive window, after the end of a stream whose window grew by ``extra``."""
@@ -201,9 +201,9 @@ class FrameSender:
 
     def _return_to_connection(self, size: int) -> None:
         """Return ``size`` bytes to the connection's window alone."""
-        more = self._window.replenish(size)
-        if more:
-            self._update_window(0, more)
+        increment = self._window.replenish(size)
+        if increment:
+            self._update_window(0, increment)
 
     def _send_reset(self, stream_id: int, code: int) -> None:
         self._streams.pop(stream_id, None)

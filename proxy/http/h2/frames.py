@@ -42,9 +42,9 @@ LIST_SIZE: Final = 6
 CONNECT_PROTOCOL: Final = 8
 FRAME_SIZE_MAX: Final = (1 << 24) - 1
 
-_setting: Final = struct.Struct(">HL").pack
-_long: Final = struct.Struct(">L").pack
-_longs: Final = struct.Struct(">LL").pack
+_pack_setting: Final = struct.Struct(">HL").pack
+_pack_u32: Final = struct.Struct(">L").pack
+_pack_two_u32: Final = struct.Struct(">LL").pack
 
 
 def frame_header(kind: i64, flags: i64, stream_id: i64, size: i64) -> bytes:
@@ -66,20 +66,20 @@ def frame(kind: int, flags: int, stream_id: int, payload: bytes) -> bytes:
 
 def goaway(last_stream_id: int, code: int) -> bytes:
     """Return a GOAWAY frame with the last processed stream and an error code."""
-    built: bytes = _longs(last_stream_id, code)
-    return frame(GOAWAY, 0, 0, built)
+    encoded: bytes = _pack_two_u32(last_stream_id, code)
+    return frame(GOAWAY, 0, 0, encoded)
 
 
 def setting(code: int, value: int) -> bytes:
     """Encode one setting of a SETTINGS frame (section 6.5.1)."""
-    built: bytes = _setting(code, value)
-    return built
+    encoded: bytes = _pack_setting(code, value)
+    return encoded
 
 
 def number(value: int) -> bytes:
     """Encode a 32-bit error code or window increment."""
-    built: bytes = _long(value)
-    return built
+    encoded: bytes = _pack_u32(value)
+    return encoded
 
 
 def number_at(data: bytes, at: int) -> int:

@@ -23,13 +23,13 @@ from proxy.http.h2.fields import (
     Pair,
     is_grpc,
     is_never_indexed,
-    name_problem,
+    name_error,
     never_indexed,
     pairs,
-    value_problem,
+    value_error,
 )
 from proxy.http.h2.hpack_tables import STATIC_TABLE
-from proxy.http.h2.huffman import unhuffman
+from proxy.http.h2.huffman import huffman_decode
 
 TABLE_BYTES: Final = 4096
 """Size limit of both tables: the initial size of HTTP/2 (RFC 9113, section 6.5.2). We never offer more, and use no
@@ -60,7 +60,7 @@ class Decoder:
         """What is wrong with the last field list: an invalid field, or its size."""
         self._too_long = False
         """Whether the last field list exceeded its size limit."""
-        self._suspect = False
+        self._may_hold_invalid = False
         """Whether the table may hold invalid fields."""
         self._block = b""
         self._at: i64 = 0
@@ -98,10 +98,10 @@ class Decoder:
         if self.problem:
             found.error = self._error()
         elif (not self._uses_table or version == self._version) and _belongs_to_grpc(fields):
-            self._share(block, found)
+            self._cache(block, found)
         return found
 
-    def _share(self, block: bytes, message: FieldList) -> None:
+    def _cache(self, block: bytes, message: FieldList) -> None:
         """Remember the field list of the last block, unless it is large."""
         if len(block) > SHARED_BLOCK_BYTES_MAX or message.size > SHARED_LIST_BYTES_MAX:
             return
@@ -155,8 +155,8 @@ class Decoder:
         if size > self._list_bytes_max:
             self.problem = f"a header list of more than {self._list_bytes_max} bytes"
             self._too_long = True
-        elif self._suspect and not self.problem:
-            self.problem = _problem_of(fields)
+        elif self._may_hold_invalid and not self.problem:
+            self.problem = _first_error(fields)
         return fields
 
     def check(self) -> None:
@@ -193,15 +193,15 @@ class Decoder:
         block = self._block
         if self._at >= len(block):
             raise compression_error("a string is missing")
-        coded = block[self._at] & 0x80
+        is_huffman = block[self._at] & 0x80
         length = self._integer(0x7F)
-        begin = self._at
-        end = begin + length
+        start = self._at
+        end = start + length
         if end > len(block):
             raise compression_error("a string is truncated")
         self._at = end
-        text = block[begin:end]
-        return unhuffman(text) if coded else text
+        text = block[start:end]
+        return huffman_decode(text) if is_huffman else text
 
     def _literal(self, mask: i64) -> Pair:
         index = self._integer(mask)
@@ -209,16 +209,16 @@ class Decoder:
             name = self._entry(index)[0]
         else:
             name = self._string()
-            self._note(name_problem(name))
+            self._record_error(name_error(name))
         value = self._string()
-        self._note(value_problem(value))
+        self._record_error(value_error(value))
         return (name, value)
 
-    def _note(self, problem: str) -> None:
+    def _record_error(self, problem: str) -> None:
         """Remember the first problem. Decoding continues, so that both ends' tables stay in sync."""
         if problem and not self.problem:
             self.problem = problem
-            self._suspect = True
+            self._may_hold_invalid = True
 
     def _entry(self, index: i64) -> Pair:
         """Return an entry of the static or the dynamic table."""
@@ -267,10 +267,10 @@ def _belongs_to_grpc(fields: list[Pair]) -> bool:
     return any(field[0] == b"grpc-status" or (field[0] == b"content-type" and is_grpc(field[1])) for field in fields)
 
 
-def _problem_of(fields: list[Pair]) -> str:
+def _first_error(fields: list[Pair]) -> str:
     """Return what is wrong with the first invalid field; empty if all are valid."""
     for field in fields:
-        problem = name_problem(field[0]) or value_problem(field[1])
+        problem = name_error(field[0]) or value_error(field[1])
         if problem:
             return problem
     return ""
@@ -281,8 +281,8 @@ _STATIC_NAMES: Final[dict[bytes, int]] = {}
 for _field in STATIC_TABLE:
     _STATIC_FIELDS[_field] = len(_STATIC_FIELDS) + 1
     _STATIC_NAMES.setdefault(_field[0], len(_STATIC_FIELDS))
-_SECRET: Final = frozenset((b"authorization", b"proxy-authorization"))
-_SECRET_COOKIE_BYTES: Final = 20
+_SENSITIVE: Final = frozenset((b"authorization", b"proxy-authorization"))
+_SENSITIVE_COOKIE_BYTES: Final = 20
 """The value of a shorter cookie could be guessed from its compressed size."""
 _SEEN_MAX: Final = 64
 
@@ -308,7 +308,7 @@ class Encoder:
         """The number of evicted entries that were also deleted from ``_order``."""
         self._size = 0
         self._size_max = TABLE_BYTES
-        self._least = TABLE_BYTES
+        self._smallest_size = TABLE_BYTES
         """The smallest size limit since the last block."""
         self._resized = False
         self._seen: dict[Pair, bool] = {}
@@ -318,12 +318,12 @@ class Encoder:
         self._is_repeatable = False
         """Whether encoding the last field list again would give the same block."""
 
-    def allow(self, size: int) -> None:
+    def set_table_size(self, size: int) -> None:
         """Apply the peer's limit of the table's size, in bytes."""
         size = min(size, TABLE_BYTES)
-        if size != self._size_max or size < self._least:
+        if size != self._size_max or size < self._smallest_size:
             self._size_max = size
-            self._least = min(self._least, size)
+            self._smallest_size = min(self._smallest_size, size)
             self._resized = True
             self._blocks.clear()
             self._shrink()
@@ -351,39 +351,41 @@ class Encoder:
         for field in pairs(fields):
             inserted = self._fields.get(field, -1)
             index = self._index(inserted) if inserted >= 0 else _STATIC_FIELDS.get(field, 0)
-            never = is_never_indexed(field)
-            if index and not never:
-                _put_integer(out, index, 0x7F, 0x80)
+            never_index = is_never_indexed(field)
+            if index and not never_index:
+                _write_integer(out, index, 0x7F, 0x80)
             else:
-                self._put_literal(out, field, never)
+                self._write_literal(out, field, never_index)
         return out.getvalue()
 
-    def _put_literal(self, out: BytesWriter, field: Pair, never: bool) -> None:
+    def _write_literal(self, out: BytesWriter, field: Pair, never_index: bool) -> None:
         name, value = field[0], field[1]
-        never = never or name in _SECRET or (name == b"cookie" and len(value) < _SECRET_COOKIE_BYTES)
+        never_index = (
+            never_index or name in _SENSITIVE or (name == b"cookie" and len(value) < _SENSITIVE_COOKIE_BYTES)
+        )
         index = _STATIC_NAMES.get(name, 0)
         if index == 0:
             inserted = self._names.get(name, -1)
             if inserted >= 0:
                 index = self._index(inserted)
-        if never:
-            _put_integer(out, index, 0x0F, 0x10)
+        if never_index:
+            _write_integer(out, index, 0x0F, 0x10)
         elif len(name) + len(value) + FIELD_BYTES > self._size_max // 4:
-            _put_integer(out, index, 0x0F, 0x00)  # too large for the table and for the recent fields
+            _write_integer(out, index, 0x0F, 0x00)  # too large for the table and for the recent fields
         elif field in self._seen:
-            _put_integer(out, index, 0x3F, 0x40)
+            _write_integer(out, index, 0x3F, 0x40)
             del self._seen[field]
             self._add((name, value))
         else:
-            _put_integer(out, index, 0x0F, 0x00)
+            _write_integer(out, index, 0x0F, 0x00)
             if len(self._seen) >= _SEEN_MAX:
                 self._seen.clear()
             self._seen[field] = True
             self._is_repeatable = False
         if index == 0:
-            _put_integer(out, len(name), 0x7F, 0x00)
+            _write_integer(out, len(name), 0x7F, 0x00)
             out.write(name)
-        _put_integer(out, len(value), 0x7F, 0x00)
+        _write_integer(out, len(value), 0x7F, 0x00)
         out.write(value)
 
     def _index(self, inserted: int) -> int:
@@ -419,14 +421,14 @@ class Encoder:
 
     def _announce_size(self, out: BytesWriter) -> None:
         """Announce the new table size, and before it the smallest one in between (RFC 7541, section 4.2)."""
-        if self._least < self._size_max:
-            _put_integer(out, self._least, 0x1F, 0x20)
-        _put_integer(out, self._size_max, 0x1F, 0x20)
-        self._least = self._size_max
+        if self._smallest_size < self._size_max:
+            _write_integer(out, self._smallest_size, 0x1F, 0x20)
+        _write_integer(out, self._size_max, 0x1F, 0x20)
+        self._smallest_size = self._size_max
         self._resized = False
 
 
-def _put_integer(out: BytesWriter, number: i64, mask: i64, flags: i64) -> None:
+def _write_integer(out: BytesWriter, number: i64, mask: i64, flags: i64) -> None:
     """Append an integer with the prefix ``mask``; ``flags`` are the other bits of its first octet."""
     if number < mask:
         out.append(u8(flags | number))

@@ -37,7 +37,7 @@ _SHORT_LENGTHS: Final = bytes([CODE_LENGTHS[symbol] if CODE_LENGTHS[symbol] <= 8
 """By the next eight bits: the length of the code that they start with, or 0 if it is longer."""
 
 
-def unhuffman(data: bytes) -> bytes:
+def huffman_decode(data: bytes) -> bytes:
     """Return the decoded text. Raises :class:`~proxy.http.h2.errors.Http2Error`."""
     padded, lengths, symbols = data + _PADDING, _SHORT_LENGTHS, _SHORT_SYMBOLS
     out = BytesWriter()

@@ -15,18 +15,18 @@ _DECISIVE_BYTES: Final = 3
 class ProtocolDetector:
     """Buffers a new connection until its first bytes show HTTP/1.1 or HTTP/2 (RFC 9113, section 3.3)."""
 
-    __slots__ = ("_begin", "_decided", "_first", "_on_abort", "peer")
+    __slots__ = ("_buffer", "_decided", "_on_abort", "_on_detected", "peer")
 
     def __init__(
-        self, channel: Channel, begin: Callable[[bool], None], on_abort: Callable[[Exception | None], None]
+        self, channel: Channel, on_detected: Callable[[bool], None], on_abort: Callable[[Exception | None], None]
     ) -> None:
-        """``begin`` is called once, with whether the protocol is HTTP/2, and sets the channel's peer.
+        """``on_detected`` is called once, with whether the protocol is HTTP/2, and sets the channel's peer.
 
         ``on_abort`` is called if the connection is lost before that.
         """
-        self._first = b""
+        self._buffer = b""
         self._decided = False
-        self._begin = begin
+        self._on_detected = on_detected
         self._on_abort = on_abort
         self.peer = channel
         channel.peer = self
@@ -36,8 +36,8 @@ class ProtocolDetector:
         if self._decided:
             self.peer.peer.write(data)
             return
-        self._first += bytes(data)
-        if len(self._first) >= _DECISIVE_BYTES or not PREFACE.startswith(self._first):
+        self._buffer += bytes(data)
+        if len(self._buffer) >= _DECISIVE_BYTES or not PREFACE.startswith(self._buffer):
             self._decide()
 
     def write_eof(self) -> None:
@@ -48,8 +48,8 @@ class ProtocolDetector:
 
     def _decide(self) -> None:
         self._decided = True
-        first, self._first = self._first, b""
-        self._begin(first[:_DECISIVE_BYTES] == PREFACE[:_DECISIVE_BYTES])
+        first, self._buffer = self._buffer, b""
+        self._on_detected(first[:_DECISIVE_BYTES] == PREFACE[:_DECISIVE_BYTES])
         if first:
             self.peer.peer.write(first)
 

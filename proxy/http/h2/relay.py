@@ -20,7 +20,7 @@ from proxy.http.h2.events import (
 )
 from proxy.http.h2.exchange import ExchangeOwner, Part, StreamExchange, Upstream, add_data, pump
 from proxy.http.h2.fields import FieldList
-from proxy.http.h2.response import grpc_ending, grpc_status_of, local_response, response_fields, response_head
+from proxy.http.h2.response import grpc_error_trailers, grpc_status_of, local_response, response_fields, response_head
 from proxy.http.h2.transformed_response import transform_waiting
 from proxy.http.manager import ConnectionManager
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
@@ -28,7 +28,7 @@ from proxy.message.headers import headers_of
 from proxy.message.local_reply import ABORTED, LocalReply
 
 RESPONDED_EARLY_MAX: Final = 16
-"""Streams that may stay open for uploads that already have their response; beyond it the oldest is reset."""
+"""Maximum streams that keep uploading after their response was sent. Beyond it, the oldest is reset."""
 
 
 class StreamRelay(ExchangeOwner):
@@ -64,15 +64,15 @@ class StreamRelay(ExchangeOwner):
     # Timeouts
 
     def _update_timeouts(self, exchange: StreamExchange) -> None:
-        """Note activity or progress of an exchange."""
+        """Record activity on an exchange, and update its deadline."""
         timeouts = exchange.timeouts
         if timeouts is not None and not exchange.finished:
             timeouts.active_at = self.now
             if exchange.request_complete:
                 timeouts.await_response(self.now, sent=exchange.server is not None)
-            self._arm(exchange, timeouts)
+            self._schedule_deadline(exchange, timeouts)
 
-    def _arm(self, exchange: StreamExchange, timeouts: Timeouts) -> None:
+    def _schedule_deadline(self, exchange: StreamExchange, timeouts: Timeouts) -> None:
         deadline = exchange.deadline = timeouts.deadline
         if deadline < self.deadline:
             self.deadline = deadline
@@ -83,7 +83,7 @@ class StreamRelay(ExchangeOwner):
         assert timeouts is not None
         expired = timeouts.expired(self.now)
         if expired == NOT_EXPIRED:
-            self._arm(exchange, timeouts)
+            self._schedule_deadline(exchange, timeouts)
             return
         self._release_server(exchange, ErrorCodes.CANCEL)
         reply = timeout_reply(self._options.service, expired, timeouts)
@@ -130,14 +130,14 @@ class StreamRelay(ExchangeOwner):
             and not exchange.to_server
             and server.try_send_data(exchange.server_stream_id, data, end=event.end)
         ):
-            # The common case: nothing waits.
+            # The common case: nothing is queued.
             self._unflushed.add(server)
             self._endpoint.acknowledge(exchange.client_stream_id, event.flow_bytes)
             if exchange.replay is not None:
                 exchange.replay.add(data, end=event.end)
             if event.end:
                 exchange.request_ended = True
-            self._account(exchange)
+            self._update_memory_usage(exchange)
         else:
             add_data(exchange.to_server, data, event.flow_bytes, end=event.end)
             exchange.waiting_bytes += size
@@ -166,7 +166,7 @@ class StreamRelay(ExchangeOwner):
                 exchange.replay,
             ):
                 exchange.request_ended = True
-        self._account(exchange)
+        self._update_memory_usage(exchange)
 
     def _transform(self, exchange: StreamExchange, transform: BodyTransform) -> None:
         if exchange.server is not None:
@@ -175,7 +175,7 @@ class StreamRelay(ExchangeOwner):
         if exchange.transform_budget == 0:
             exchange.transform_budget = -1
             self._manager.loop.call_soon(self._continue_transform, exchange)
-        self._account(exchange)
+        self._update_memory_usage(exchange)
 
     def _continue_transform(self, exchange: StreamExchange) -> None:
         exchange.transform_budget = TURN_BYTES
@@ -205,9 +205,9 @@ class StreamRelay(ExchangeOwner):
         ):
             self._response_sent(exchange)
         else:
-            self._account(exchange)
+            self._update_memory_usage(exchange)
 
-    def _account(self, exchange: StreamExchange) -> None:
+    def _update_memory_usage(self, exchange: StreamExchange) -> None:
         """Charge the exchange's buffers to the memory budget; drop the exchange if the budget is exceeded."""
         buffered = exchange.head_bytes + exchange.waiting_bytes
         if exchange.replay is not None:
@@ -220,7 +220,7 @@ class StreamRelay(ExchangeOwner):
         memory.used += grown
         if grown > 0 and memory.is_exceeded:
             memory.overruns += 1
-            text = f"a request of {self.client.name} is dropped: the proxy's buffer limit is exceeded"
+            text = f"dropped a request from {self.client.name}: the proxy's buffer limit is exceeded"
             self._manager.burst_log.warning(text)
             self._record_abort(exchange)
             self._release_server(exchange, ErrorCodes.CANCEL)
@@ -242,7 +242,7 @@ class StreamRelay(ExchangeOwner):
             exchange.status = status
             if exchange.replay is not None:
                 exchange.replay.drop()
-                self._account(exchange)
+                self._update_memory_usage(exchange)
             if end:
                 exchange.grpc_status = message.grpc_status
             if exchange.timeouts is not None:
@@ -278,7 +278,7 @@ class StreamRelay(ExchangeOwner):
             and exchange.response_transform is None
             and client.try_send_data(exchange.client_stream_id, data, end=end)
         ):
-            # The common case: nothing waits.
+            # The common case: nothing is queued.
             server.acknowledge(0 if end else exchange.server_stream_id, flow_bytes)
             if end:
                 self._response_sent(exchange)
@@ -341,7 +341,7 @@ class StreamRelay(ExchangeOwner):
             return
         reply = exchange.pipeline.on_local_reply(exchange, reply)
         exchange.grpc_status = grpc_status_of(reply.status)
-        trailers = FieldList(grpc_ending(reply.status, reply.message))
+        trailers = FieldList(grpc_error_trailers(reply.status, reply.message))
         exchange.to_client.append(Part(b"", 0, end=True, trailers=trailers))
         exchange.waiting_bytes += trailers.size
         self._pump_to_client(exchange)

@@ -1,4 +1,4 @@
-"""HTTP/2 requests: one pass validates a field list (RFC 9113, section 8.3.1) and makes the head that filters see."""
+"""HTTP/2 requests: one pass validates a field list (RFC 9113, section 8.3.1) and builds the head that filters see."""
 
 from __future__ import annotations
 
@@ -71,11 +71,11 @@ class Http2Request(RequestHead):
         unchanged = headers is self._sent_headers and target == self._sent_target and scheme == self._sent_scheme
         if cached is not None and unchanged:
             return cached
-        built = request_fields(edited, scheme)
+        fields = request_fields(edited, scheme)
         if self.is_shared:
-            built.is_shared = True
-            self._sent, self._sent_headers, self._sent_target, self._sent_scheme = built, headers, target, scheme
-        return built
+            fields.is_shared = True
+            self._sent, self._sent_headers, self._sent_target, self._sent_scheme = fields, headers, target, scheme
+        return fields
 
 
 def request_fields(request: RequestView, scheme: bytes) -> FieldList:
@@ -164,7 +164,7 @@ def _check_pseudo_headers(head: Http2Request, present: int) -> None:
 
 def _read_headers(head: Http2Request, fields: list[Pair], start: int, *, has_authority: bool) -> None:
     """Validate the regular fields, which begin at ``start``, and store those that are forwarded, after ``Host``."""
-    kept: list[Any] = [None]  # placeholder for Host
+    forwarded: list[Any] = [None]  # placeholder for Host
     has_host = False
     cookies = 0
     for at in range(start, len(fields)):
@@ -190,11 +190,11 @@ def _read_headers(head: Http2Request, fields: list[Pair], start: int, *, has_aut
         else:
             check_hop_by_hop(kind, name, field[1])
         if kind < DROPPED:
-            kept.append(field)
+            forwarded.append(field)
     if not has_authority and not has_host:
         raise malformed("neither :authority nor Host")
-    kept[0] = (b"host", head.authority)
-    head.headers = Headers(_with_one_cookie(kept) if cookies > 1 else kept)
+    forwarded[0] = (b"host", head.authority)
+    head.headers = Headers(_with_one_cookie(forwarded) if cookies > 1 else forwarded)
 
 
 def _with_one_cookie(fields: list[Pair]) -> list[Any]:

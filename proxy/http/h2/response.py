@@ -40,7 +40,7 @@ def grpc_status_of(status: int) -> bytes:
     return b"%d" % _GRPC_STATUS[status] if status in _GRPC_STATUS else b""
 
 
-def grpc_ending(status: int, error: str) -> list[Field]:
+def grpc_error_trailers(status: int, error: str) -> list[Field]:
     """Return the trailers with which the proxy ends a gRPC call, with the gRPC equivalent of an HTTP status."""
     message = "".join(c if " " <= c <= "~" and c != "%" else _escaped(c) for c in error)
     return [(b"grpc-status", grpc_status_of(status) or b"2"), (b"grpc-message", message.encode())]
@@ -53,7 +53,7 @@ def _escaped(character: str) -> str:
 def local_response(reply: LocalReply, *, grpc: bool) -> tuple[ResponseHead, bytes]:
     """Return the head, without a length, and the body of a local reply. A gRPC client gets a gRPC status instead."""
     if grpc and reply.status in _GRPC_STATUS:
-        ending = headers_of(grpc_ending(reply.status, reply.message))
-        return ResponseHead(200, _GRPC_CONTENT.plus(reply.headers).plus(ending)), b""
+        trailers = headers_of(grpc_error_trailers(reply.status, reply.message))
+        return ResponseHead(200, _GRPC_CONTENT.plus(reply.headers).plus(trailers)), b""
     headers, body = reply.content()
     return ResponseHead(reply.status, headers), body

@@ -10,7 +10,7 @@ from proxy.http.h2.errors import Http2Error, malformed
 from proxy.http.h2.fields import UNKNOWN
 
 WINDOW_MAX: Final = (1 << 31) - 1
-_RESETS_KEPT: Final = 1024
+_RESET_HISTORY: Final = 1024
 """At least this many recently reset streams are remembered; no peer has as many in flight."""
 
 
@@ -21,7 +21,7 @@ class Window:
         self.size = size
         """Bytes that the peer may send now."""
         self.size_max = size
-        self._done = 0
+        self._consumed = 0
 
     def consume(self, size: int) -> None:
         """Count received bytes. Raises :class:`Http2Error` when they exceed the window."""
@@ -34,27 +34,27 @@ class Window:
 
         An update is sent once half of the window has been consumed, or when the window is exhausted.
         """
-        self._done += size
-        exhausted = self.size == 0 and self._done > min(1024, self.size_max // 4)
-        if not exhausted and self._done < self.size_max // 2:
+        self._consumed += size
+        exhausted = self.size == 0 and self._consumed > min(1024, self.size_max // 4)
+        if not exhausted and self._consumed < self.size_max // 2:
             return 0
-        increment = min(self._done, self.size_max - self.size)
-        self._done = 0
+        increment = min(self._consumed, self.size_max - self.size)
+        self._consumed = 0
         self.size += increment
         return increment
 
     def grow(self, extra: int) -> int:
         """Enlarge the window; return the increment to send now, or 0."""
         self.size_max += extra
-        increment = max(0, min(self._done + extra, self.size_max - self.size))
-        self._done = min(0, self._done + extra)
+        increment = max(0, min(self._consumed + extra, self.size_max - self.size))
+        self._consumed = min(0, self._consumed + extra)
         self.size += increment
         return increment
 
     def shrink(self, extra: int) -> None:
         """Undo :meth:`grow`. Credit cannot be revoked, so the next ``extra`` bytes are not returned to the sender."""
         self.size_max -= extra
-        self._done -= extra
+        self._consumed -= extra
 
 
 class Stream(Window):
@@ -73,7 +73,7 @@ class Stream(Window):
         self.informational_count = 0
         """Number of informational responses received."""
         self.no_body = False
-        """Whether the response has no body because it answers a HEAD."""
+        """Whether the response has no body because the request is a HEAD."""
         self._length = UNKNOWN
         self.received = 0
         """Bytes of the body so far."""
@@ -98,21 +98,21 @@ class Resets:
 
     def __init__(self) -> None:
         self._recent: dict[int, bool] = {}
-        self._before: dict[int, bool] = {}
+        self._older: dict[int, bool] = {}
 
     def add(self, stream_id: int, *, by_us: bool) -> None:
         """Remember a stream that was reset."""
-        if len(self._recent) >= _RESETS_KEPT:
-            self._before = self._recent
+        if len(self._recent) >= _RESET_HISTORY:
+            self._older = self._recent
             self._recent = {}
         self._recent[stream_id] = by_us
 
     def has(self, stream_id: int) -> bool:
         """Whether a stream was reset by either end."""
-        return stream_id in self._recent or stream_id in self._before
+        return stream_id in self._recent or stream_id in self._older
 
     def by_us(self, stream_id: int) -> bool:
         """Whether we reset a stream: frames that still arrive on it were in flight, or the peer ignores the reset."""
         if stream_id in self._recent:
             return self._recent[stream_id]
-        return self._before.get(stream_id, False)
+        return self._older.get(stream_id, False)

@@ -29,16 +29,16 @@ def transform_waiting(exchange: StreamExchange, transform: BodyTransform, client
             waiting.pop(0)
             if exchange.server is not None:
                 exchange.server.acknowledge(exchange.server_stream_id, part.flow_bytes)
-        built = transform.convert(data, more=ends or len(waiting) > 0)
+        converted = transform.convert(data, more=ends or len(waiting) > 0)
         if ends:
-            built += transform.finish(part.trailers.fields if part.trailers is not None else [])
-        exchange.waiting_bytes += len(built) - len(data)
+            converted += transform.finish(part.trailers.fields if part.trailers is not None else [])
+        exchange.waiting_bytes += len(converted) - len(data)
         if ends:
             keeps_trailers = part.trailers is not None and transform.keeps_trailers
-            waiting.append(Part(built, 0, end=not keeps_trailers))
+            waiting.append(Part(converted, 0, end=not keeps_trailers))
             if keeps_trailers:
                 waiting.append(part)
             exchange.response_transform = None
             return
-        if built:
-            output.append(Part(built, 0, end=False))
+        if converted:
+            output.append(Part(converted, 0, end=False))

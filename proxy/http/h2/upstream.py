@@ -65,7 +65,7 @@ class Http2UpstreamConnection(Upstream):
         self.failure = ""
         """The error that ended the connection, if one did."""
         self._end_reported = False
-        self._refuses = False
+        self._stream_refused = False
         """The server refused a stream: no other is opened until one has ended."""
         self._windows_grew = False
         """The connection's window or the initial window changed: after the batch, every exchange tries to send."""
@@ -79,7 +79,7 @@ class Http2UpstreamConnection(Upstream):
             list_bytes_max=list_bytes_max,
             settings_timeout_s=settings_timeout_s,
             memory=memory,
-            on_events=self._events,
+            on_events=self._handle_events,
             on_end=self._ended,
             on_writable=self._writable,
         )
@@ -104,7 +104,7 @@ class Http2UpstreamConnection(Upstream):
     def full(self) -> bool:
         """Whether the server currently accepts no further streams."""
         count = len(self.exchanges)
-        if count >= self.endpoint.core.peer_streams_max or self._refuses:
+        if count >= self.endpoint.core.peer_streams_max or self._stream_refused:
             return True
         return not self.settings_known and count >= self._streams_before_settings
 
@@ -156,7 +156,7 @@ class Http2UpstreamConnection(Upstream):
             return
         del self.exchanges[stream_id]
         exchange.server = None
-        self._refuses = False
+        self._stream_refused = False
         for part in exchange.to_client:
             self.endpoint.acknowledge(stream_id, part.flow_bytes)
         self.endpoint.stream_ended(stream_id)
@@ -185,7 +185,7 @@ class Http2UpstreamConnection(Upstream):
 
     # Events
 
-    def _events(self, endpoint: Http2Endpoint, events: list[Event]) -> None:
+    def _handle_events(self, endpoint: Http2Endpoint, events: list[Event]) -> None:
         self.received_any = True
         now = self._now = monotonic()
         owners: set[ExchangeOwner] = set()
@@ -229,7 +229,7 @@ class Http2UpstreamConnection(Upstream):
             if event.text:
                 owner.server_ended(exchange, StreamError(ErrorCodes(event.code), event.text))
             elif event.code == ErrorCodes.REFUSED_STREAM:
-                self._refuses = len(self.exchanges) > 0
+                self._stream_refused = len(self.exchanges) > 0
                 owner.not_processed(exchange, going_away=False)
             else:
                 owner.server_reset(exchange, event.code)

@@ -27,7 +27,7 @@ class WindowGrowth:
         self._core = core
         self._memory = memory
         self._window_max = min(STREAM_WINDOW_BYTES_MAX, int(round_trip_s * BYTES_PER_S))
-        self._left = CONNECTION_GROWTH_BYTES_MAX
+        self._remaining = CONNECTION_GROWTH_BYTES_MAX
         self._grown: dict[int, int] = {}
         """By stream id."""
 
@@ -36,9 +36,9 @@ class WindowGrowth:
         window = self._core.filled_window(stream_id)
         if not window:
             return
-        extra = min(window, self._window_max - window, self._left, self._memory.growth_left)
+        extra = min(window, self._window_max - window, self._remaining, self._memory.growth_left)
         if extra > 0 and not self._memory.is_low:
-            self._left -= extra
+            self._remaining -= extra
             self._memory.growth_left -= extra
             self._grown[stream_id] = self._grown.get(stream_id, 0) + extra
             self._core.grow_window(stream_id, extra)
@@ -47,7 +47,7 @@ class WindowGrowth:
         """Release the budget reserved by a stream that has ended."""
         if stream_id in self._grown:
             extra = self._grown.pop(stream_id)
-            self._left += extra
+            self._remaining += extra
             self._memory.growth_left += extra
             self._core.shrink_window(extra)
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from proxy.http.counters import HttpCounters
 from proxy.http.passive import PassiveHttpCounter
 
-ASK, TELL = "request", "answer"
+ASK, TELL = "request", "response"
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nhi"
 
 

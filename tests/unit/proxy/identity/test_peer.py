@@ -7,7 +7,7 @@ import ssl
 import pytest
 
 from proxy.errors import BadCertificate, BadConfiguration
-from proxy.identity.contexts import build_material, presented_chain, proof_of
+from proxy.identity.contexts import build_material, handshake_result, presented_chain
 from proxy.identity.peer import Revoked, TrustBundle, check_expected, check_peer, identity_of
 from raftstate.model.certificates import Revocation
 from raftstate.model.identity import Identity
@@ -131,6 +131,6 @@ def test_peers_see_the_chain_that_openssl_would_have_made() -> None:
         except ssl.SSLWantReadError:
             continue
     for side, service in ((client, "db"), (server, "web")):
-        proof = proof_of(side)
+        proof = handshake_result(side)
         assert proof.identity.service == service
         assert proof.chain_der[1:] == (der(ca.root_pem),)

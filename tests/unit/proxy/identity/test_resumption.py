@@ -68,12 +68,12 @@ class Clocks:
 def test_a_session_is_taken_once_for_its_own_instance_and_context() -> None:
     c = Clocks()
     c.give(SessionSource())
-    assert c.pop(2) is None
-    assert c.pop(http2=True) is None
-    kept = c.pop()
+    assert c.take(2) is None
+    assert c.take(http2=True) is None
+    kept = c.take()
     assert kept is not None
     assert kept.origin.chain_der == CHAIN
-    assert c.pop() is None
+    assert c.take() is None
 
 
 def test_no_more_are_kept_than_allowed() -> None:
@@ -82,30 +82,30 @@ def test_no_more_are_kept_than_allowed() -> None:
         for _ in range(SESSIONS_PER_PEER + 3):
             c.give(SessionSource(), port)
     assert len(c.cache) == MAX_PEERS * SESSIONS_PER_PEER
-    assert c.pop(0) is None
-    assert c.pop(MAX_PEERS + 9) is not None
+    assert c.take(0) is None
+    assert c.take(MAX_PEERS + 9) is not None
 
 
 def test_nothing_outlives_certificate_ticket_or_the_age_of_what_it_stems_from() -> None:
     c = Clocks()
     c.give(SessionSource(), until_s=100.0)
     c.now_s = 100.0
-    assert c.pop() is None
+    assert c.take() is None
     c.give(SessionSource(made_s=100.0, lifetime_s=50))
     c.now_s = 150.0
-    assert c.pop() is None
+    assert c.take() is None
     c.give(SessionSource(made_s=160.0))  # the clock was set back
-    assert c.pop() is None
+    assert c.take() is None
     c.give(SessionSource(made_s=150.0))
-    kept = c.pop()
+    kept = c.take()
     assert kept is not None
     c.now_s = 150.0 + MAX_AGE_S - 1
     c.give(SessionSource(made_s=c.now_s), before=kept)  # resumed: its age goes on
-    kept = c.pop()
+    kept = c.take()
     assert kept is not None
     c.give(SessionSource(made_s=c.now_s), before=kept)
     c.now_s += 1
-    assert c.pop() is None
+    assert c.take() is None
 
 
 def test_a_live_connection_is_asked_once_and_not_before_its_ticket_may_be_there() -> None:
@@ -113,8 +113,8 @@ def test_a_live_connection_is_asked_once_and_not_before_its_ticket_may_be_there(
     silent, live = SessionSource(received=0), SessionSource()
     c.cache.watch((key(), False), live, CHAIN, FOREVER, None)
     c.cache.watch((key(), False), silent, CHAIN, FOREVER, None)
-    assert c.pop() is not None
-    assert c.pop() is None
+    assert c.take() is not None
+    assert c.take() is None
     c.cache.ended((key(), False), live)
     assert (live.asked, silent.asked, len(c.cache)) == (1, 0, 0)
     c.cache.ended((key(), False), silent)
@@ -136,9 +136,9 @@ def test_what_was_withdrawn_gives_nothing_later() -> None:
         c.give(SessionSource())
         c.cache.watch((key(), False), live, CHAIN, FOREVER, None)
         withdraw()
-        assert c.pop() is None
+        assert c.take() is None
         c.cache.ended((key(), False), live)
-        assert (c.pop(), live.asked) == (None, 0)
+        assert (c.take(), live.asked) == (None, 0)
 
 
 def test_a_servers_context_is_replaced_when_it_is_old_or_full_or_told_to_forget() -> None:
@@ -164,6 +164,6 @@ def test_a_servers_context_is_replaced_when_it_is_old_or_full_or_told_to_forget(
     second.number = resumption.MAX_SERVER_SESSIONS  # type: ignore[attr-defined]
     third = context.current()
     assert third is not second
-    context.forget()
+    context.invalidate()
     assert context.current() is not third
     assert made == 4

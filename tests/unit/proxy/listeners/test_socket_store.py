@@ -56,7 +56,7 @@ def test_the_service_manager_has_what_is_listened_on_from_the_beginning_on(left:
     with bind(HOST, 0) as first, bind(HOST, 0) as second:
         sockets.keep("upstream", {"db": first})
         assert list(manager.kept) == ["upstream old"], "the last process may still serve"
-        sockets.begin()
+        sockets.finish_startup()
         assert manager.kept == {"upstream db": first}
         assert left.fileno() < 0
         sockets.keep("upstream", {"db": second, "api": first})

@@ -18,7 +18,7 @@ def add(file: LineFile, text: str) -> None:
 
 def test_lines_go_to_the_file_that_has_the_path(tmp_path: Path) -> None:
     path, old = tmp_path / "logs" / "a.log", tmp_path / "old"
-    file = LineFile(str(path), make_folder=True)
+    file = LineFile(str(path), create_directory=True)
     add(file, "1")
     path.rename(old)
     add(file, "2")

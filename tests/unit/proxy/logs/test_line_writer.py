@@ -93,7 +93,7 @@ def test_the_gap_is_told_without_a_further_line(monkeypatch: pytest.MonkeyPatch)
 
 def test_where_the_lines_have_a_form_of_their_own_the_log_tells_of_the_gap(caplog: pytest.LogCaptureFixture) -> None:
     disk = Disk()
-    with writing(disk, gather_s=0.01) as writer:
+    with writing(disk, batch_delay_s=0.01) as writer:
         disk.full = True
         writer.put(b"{}\n")
         writer.flush()
@@ -113,7 +113,7 @@ def until(condition: Callable[[], bool]) -> bool:
 
 def test_a_pipe_that_nobody_reads_holds_up_nobody() -> None:
     out, into = os.pipe()
-    writer = LineWriter(Descriptor("pipe", into), held_bytes_max=1000, dropped=Counter())
+    writer = LineWriter(Descriptor("pipe", into), queue_bytes_max=1000, dropped=Counter())
     writer.notice = notice
     line = b"x" * 999 + b"\n"
     began = time.monotonic()

@@ -26,7 +26,7 @@ ACK = frame(4, 1, 0, b"")
 def server(*, known: bool = True, streams_max: int = 4) -> Http2Core:
     core = Http2Core(client=False, streams_max=streams_max, stream_window=100_000, list_bytes_max=65536)
     core.receive(PREFACE + SETTINGS + (ACK if known else b""))
-    core.to_send()
+    core.take_output()
     return core
 
 
@@ -58,6 +58,6 @@ def reset_of(core: Http2Core, wrong: bytes) -> int:
     assert events[-1].stream_id == 1
     assert events[-1].text, "it is told why"
     code = events[-1].code
-    assert core.to_send().endswith(frame(3, 0, 1, number(code)))
+    assert core.take_output().endswith(frame(3, 0, 1, number(code)))
     assert core.sendable_bytes(1) == -1
     return code

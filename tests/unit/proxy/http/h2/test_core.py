@@ -12,7 +12,7 @@ import pytest
 from h2.errors import ErrorCodes
 from hpack import Decoder, Encoder
 
-from proxy.http.h2.core import BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, REFUSALS_MAX, Http2Core
+from proxy.http.h2.core import BLOCK_BYTES_MAX, BLOCK_FRAMES_MAX, REFUSED_STREAMS_MAX, Http2Core
 from proxy.http.h2.errors import Http2Error
 from proxy.http.h2.events import DataReceived, Event, RequestReceived, StreamReset, TrailersReceived
 from proxy.http.h2.fields import FieldList, is_never_indexed
@@ -95,7 +95,7 @@ def test_what_ends_the_connection(name: str) -> None:
     with pytest.raises(Http2Error) as caught:
         core.receive(wrong)
     assert caught.value.code == code, caught.value
-    last = core.to_send()[-17:]
+    last = core.take_output()[-17:]
     assert last[3] == 7, "a GOAWAY says so"
     assert last[13:] == number(code)
 
@@ -191,11 +191,11 @@ def test_a_call_from_its_request_to_its_trailers() -> None:
     assert core.send_fields(1, FieldList([(b"grpc-status", b"0")]), end=True)
     assert not core.send_data(1, b"", end=True), "it has ended"
     block = Decoder()
-    sent = core.to_send()
+    sent = core.take_output()
     assert sent.startswith(frame(1, 4, 1, b"\x88"))
     assert data(1, b"answer") in sent
     assert block.decode(sent[-(len(sent) - 10 - 15) + 9 :], raw=True) == [(b"grpc-status", b"0")]
-    assert core.to_send() == b""
+    assert core.take_output() == b""
     with pytest.raises(Http2Error) as caught:
         core.receive(head(1, [(b"x", b"y")], end=True))
     assert caught.value.code == E.STREAM_CLOSED
@@ -215,11 +215,11 @@ def test_what_ends_a_stream_and_no_more() -> None:
         events: list[Event] = core.receive(wrong)
         assert isinstance(events[-1], StreamReset)
         assert events[-1].code == code
-        assert core.to_send() == frame(3, 0, 1, number(code))
+        assert core.take_output() == frame(3, 0, 1, number(code))
         assert core.sendable_bytes(1) == -1
         # What was under way when we reset it is of no interest, and no frame may be sent on it any more.
         assert core.receive(data(1, b"late") + head(1, [(b"x", b"y")], end=True) + frame(8, 0, 1, number(1))) == []
-        assert core.to_send() == b""
+        assert core.take_output() == b""
         assert core.receive(head(3, ASK))
 
 
@@ -228,9 +228,9 @@ def test_streams_beyond_the_limit_are_refused(known: bool) -> None:
     core = server(known=known)
     events = core.receive(b"".join(head(n, ASK) for n in range(1, 13, 2)))
     assert [event.stream_id for event in events] == [1, 3, 5, 7]
-    assert core.to_send() == b"".join(frame(3, 0, n, number(E.REFUSED_STREAM)) for n in (9, 11))
+    assert core.take_output() == b"".join(frame(3, 0, n, number(E.REFUSED_STREAM)) for n in (9, 11))
     assert core.receive(data(9, b"under way")) == []
-    more = b"".join(head(n, ASK) for n in range(13, 13 + 2 * REFUSALS_MAX, 2))
+    more = b"".join(head(n, ASK) for n in range(13, 13 + 2 * REFUSED_STREAMS_MAX, 2))
     with pytest.raises(Http2Error) as caught:
         core.receive(more)
     assert caught.value.code == E.ENHANCE_YOUR_CALM
@@ -242,7 +242,7 @@ def test_the_window_opens_again_as_bytes_are_dealt_with_and_for_those_that_nobod
     for _ in range(50):
         core.receive(data(1, bytes(16000)))
         core.acknowledge_data(1, 16000)
-    opened = core.to_send()
+    opened = core.take_output()
     assert opened.count(b"\x00\x00\x04\x08\x00\x00\x00\x00\x01") >= 8
     core.reset(1, E.CANCEL)
     for _ in range(100):
@@ -252,10 +252,10 @@ def test_the_window_opens_again_as_bytes_are_dealt_with_and_for_those_that_nobod
 def test_a_long_header_list_is_sent_in_pieces() -> None:
     core = server()
     core.receive(OPEN)
-    core.to_send()
+    core.take_output()
     fields = [(b":status", b"200"), *[(b"x-%d" % n, b"v" * 1000) for n in range(40)]]
     core.send_fields(1, FieldList(fields), end=True)
-    sent, block, kinds = core.to_send(), b"", []
+    sent, block, kinds = core.take_output(), b"", []
     while sent:
         size = int.from_bytes(sent[:3], "big")
         assert size <= 16384
@@ -290,4 +290,4 @@ def test_what_is_unknown_is_ignored() -> None:
     core = server()
     assert core.receive(frame(99, 255, 5, b"junk") + frame(10, 0, 0, b"") + setting(99, 7)[:0]) == []
     assert core.receive(frame(2, 0, 77, number(3) + b"\x00") + frame(6, 1, 0, b"12345678")) == []
-    assert core.to_send() == b""
+    assert core.take_output() == b""

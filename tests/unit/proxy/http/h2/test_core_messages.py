@@ -28,7 +28,7 @@ def client(*, method: bytes = b"POST", end: bool = True) -> Http2Core:
     assert core.open() == 1
     core.send_fields(1, FieldList([(b":method", method), *ASK[1:]]), end=end)
     core.receive(SETTINGS + ACK)
-    core.to_send()
+    core.take_output()
     return core
 
 

@@ -8,7 +8,7 @@ from h2.errors import ErrorCodes
 from hyperframe.frame import DataFrame, PingFrame, SettingsFrame
 
 from proxy.http.h2.endpoint import STREAM_WINDOW_BYTES
-from proxy.http.h2.exchange import JOINED_BYTES, Part, ReplayBuffer, add_data
+from proxy.http.h2.exchange import COALESCE_BYTES, Part, ReplayBuffer, add_data
 from proxy.mux.flow import MemoryBudget
 from tests.unit.proxy.http.h2.support_inbound import Setting, setting
 
@@ -101,7 +101,7 @@ async def test_many_small_frames_are_few_objects(size: int) -> None:
         s.client.peer.write(frame.serialize() * 20_000)
         (exchange,) = s.connection._exchanges.values()
         assert sum(len(part.data) for part in exchange.to_server) == 20_000 * size
-        assert len(exchange.to_server) <= 1 + 2 * 20_000 * size // JOINED_BYTES
+        assert len(exchange.to_server) <= 1 + 2 * 20_000 * size // COALESCE_BYTES
         assert exchange.replay is not None
         assert len(exchange.replay.parts) <= 8
 

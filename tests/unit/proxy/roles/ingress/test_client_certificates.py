@@ -71,8 +71,8 @@ def test_without_the_authorities_nobody_is_served(tmp_path: Path, content: str |
     (said,) = held.warnings(0)
     assert str(file) in said
     file.write_text(PARTNER.certificate)
-    renewed = held.renewed()
+    renewed = held.reload()
     assert renewed is not None
     assert renewed.context is not None
     file.write_text("half")
-    assert renewed.renewed() is None, "those that were read last count on"
+    assert renewed.reload() is None, "those that were read last count on"

@@ -101,7 +101,7 @@ def test_a_client_has_no_more_than_is_left_for_others() -> None:
 async def test_one_address_cannot_take_all_connections_or_requests(
     edge: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("proxy.listeners.ingress.COUNTED_FROM", 4)
+    monkeypatch.setattr("proxy.listeners.ingress.FAIR_SHARE_THRESHOLD", 4)
     side: IngressListener
     (side,) = edge.member.sidecar.roles.ingress.listeners.values()
     side._connections.total = 16
@@ -129,7 +129,7 @@ BIG_ASKED = {
 
 @pytest.mark.parametrize("version", SLOW_BODY)
 async def test_a_body_that_trickles_in_ends(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(slow_clients, "PACE_S", 0.5)
+    monkeypatch.setattr(slow_clients, "MIN_RATE_WINDOW_S", 0.5)
     reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
     writer.write(SLOW_BODY[version])
     reading = asyncio.create_task(ended(reader))
@@ -143,7 +143,7 @@ async def test_a_body_that_trickles_in_ends(edge: Gateway, version: str, monkeyp
 
 @pytest.mark.parametrize("version", BIG_ASKED)
 async def test_an_answer_that_is_not_taken_ends(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(slow_clients, "PACE_S", 0.5)
+    monkeypatch.setattr(slow_clients, "MIN_RATE_WINDOW_S", 0.5)
     reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
     writer.write(BIG_ASKED[version])
     await until(lambda: refusals(edge, "slow-client") == 1)
@@ -163,7 +163,7 @@ async def test_while_memory_is_short_who_keeps_most_waiting_loses_it(
 
     def all_wait() -> bool:
         return len(service.connections) == len(pairs) and all(
-            one.served is not None and one.served.waiting_for_client(time.monotonic()) for one in service.connections
+            one.codec is not None and one.codec.waiting_for_client(time.monotonic()) for one in service.connections
         )
 
     await until(all_wait)  # no more is buffered

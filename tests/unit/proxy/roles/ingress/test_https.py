@@ -135,14 +135,14 @@ def test_files_that_are_half_written_change_nothing(tmp_path: Path) -> None:
     one, other = certificate_for("a.example"), certificate_for("b.example")
     paths = stored(one, tmp_path)
     held = IngressCertificates(ListenerTls((paths,)), ())
-    assert held.renewed() is None
+    assert held.reload() is None
     Path(paths.certificate).write_text(other.certificate)
-    assert held.renewed() is None, "the key is still the old one's"
+    assert held.reload() is None, "the key is still the old one's"
     assert held.context is not None
     (said,) = held.warnings(time.time())
     assert f"the certificate {paths.certificate} cannot be loaded" in said
     Path(paths.private_key).write_text(other.private_key)
-    renewed = held.renewed()
+    renewed = held.reload()
     assert renewed is not None
     assert renewed.warnings(time.time()) == []
     assert [name for name, _ in renewed.expiries] == ["b.example"]
@@ -173,7 +173,7 @@ def test_a_certificate_that_cannot_be_shown_is_named_and_stops_no_other(
 ) -> None:
     good = certificate_for("a.example")
     held = IngressCertificates(ListenerTls((certificate, good)), ())
-    (problem,) = held.problems
+    (problem,) = held.errors
     assert said in problem
     assert "PRIVATE" not in problem
     assert [name for name, _ in held.expiries] == ["a.example"]
@@ -221,6 +221,6 @@ def test_one_renewal_loads_one_certificate(tmp_path: Path) -> None:
     assert reloaded(before, held) == ["b.example"]
     before = contexts(held)
     stored(certificate_for("c.example"), tmp_path)
-    assert reloaded(before, held.renewed()) == ["c.example"]
+    assert reloaded(before, held.reload()) == ["c.example"]
     stricter = IngressCertificates(ListenerTls((a, b, c), min_version="TLSv1_3"), (), before=held)
     assert reloaded(before, stricter) == hosts
