@@ -10,14 +10,16 @@ from pathlib import Path
 
 from playwright.async_api import Page
 
+from tests.ui.gateways import add_gateways
 from tests.ui.site import chromium, launched, open_shop, site
 
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 PICTURES = {
     "ui-mesh": ("/ui/mesh", 610),
-    "ui-service": ("/ui/services/catalog", 940),
+    "ui-service": ("/ui/services/catalog", 800),
     "ui-intentions": ("/ui/intentions", 700),
     "ui-configuration": ("/ui/configuration?kind=service-router&name=catalog", 660),
+    "ui-gateway": ("/ui/gateways/edge", 1040),
 }
 """Address and height by name."""
 WIDTH = 1280
@@ -43,6 +45,8 @@ async def main(program: str) -> None:
             context = await browser.new_context(base_url=node.url, device_scale_factor=1.5, reduced_motion="reduce")
             page = await context.new_page()
             for name, (address, height) in PICTURES.items():
+                if name == "ui-gateway":  # last, so that the other pictures have no gateways
+                    await add_gateways(node)
                 await page.set_viewport_size({"width": WIDTH, "height": height})
                 await page.goto(address)
                 await page.locator("#main .view > :not(.loading)").first.wait_for()

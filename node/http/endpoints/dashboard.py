@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 
 from node.diagnosis.gateway_view import GatewayView, GatewayViews
-from node.errors import BadRequest, NoLeader
+from node.errors import BadRequest, NoLeader, Refused
 from node.http.context import FILTER, Context, Routes, requires_read
 from node.http.endpoints.mesh_status import RESTRICTED, report_of
 from node.http.errors import HttpError
@@ -26,6 +26,8 @@ from raftstate.model.external import GatewayLink
 
 routes = Routes("dashboard", read=FILTER)
 EXTERNAL = "external"
+_UNKNOWN_VERB = (BadRequest, Refused)
+"""How a server of an older release rejects a verb that it lacks, without ACLs and with them."""
 
 
 @routes.add("GET", "/v1/mesh/history/{service:.*}", access=requires_read("service"), response=ServiceHistory)
@@ -34,7 +36,7 @@ async def history(ctx: Context, request: web.Request) -> web.StreamResponse:
     params = {"service": path_part(request, "service", "service name")}
     try:
         return json_response(await ctx.unfiltered.operator(HISTORY, params))
-    except BadRequest:  # servers of older releases keep no history
+    except _UNKNOWN_VERB:
         return json_response(ServiceHistory())
 
 
@@ -92,7 +94,7 @@ async def _views(ctx: Context, entries: Entries, gateway: str) -> GatewayViews:
     """Collect the states and the traffic of one gateway, or of all."""
     services = sorted((await ctx.backend.query("catalog.services", {}, mode="stale")).raw)
     traffic: dict[str, list[RouteTraffic]] = {}
-    with contextlib.suppress(BadRequest):  # servers of older releases do not collect it
+    with contextlib.suppress(*_UNKNOWN_VERB):
         reply = await ctx.unfiltered.operator(ROUTES, {"gateway": gateway})
         traffic = msgspec.convert(reply, dict[str, list[RouteTraffic]])
     if ctx.backend.contact().known_leader:

@@ -54,13 +54,13 @@ export function egressBranches(gateway, traffic) {
   const pairs = routes.flatMap((route) => calls.get(route.Name) ?? []);
   const callers = [...new Set(pairs.map((pair) => pair.Source))].sort();
   const head = {
-    label: "Mesh listener", title: "Mesh (mTLS)", Health: gateway.Health, explained: true, Traffic: ratesOf(pairs),
+    label: "Mesh listener", title: "Mesh mTLS", Health: gateway.Health, explained: true, Traffic: ratesOf(pairs),
     lines: [plural(routes.length, "external service"), callers.length > 0 && `Called by ${callers.length > CALLERS_MAX ? plural(callers.length, "service") : callers.join(", ")}`],
   };
   return [{ id: "mesh", head, routes }];
 }
 
-export function ratesOf(pairs) {
+function ratesOf(pairs) {
   const { calls, errorShare, p50, p99 } = total(pairs);
   return { RequestsPerSecond: calls, ErrorsPerSecond: calls * errorShare, P50Ms: p50, P99Ms: p99 };
 }

@@ -12,7 +12,7 @@ export const errorShare = (traffic) => (traffic?.RequestsPerSecond ? Math.min(1,
 export const hasErrors = (part) => errorShare(part.Traffic) >= ERRORS_WARN;
 
 /** Return the CSS class of a listener, route or service. */
-export const toneOf = (part) => (isFailing(part) ? "bad" : hasErrors(part) ? "warn" : part.Traffic?.RequestsPerSecond ? "live" : "idle");
+export const toneOf = (part) => (isFailing(part) ? "bad" : hasErrors(part) ? "warn" : part.Traffic?.RequestsPerSecond ? "live" : "still");
 
 export const stateBadge = ({ State }) => health(...(STATES[State] ?? STATES.unknown));
 

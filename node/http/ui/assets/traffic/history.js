@@ -4,7 +4,9 @@ import { path } from "../api.js";
 import { fill, h, s, set } from "../dom.js";
 import { ms, rate, share } from "../parts/format.js";
 
-const HOUR_MS = 3600 * 1000;
+const MINUTE_MS = 60 * 1000;
+/** The time axis covers the shortest of these that holds all points, so a new cluster's charts are readable. */
+const SPANS_MIN = [4, 10, 30, 60];
 const [WIDTH, HEIGHT] = [600, 100];
 const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const perSecond = (value) => `${rate(value)}/s`;
@@ -23,7 +25,7 @@ const charts = (gateway) => [
 /** Return `{ element, follow }`; `follow()` keeps the charts current. */
 export function historyCharts(page, service, { gateway = false } = {}) {
   let points = [];
-  let stepMs = 0;
+  let spanMin = SPANS_MIN.at(-1);
   let end = 0;
   let selectedTime = null;
   const note = h("p", { class: "faint" });
@@ -37,7 +39,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
   let remark = "";
 
   /** A point's horizontal position, from 0 to 1. */
-  const position = (point) => 1 - (end - point.at) / (HOUR_MS - stepMs);
+  const position = (point) => 1 - (end - point.at) / (spanMin * MINUTE_MS);
 
   function chart({ title, format, scaleMin, series }) {
     const values = h("span", { class: "values" });
@@ -45,7 +47,7 @@ export function historyCharts(page, service, { gateway = false } = {}) {
     const plot = s("svg", { viewBox: `0 0 ${WIDTH} ${HEIGHT}`, preserveAspectRatio: "none", role: "img" });
     const cursor = h("div", { class: "cursor", hidden: true });
     const area = h("div", { class: "plot", onpointermove: point, onpointerdown: point, onpointerleave: () => select(null) }, plot, scale, cursor);
-    const axis = h("div", { class: "axis", "aria-hidden": "true" }, ["1 h ago", "30 min", "now"].map((text) => h("span", {}, text)));
+    const axis = h("div", { class: "axis", "aria-hidden": "true" });
 
     function point({ clientX }) {
       const { left, width } = area.getBoundingClientRect();
@@ -61,7 +63,8 @@ export function historyCharts(page, service, { gateway = false } = {}) {
         const lines = series.map(([, name, value]) => [name, runs(points, value).map((run) => run.map((one) => [position(one) * WIDTH, HEIGHT * (1 - value(one) / top)]))]);
         fill(plot, lines.toReversed().map(([name, found]) => s("g", { class: name }, s("path", { class: "area", d: found.map(areaPath).join("") }), s("path", { class: "line", d: found.map(linePath).join("") }))));
         set(plot, { "aria-label": `${title} in the last hour; peak ${format(peak)}` });
-        fill(scale, format(top));
+        fill(scale, format(top).replace(/\.0(?!\d)/, ""));
+        fill(axis, [`${spanMin} min ago`, `${spanMin / 2} min`, "now"].map((text) => h("span", {}, text)));
       },
       show(shown, isSelected) {
         const known = series.filter(([, , value]) => shown && value(shown) !== null);
@@ -88,13 +91,13 @@ export function historyCharts(page, service, { gateway = false } = {}) {
 
   function update({ Points, StepSeconds, CompleteSince }) {
     points = Points.map((one) => ({ ...one, at: Date.parse(one.Time) }));
-    stepMs = StepSeconds * 1000;
     end = points.at(-1)?.at ?? 0;
+    spanMin = SPANS_MIN.find((minutes) => points.length * StepSeconds <= minutes * 60) ?? SPANS_MIN.at(-1);
     const since = Date.parse(CompleteSince);
     grid.hidden = !points.some((one) => one.CallsPerSecond || one.RefusalsPerSecond);
     if (!CompleteSince) remark = "The servers run an older release, which keeps no history.";
     else if (grid.hidden) remark = `No incoming ${gateway ? "requests" : "calls"} were recorded.`;
-    else remark = since > points[0].at + 2 * stepMs ? `A server restarted at ${CLOCK.format(since)}, so earlier values may be too low.` : "";
+    else remark = since > points[0].at + 2 * StepSeconds * 1000 ? `A server restarted at ${CLOCK.format(since)}, so earlier values may be too low.` : "";
     for (const panel of panels) panel.draw();
     select(selectedTime);
   }

@@ -6,7 +6,7 @@ import { count, ms, plural } from "../parts/format.js";
 
 const ROWS_MAX = 100;
 const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const FILTERS = [["path", "Path prefix", "any"], ["method", "Method", "any"], ["status", "Status", "any, 503, 5xx"], ["source", "From", "any"]];
+const FILTERS = [["path", "Path prefix", "any"], ["method", "Method", "any"], ["status", "Status", "503, 5xx"], ["source", "From", "any"]];
 const COLUMNS = [["Time", "wide"], ["Status"], ["Request"], ["From", "wide"], ["To", "wide"], ["Duration", "end"]];
 
 /** Return the tap's element. */
@@ -79,7 +79,7 @@ function row(call) {
     h("span", { class: `badge ${tone}` }, call.Status || call.Protocol),
     [h("code", { dir: "auto" }, call.Method ? `${call.Method} ${call.Host ?? ""}${call.Path}` : "connection"), isLocal && h("span", { class: "faint" }, ` ${call.Outcome}`)],
     h("bdi", {}, call.SourceInstance || call.Source || "–"),
-    h("bdi", {}, call.Instance || "–"),
+    h("bdi", {}, (call.Gateway && call.Destination) || call.Instance || "–", call.Gateway && call.Instance && call.Instance !== call.Gateway && h("span", { class: "faint" }, ` ${call.Instance}`)),
     ms(call.DurationMs),
   ];
   return h("tr", {}, cells.map((cell, n) => h("td", { class: COLUMNS[n][1] }, cell)));

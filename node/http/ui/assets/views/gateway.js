@@ -20,7 +20,7 @@ export async function show(page) {
   let update = null;
   const start = (gateway) => (update ??= createPage(page, gateway))(gateway);
   page.title(name);
-  await page.follow(path`/v1/mesh/gateways/${name}`, start, { block: false, everyS: 2 });
+  await page.follow(path`/v1/mesh/gateways/${name}`, start, { block: false, everyS: 3 });
 }
 
 /** Build the page for a gateway of this kind, and return the function that updates it. */
@@ -44,7 +44,7 @@ function createPage(page, first) {
   const newEntry = (entryKind, more) => `/ui/configuration?${new URLSearchParams({ new: entryKind, ...more })}`;
   page.title(
     name,
-    h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: name, pick: name })}` }, icon("mesh"), "Show in the mesh"),
+    ingress && h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: name, pick: name })}` }, icon("mesh"), "Show in the mesh"),
     h("a", { class: "button", href: first.HasEntry ? entryLink(kind, name) : newEntry(kind) }, icon("edit"), "Configure"),
     kind === "api-gateway" && h("a", { class: "button primary", href: newEntry("http-route", { gateway: name }) }, icon("add"), "New route"),
   );

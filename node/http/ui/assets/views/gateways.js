@@ -33,7 +33,7 @@ export async function show(page) {
     columns: [
       { title: "Gateway", cell: (row) => row.Name, sort: (row) => row.Name },
       { title: "State", cell: (row) => (row.problems && !isFailing(row) ? health("warning", plural(row.problems, "problem")) : stateBadge(row.Health)), sort: (row) => (isFailing(row) ? -Infinity : -row.problems) },
-      { title: "Kind", cell: (row) => KIND_NAMES[row.Kind], sort: (row) => row.Kind, wide: true },
+      { title: "Kind", cell: (row) => KIND_NAMES[row.Kind], sort: (row) => row.Kind, wide: true, short: true },
       { title: "Listeners", cell: (row) => [row.listeners.slice(0, LISTENERS_MAX).map(tag), row.listeners.length > LISTENERS_MAX && "…"], wide: true },
       { title: "Serves", cell: (row) => row.serves, wide: true, short: true },
       { title: "Requests", cell: (row) => (row.Traffic ? `${rate(row.Traffic.RequestsPerSecond)}/s` : "–"), sort: (row) => -(row.Traffic?.RequestsPerSecond ?? 0), end: true },
