@@ -19,7 +19,7 @@ from node.config_file import read_tables
 from node.consul_config.agent import HEADER, ConsulAgent
 from node.errors import ConfigErrors, NodeError
 from node.host.files import update_private, write_private
-from node.host.logs import set_up_logging
+from node.host.logs import setup_logging
 from node.host.service_manager import notify_ready
 from node.join_port.discovery import AgentInfo, DiscoveredCluster
 from node.join_port.port import JoinPort
@@ -50,7 +50,7 @@ class ConsulStart:
         """
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
         node, states = self._agent.node, self._directory / "data"
-        set_up_logging(str(self._agent.tables["cluster"]["log_level"]))
+        setup_logging(str(self._agent.tables["cluster"]["log_level"]))
         if self._agent.server and not self._agent.dev and not self.file.exists():
             reject_foreign_data(self._directory, node)
         adopt_state(states, node, server=self._agent.server, others=self._other_nodes())
@@ -64,7 +64,7 @@ class ConsulStart:
                 local.is_server,
                 local.rpc_port,
                 joining.port,
-                joining.founders,
+                joining.bootstrap_expect,
                 config.datacenter,
             )
             bind = local.bind_address if local.is_server else str(self._agent.tables["node"]["bind_address"])
@@ -144,13 +144,13 @@ class ConsulStart:
     async def _join_or_bootstrap(self, config: ClusterConfig) -> None:
         """Discover the cluster, then bootstrap or join it."""
         joining, port = self._agent.joining, self.join_port
-        if joining.founders == 1 or port is None:
+        if joining.bootstrap_expect == 1 or port is None:
             self._bootstrap((), config)
             return
         await port.start()
         notify_ready()  # otherwise a service manager would time out while the hosts are set up one by one
         try:
-            if joining.addresses or joining.founders:
+            if joining.addresses or joining.bootstrap_expect:
                 log.info(
                     "join: %s is looking for its cluster at %s", self._agent.node, ", ".join(joining.addresses) or "…"
                 )

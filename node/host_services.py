@@ -40,13 +40,13 @@ from node.xds.lazy_listener import GrpcServer, LazyXdsListener
 
 log = logging.getLogger("lictor.node")
 
-WARN_EVERY_S = 2.0
+WARNING_INTERVAL_S = 2.0
 CONTAINER_NAME = "consul"
 """The host name that containers use for their host's agent in Consul's guides."""
 
 
 class HostServices:
-    """Agent, API, DNS and xDS on top of a backend. `on_stop(why)` is called when the node is asked to leave."""
+    """Agent, API, DNS and xDS on top of a backend. `on_stop(reason)` is called when the node is asked to leave."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class HostServices:
         self.agent.renaming.certificate = certificate
         self._https: ssl.SSLContext | None = None
         self._grpc_tls: ssl.SSLContext | None = None
-        self._undo: list[Callable[[], Any]] = []
+        self._cleanups: list[Callable[[], Any]] = []
         self._dns: list[DnsServer] = []
         self.access: AccessControl | None = None
         """Set if ACLs are enabled."""
@@ -100,42 +100,42 @@ class HostServices:
     async def start(self) -> None:
         """Start all services. Raises OSError (port in use), NodeError; `stop` stops those that did start."""
         config, node, backend, agent = self.config, self.node, self.backend, self.agent
-        self._undo.append(agent.stop)
+        self._cleanups.append(agent.stop)
         await agent.start()
         if config.acl_enabled:
-            own = await asyncio.to_thread(AgentTokens, node.data_dir / "agent" / "acl-tokens.json")
-            self.access = AccessControl(create_token_resolver(config, backend), own)
-            agent.sync.default_token = partial(own.secret_for, "config_file_service_registration")
+            agent_tokens = await asyncio.to_thread(AgentTokens, node.data_dir / "agent" / "acl-tokens.json")
+            self.access = AccessControl(create_token_resolver(config, backend), agent_tokens)
+            agent.sync.default_token = partial(agent_tokens.secret_for, "config_file_service_registration")
             agent.renaming.token = agent.sync.default_token
             await agent.sidecar_tokens.start(self.access, agent.cache)
-        self._undo.append(self._tasks.close)
+        self._cleanups.append(self._tasks.close)
         if self.access is not None:
-            self._tasks.spawn(self._warn_of_tokens(agent, self.access))
+            self._tasks.spawn(self._report_token_warnings(agent, self.access))
         if self._node_warnings is not None:
             agent.certificate_expires_at = self._node_warnings.certificate_expires_at
-            self._tasks.spawn(self._warn(agent, self._node_warnings))
+            self._tasks.spawn(self._report_warnings(agent, self._node_warnings))
         await self._serve_http(backend, agent, self.access)
         await self._serve_dns(backend, agent, self.access)
         await self._serve_xds(agent, self.access)
 
     @staticmethod
-    async def _warn(agent: LocalAgent, node_warnings: NodeWarnings) -> None:
+    async def _report_warnings(agent: LocalAgent, node_warnings: NodeWarnings) -> None:
         """Report the node's warnings as health checks."""
         while True:
             for name, text in node_warnings.warnings().items():
                 agent.set_node_warning(name, text)
             options = agent.options
-            agent.set_node_warning("disk", await asyncio.to_thread(warning_of, options.node, options.data_dir))
-            await asyncio.sleep(WARN_EVERY_S)
+            agent.set_node_warning("disk", await asyncio.to_thread(disk_warning, options.node, options.data_dir))
+            await asyncio.sleep(WARNING_INTERVAL_S)
 
     @staticmethod
-    async def _warn_of_tokens(agent: LocalAgent, access: AccessControl) -> None:
+    async def _report_token_warnings(agent: LocalAgent, access: AccessControl) -> None:
         """Report the agent's invalid tokens as a health check."""
         while True:
             if agent.sync.has_leader:  # without a leader, keep the current warning
                 with suppress(NodeError):
                     agent.set_node_warning("acl-token", await access.own_tokens_warning())
-            await asyncio.sleep(WARN_EVERY_S)
+            await asyncio.sleep(WARNING_INTERVAL_S)
 
     async def _serve_http(self, backend: Backend, agent: LocalAgent, access: AccessControl | None) -> None:
         config, node = self.config, self.node
@@ -164,7 +164,7 @@ class HostServices:
         )
         runner = create_runner(app, front)
         await runner.setup()
-        self._undo.append(runner.cleanup)
+        self._cleanups.append(runner.cleanup)
         self._https = await asyncio.to_thread(https_context, node) if node.https_port else None
         await start_sites(runner, node, self._https)
         if node.container_address:
@@ -176,28 +176,28 @@ class HostServices:
             return
         for address in (node.dns_address, *node.dns_more_addresses):
             dns = DnsServer(backend, agent, domain=self.config.dns_domain, settings=self.config.dns, access=access)
-            self._undo.append(dns.stop)
+            self._cleanups.append(dns.stop)
             self._dns.append(dns)
             await dns.start(address, node.dns_port)
 
     async def _serve_xds(self, agent: LocalAgent, access: AccessControl | None) -> None:
         node = self.node
         self._grpc_tls = await asyncio.to_thread(grpc_context, node) if node.grpc_tls_port else None
-        served = {"grpc_port": (node.grpc_port, None), "grpc_tls_port": (node.grpc_tls_port, self._grpc_tls)}
+        endpoints = {"grpc_port": (node.grpc_port, None), "grpc_tls_port": (node.grpc_tls_port, self._grpc_tls)}
         if not xds_available():
-            if ports := " and ".join(str(port) for port, _ in served.values() if port):
+            if ports := " and ".join(str(port) for port, _ in endpoints.values() if port):
                 log.info("xDS is not served on port %s; to use Envoy, run: %s", ports, envoy_install_command())
             return
 
-        async def make() -> GrpcServer:
+        async def create_server() -> GrpcServer:
             module = await asyncio.to_thread(importlib.import_module, "node.xds.server")
             xds: GrpcServer = module.XdsServer(agent, access, checks)
             return xds
 
         checks = HealthChecks()
-        listener = LazyXdsListener(make, checks)
-        self._undo.append(listener.stop)
-        for key, (port, tls) in served.items():
+        listener = LazyXdsListener(create_server, checks)
+        self._cleanups.append(listener.stop)
+        for key, (port, tls) in endpoints.items():
             try:
                 if port:
                     await listener.start(node.grpc_address, port, tls)
@@ -220,8 +220,8 @@ class HostServices:
 
     async def stop(self) -> None:
         """Stop all services, last started first."""
-        while self._undo:
-            await self._undo.pop()()
+        while self._cleanups:
+            await self._cleanups.pop()()
 
 
 def xds_available() -> bool:
@@ -234,16 +234,16 @@ def xds_available() -> bool:
         return False
 
 
-FREE_BYTES_LEAST = 1 << 30
+FREE_BYTES_MIN = 1 << 30
 
 
-def warning_of(node: str, directory: Path) -> str:
+def disk_warning(node: str, directory: Path) -> str:
     """Return a warning if the node's disk is almost full, or ""."""
     try:
         free = shutil.disk_usage(directory).free
     except OSError:
         return ""  # the directory is being created, or removed with its node
-    if free >= FREE_BYTES_LEAST:
+    if free >= FREE_BYTES_MIN:
         return ""
     return (
         f"the disk of {node} has {free >> 20} MiB left for {directory}: a server stops when its disk is full; free "

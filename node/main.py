@@ -18,7 +18,7 @@ from node.config import ClusterConfig, NodeConfig
 from node.config_file import load_config
 from node.errors import NodeError, NoLeader
 from node.host.inherited_listeners import LISTENERS
-from node.host.logs import set_log_level, set_up_logging
+from node.host.logs import set_log_level, setup_logging
 from node.host.service_manager import notify_ready
 from node.join_port.discovery import AgentInfo
 from node.reload import Changes, reloaded
@@ -268,7 +268,7 @@ async def _run(config: ClusterConfig, node: NodeConfig, silent_since: float, con
     )
     if consul is not None and consul.ready_line:
         log.info("%s", consul.ready_line)
-    LISTENERS.begin()
+    LISTENERS.close_unused()
     notify_ready()
     reason = await stop_reason
     failed = process.failed
@@ -309,7 +309,7 @@ def run_agent(config: ClusterConfig, node: NodeConfig, consul: ConsulFiles | Non
     """Run one node until a signal or a failure stops it; return the exit status. Raises NodeError on startup."""
     gc.disable()  # until the modules are loaded and frozen: collections take a third of the startup time
     importlib.import_module("proxy.net.light_aiohttp")
-    set_up_logging(config.log_level)
+    setup_logging(config.log_level)
     if consul is not None:
         from node.host.log_files import add_log_files
 

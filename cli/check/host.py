@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from cli.check.finding import FAILED, OK, SKIPPED, WARNING, Finding, pluralize
 from cli.cluster.ports import node_ports, owner_of
 from node.config import ClusterConfig, NodeConfig
-from node.host.free_ports import bind_error, kinds_of
+from node.host.free_ports import bind_error, socket_types
 from raftstate.model.address import host_port
 
 if TYPE_CHECKING:
@@ -115,7 +115,7 @@ def ports(node: NodeConfig) -> Iterator[Finding]:
     required = list(node_ports(node))
     problems = 0
     for address, port, udp in required:
-        for kind in kinds_of(udp=udp):
+        for kind in socket_types(udp=udp):
             if (code := bind_error(address, port, kind)) == 0:
                 continue
             problems += 1

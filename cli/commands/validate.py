@@ -86,7 +86,7 @@ def _is_agent_config(path: str, text: str) -> bool:
 
 def agent_config_problems(texts: Mapping[str, str]) -> Iterator[str]:
     """Yield the problems in an agent's configuration, and print the keys that are not needed."""
-    from node.consul_config.translate import Refused
+    from node.consul_config.translate import InvalidConsulConfig
     from node.errors import ConfigErrors, NodeError
 
     try:
@@ -94,7 +94,7 @@ def agent_config_problems(texts: Mapping[str, str]) -> Iterator[str]:
             parse_object(text, path, "a configuration", may_be_empty=True) for path, text in texts.items()
         )
     except ConfigErrors as error:
-        if isinstance(error, Refused):
+        if isinstance(error, InvalidConsulConfig):
             _print_lines(config_messages(error.notes, error.warnings))
         yield from error.problems
     except (CliError, NodeError) as error:
@@ -168,15 +168,15 @@ def _validate_entry(entry: dict[str, Any]) -> Row:
 
 def _service_problems(content: dict[str, Any]) -> Iterator[str]:
     """Yield the problems that an agent would find in service and check definitions."""
-    from node.consul_config.definitions import checks_of, services_of
+    from node.consul_config.definitions import read_checks, read_services
     from node.consul_config.merge import merge
-    from node.consul_config.reading import read
+    from node.consul_config.parsed_config import classify_keys
 
     wrapped = not {"service", "services", "check", "checks"}.isdisjoint(key.lower() for key in content)
-    reading = read(merge([content if wrapped and not service_name(content) else {"service": content}]))
-    for _ in (*services_of(reading), *checks_of(reading)):
-        pass  # errors are collected in reading.problems
-    yield from reading.problems
+    parsed = classify_keys(merge([content if wrapped and not service_name(content) else {"service": content}]))
+    for _ in (*read_services(parsed), *read_checks(parsed)):
+        pass  # errors are collected in parsed.problems
+    yield from parsed.problems
 
 
 @commands.add(

@@ -7,12 +7,12 @@ from functools import cache
 
 from cli.sidecar.reload import ReloadReport
 from cli.sidecar.successor import PREDECESSOR_VARIABLE, get_predecessor
-from node.host.service_manager import own_kept_sockets
+from node.host.service_manager import take_ownership_of_sockets
 
 
 def prepare_handover() -> None:
     """Ensure that if this process exits during startup, its sockets are closed and a pending reload fails."""
-    own_kept_sockets()
+    take_ownership_of_sockets()
     if PREDECESSOR_VARIABLE in os.environ:
         reload_report()
         get_predecessor()  # it needs our process id to stop us, also while we wait for the agent

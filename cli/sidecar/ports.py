@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from node.host.service_manager import forget_socket, keep_socket
+from node.host.service_manager import remove_stored_socket, store_socket
 from proxy.errors import PortUnavailable
 from proxy.listeners.socket_store import SocketStore
 
@@ -54,7 +54,7 @@ class ChosenSockets(SocketStore):
 
     def __init__(self, inherited_sockets: Mapping[str, socket.socket], choice: PortChoice) -> None:
         """``inherited_sockets`` holds the sockets inherited from the previous process."""
-        super().__init__(inherited_sockets, keep_socket, forget_socket)
+        super().__init__(inherited_sockets, store_socket, remove_stored_socket)
         self._choice = choice
 
     def bind(

@@ -70,14 +70,14 @@ log = logging.getLogger("lictor.rpc")
 
 OPERATOR_TIMEOUT_S = 35.0
 SNAPSHOT_TIMEOUT_S = 600.0
-SILENT_S = 3.0
+QUORUM_LOST_AFTER_S = 3.0
 """If no server has known a leader for this long, the quorum is assumed to be lost."""
 RETRY_S_MIN, RETRY_S_MAX = 0.02, 0.25
-BUSY_TRIES = 4
+BUSY_ATTEMPTS_MAX = 4
 
 
 class RpcBackend:
-    """Backend of a client agent. `seen_index` keeps reads from going back in time when the server changes."""
+    """Backend of a client agent. It tracks the highest index seen, so reads stay monotonic across servers."""
 
     def __init__(self, link: ServerLink, *, node: str, faults: FaultFilter) -> None:
         self.link, self.node = link, node
@@ -88,7 +88,7 @@ class RpcBackend:
     def _token(self) -> str | None:
         return caller_token.get() if self.link.sends_tokens() else None
 
-    async def _repeat(
+    async def _retry(
         self,
         attempt: Callable[[ClientConnection, float], Awaitable[bytes]],
         timeout_s: float,
@@ -104,29 +104,33 @@ class RpcBackend:
         deadline = loop.time() + timeout_s
         outcome_unknown = False
         failures = busy = 0
-        last: NodeError = NoLeader()
-        while (left_s := deadline - loop.time()) > 0:
+        last_error: NodeError = NoLeader()
+        while (remaining_s := deadline - loop.time()) > 0:
             sent = False
             try:
-                connection = await self.link.connection(left_s)
+                connection = await self.link.connection(remaining_s)
                 sent = True
-                return await attempt(connection, left_s)
+                return await attempt(connection, remaining_s)
             except (Unreachable, TimedOut, UnknownOutcome, Stopped, NoLeader) as error:
-                last = error
+                last_error = error
                 outcome_unknown = outcome_unknown or (write and sent and not isinstance(error, NoLeader))
                 if once and outcome_unknown:
                     break
-                if isinstance(error, NoLeader) and error.lost_quorum and self.link.leaderless_s() > SILENT_S:
+                if (
+                    isinstance(error, NoLeader)
+                    and error.lost_quorum
+                    and self.link.leaderless_s() > QUORUM_LOST_AFTER_S
+                ):
                     break  # otherwise this server may be the partitioned one, so try another
             except Busy as error:
-                last = error
+                last_error = error
                 busy += 1
-                if busy >= BUSY_TRIES:
+                if busy >= BUSY_ATTEMPTS_MAX:
                     break
             failures += 1
-            pause_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5)) * random.uniform(0.5, 1.0)
-            await asyncio.sleep(max(0.0, min(pause_s, deadline - loop.time())))
-        raise UnknownOutcome() if outcome_unknown else last
+            backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5)) * random.uniform(0.5, 1.0)
+            await asyncio.sleep(max(0.0, min(backoff_s, deadline - loop.time())))
+        raise UnknownOutcome() if outcome_unknown else last_error
 
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
@@ -138,8 +142,8 @@ class RpcBackend:
         except (TypeError, OverflowError) as error:
             raise BadRequest(f"the command cannot be encoded: {error}") from None
         body = encode(ApplyRequest(request_id or uuid.uuid4().hex, raw, token=self._token()))
-        response = await self._repeat(
-            lambda connection, left_s: connection.call(protocol.APPLY, body, left_s), timeout_s, write=True
+        response = await self._retry(
+            lambda connection, remaining_s: connection.call(protocol.APPLY, body, remaining_s), timeout_s, write=True
         )
         applied = as_applied(decode(response, ApplyReply))
         self._seen_index = max(self._seen_index, applied.index)
@@ -176,28 +180,28 @@ class RpcBackend:
         while True:
             result = await self._read(name, params, mode)
             self._seen_index = max(self._seen_index, result.index)
-            left_s = deadline - loop.time()
-            if min_index <= 0 or left_s <= 0 or result.ends_wait(min_index):
+            remaining_s = deadline - loop.time()
+            if min_index <= 0 or remaining_s <= 0 or result.ends_wait(min_index):
                 return result
-            cached = self.cache.get(name, params, _token_of(name), follow=True)
+            cached = self.cache.get(name, params, _cache_token(name), follow=True)
             if cached is None:
-                return (await self._query_server(name, params, mode, min_index, left_s))[0]
-            await cached.newer_than(min_index, left_s)
+                return (await self._query_server(name, params, mode, min_index, remaining_s))[0]
+            await cached.newer_than(min_index, remaining_s)
 
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
         """See Backend.newer."""
-        cached = self.cache.get(name, params, _token_of(name), follow=True)
+        cached = self.cache.get(name, params, _cache_token(name), follow=True)
         if cached is None:
             await self._query_server(name, params, "stale", min_index, wait_s)
         else:
             await cached.newer_than(min_index, wait_s)
 
     async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:
-        if mode == "stale" and (cached := self.cache.get(name, params, _token_of(name))) is not None:
-            if (known := self._known(cached)) is not None:
-                return known
+        if mode == "stale" and (cached := self.cache.get(name, params, _cache_token(name))) is not None:
+            if (usable := self._usable_result(cached)) is not None:
+                return usable
             result, applied = await self._query_server(name, params, mode, 0, 0.0)
-            cached.take(result, applied)
+            cached.store(result, applied)
             return result
         return (await self._query_server(name, params, mode, 0, 0.0))[0]
 
@@ -207,16 +211,16 @@ class RpcBackend:
 
     def query_now(self, name: str, params: Mapping[str, Any]) -> QueryResult | None:
         """See Backend.query_now."""
-        cached = self.cache.peek(name, params, _token_of(name))
-        return None if cached is None else self._known(cached)
+        cached = self.cache.peek(name, params, _cache_token(name))
+        return None if cached is None else self._usable_result(cached)
 
-    def _known(self, cached: CachedQuery) -> QueryResult | None:
+    def _usable_result(self, cached: CachedQuery) -> QueryResult | None:
         """Return a cached result, unless it is older than what this node has seen."""
-        known = cached.result
-        if known is None or (cached.applied_index < self._seen_index and self.link.server):
+        result = cached.result
+        if result is None or (cached.applied_index < self._seen_index and self.link.server):
             return None
         leader, age_ms = self.link.known_leader, self.link.last_contact_ms()
-        return QueryResult(known.index, leader, age_ms, known.raw, "stale", cached.applied_index, known.filtered)
+        return QueryResult(result.index, leader, age_ms, result.raw, "stale", cached.applied_index, result.filtered)
 
     async def _query_stale(
         self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float
@@ -239,15 +243,17 @@ class RpcBackend:
     ) -> tuple[QueryResult, int]:
         """Query a server. If the server is lost, a blocking query continues its wait on the next one."""
         loop = asyncio.get_running_loop()
-        ends = loop.time() + wait_s
+        wait_deadline = loop.time() + wait_s
 
-        async def attempt(connection: ClientConnection, left_s: float) -> bytes:
-            wait_left_s = max(0.0, ends - loop.time())
+        async def attempt(connection: ClientConnection, remaining_s: float) -> bytes:
+            wait_remaining_s = max(0.0, wait_deadline - loop.time())
             token = self._token() if name.startswith(TOKEN_QUERIES) or not self.link.sends_tokens() else ""
-            request = QueryRequest(name, dict(params), mode, min_index, wait_left_s, self._seen_index, token=token)
-            return await connection.call(protocol.QUERY, encode(request), left_s)
+            request = QueryRequest(
+                name, dict(params), mode, min_index, wait_remaining_s, self._seen_index, token=token
+            )
+            return await connection.call(protocol.QUERY, encode(request), remaining_s)
 
-        reply = decode(await self._repeat(attempt, wait_s + QUERY_TIMEOUT_S, write=False), QueryReply)
+        reply = decode(await self._retry(attempt, wait_s + QUERY_TIMEOUT_S, write=False), QueryReply)
         return as_result(reply, mode, name), reply.applied_index
 
     async def subscribe(self, name: str, params: Mapping[str, Any] | None = None) -> AsyncIterator[ViewEvent]:
@@ -274,8 +280,8 @@ class RpcBackend:
             except (NodeError, msgspec.ValidationError) as error:
                 log.debug("rpc: stream of %s broke: %s", name, error)
             failures += 1
-            pause_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5))
-            await asyncio.sleep(pause_s * random.uniform(0.2, 1.0))
+            backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5))
+            await asyncio.sleep(backoff_s * random.uniform(0.2, 1.0))
 
     async def close(self) -> None:
         """Stop all cached queries."""
@@ -284,8 +290,10 @@ class RpcBackend:
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
         """See Backend.sign_leaf."""
         body = encode(SignRequest(csr_pem, service, instance, token=self._token()))
-        response = await self._repeat(
-            lambda connection, left_s: connection.call(protocol.SIGN, body, left_s), SIGN_TIMEOUT_S, write=False
+        response = await self._retry(
+            lambda connection, remaining_s: connection.call(protocol.SIGN, body, remaining_s),
+            SIGN_TIMEOUT_S,
+            write=False,
         )
         return response.decode()
 
@@ -303,8 +311,8 @@ class RpcBackend:
         if verb == RotateRoot.verb:
             params.setdefault("request_id", uuid.uuid4().hex)  # so that a retry does not rotate twice
         body = encode(OperatorRequest(verb, params, token=self._token()))
-        response = await self._repeat(
-            lambda connection, left_s: connection.call(protocol.OPERATOR, body, left_s),
+        response = await self._retry(
+            lambda connection, remaining_s: connection.call(protocol.OPERATOR, body, remaining_s),
             OPERATOR_TIMEOUT_S if verb.startswith(("raft.", "ca.", REPORT, TRY)) else QUERY_TIMEOUT_S,
             write=verb.startswith(("raft.add", "raft.remove", "raft.transfer", "ca.", "acl.", "batch.")),
             once=verb == "raft.transfer_leader" and not params.get("id"),
@@ -317,8 +325,8 @@ class RpcBackend:
     async def snapshot_save(self) -> AsyncIterator[bytes]:
         """See Backend.snapshot_save."""
         connection = await self.link.connection(QUERY_TIMEOUT_S)
-        async for piece in connection.stream(protocol.SNAPSHOT_SAVE, encode(SaveRequest(self._token()))):
-            yield piece
+        async for chunk in connection.stream(protocol.SNAPSHOT_SAVE, encode(SaveRequest(self._token()))):
+            yield chunk
 
     async def snapshot_restore(self, chunks: AsyncIterator[bytes], *, foreign: bool = False) -> None:
         """See Backend.snapshot_restore."""
@@ -327,6 +335,6 @@ class RpcBackend:
         await connection.upload(protocol.SNAPSHOT_RESTORE, request, chunks, SNAPSHOT_TIMEOUT_S)
 
 
-def _token_of(query: str) -> str:
+def _cache_token(query: str) -> str:
     """Return the caller's token if the query's result depends on it; other tokens cannot share that result."""
     return caller_token.get() if query.startswith(TOKEN_QUERIES) else ""

@@ -25,16 +25,16 @@ class ClientCertificate:
         files: TlsFiles,
         node: NodeConfig,
         datacenter: str,
-        ask: Callable[[str, str], Awaitable[CertificateReply]],
+        send_request: Callable[[str, str], Awaitable[CertificateReply]],
         on_changed: Callable[[], None],
     ) -> None:
         """``ask(csr_pem, node)`` asks the servers to sign a CSR for a name."""
         self._files, self._node, self._datacenter = files, node, datacenter
-        self._send_request, self._on_changed = ask, on_changed
-        before = certified_name(node.data_dir)
-        self.name = before if before and files.cert(before).exists() else node.name
+        self._send_request, self._on_changed = send_request, on_changed
+        previous = certified_name(node.data_dir)
+        self.name = previous if previous and files.cert(previous).exists() else node.name
         """The node's name in the certificate that it uses."""
-        if not before:
+        if not previous:
             store_certified_name(node.data_dir, self.name)
 
     @property

@@ -32,7 +32,9 @@ class ClientNode:
         self.config, self.node = config, node
         self.faults = FaultFilter(enabled=config.fault_injection)
         self._files = node_tls.TlsFiles(config.tls_dir)
-        self.certificate = ClientCertificate(self._files, node, config.datacenter, self._request, self._renamed)
+        self.certificate = ClientCertificate(
+            self._files, node, config.datacenter, self._request_certificate, self._on_renamed
+        )
         self.link = ServerLink(
             KnownServers(_endpoints(config), node.data_dir / "servers.json"),
             self._context(),
@@ -46,7 +48,7 @@ class ClientNode:
         self.renewal = CertificateRenewal(
             self._files,
             self.certificate.name,
-            self._request,
+            self._request_certificate,
             self._use_renewed_certificate,
             spread_s=config.liveness.node_ttl_s,
         )
@@ -63,12 +65,12 @@ class ClientNode:
     def _use_renewed_certificate(self) -> None:
         self.link.use(self._context())
 
-    def _renamed(self) -> None:
+    def _on_renamed(self) -> None:
         self.renewal.use(self.certificate.name)
         self._use_renewed_certificate()
         self.link.reconnect("this node was renamed")
 
-    async def _request(self, csr_pem: str, name: str = "") -> CertificateReply:
+    async def _request_certificate(self, csr_pem: str, name: str = "") -> CertificateReply:
         connection = await self.link.connection(CERTIFICATE_TIMEOUT_S)
         body = await connection.call(CERTIFICATE, encode(CertificateRequest(csr_pem, name)), CERTIFICATE_TIMEOUT_S)
         return decode(body, CertificateReply)

@@ -20,9 +20,9 @@ from node.tasks import Tasks
 log = logging.getLogger("lictor.rpc")
 
 QUERIES_MAX = 2048
-IDLE_S = 60.0
+IDLE_TIMEOUT_S = 60.0
 """A query is evicted after being unused for this long."""
-CACHE_AFTER_S = 10.0
+SECOND_READ_WINDOW_S = 10.0
 """A second read within this time puts a query into the cache."""
 WAIT_S = 300.0
 
@@ -39,11 +39,11 @@ class CachedQuery:
         self.applied_index = 0
         """The result reflects the log up to this index."""
         self.used_at = 0.0
-        self.parked = 0
+        self.waiters = 0
         self.failure: NodeError | None = None
         self._changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
 
-    def take(self, result: QueryResult, applied_index: int) -> None:
+    def store(self, result: QueryResult, applied_index: int) -> None:
         """Store a result, unless it is older than the stored one."""
         self.applied_index = max(self.applied_index, applied_index)
         if self.result is not None and result.index == self.result.index:
@@ -60,7 +60,7 @@ class CachedQuery:
 
     async def newer_than(self, min_index: int, timeout_s: float) -> None:
         """Return once the result's index exceeds `min_index`, or on timeout."""
-        self.parked += 1
+        self.waiters += 1
         try:
             async with asyncio.timeout(timeout_s):
                 while self.failure is None and (self.result is None or self.result.index <= min_index):
@@ -68,16 +68,16 @@ class CachedQuery:
         except TimeoutError:
             pass
         finally:
-            self.parked -= 1
+            self.waiters -= 1
 
 
 class QueryCache:
     """All cached queries of an agent."""
 
-    def __init__(self, ask: RunQuery) -> None:
-        self._send_query = ask
+    def __init__(self, send_query: RunQuery) -> None:
+        self._send_query = send_query
         self._queries: dict[str, tuple[CachedQuery, asyncio.Task[None]]] = {}
-        self._asked_once: OrderedDict[str, float] = OrderedDict()
+        self._first_reads: OrderedDict[str, float] = OrderedDict()
         self._tasks = Tasks("query cache")
 
     def __len__(self) -> int:
@@ -95,11 +95,11 @@ class QueryCache:
             existing[0].used_at = now
             return existing[0]
         if not follow:
-            asked_at = self._asked_once.pop(key, None)
-            if asked_at is None or now - asked_at > CACHE_AFTER_S:
-                self._asked_once[key] = now
-                if len(self._asked_once) > QUERIES_MAX:
-                    self._asked_once.popitem(last=False)
+            first_read_at = self._first_reads.pop(key, None)
+            if first_read_at is None or now - first_read_at > SECOND_READ_WINDOW_S:
+                self._first_reads[key] = now
+                if len(self._first_reads) > QUERIES_MAX:
+                    self._first_reads.popitem(last=False)
                 return None
         if len(self._queries) >= QUERIES_MAX:
             return None
@@ -119,11 +119,11 @@ class QueryCache:
     async def _run(self, key: str, query: CachedQuery) -> None:
         loop = asyncio.get_running_loop()
         try:
-            while query.parked or loop.time() - query.used_at < IDLE_S:
+            while query.waiters or loop.time() - query.used_at < IDLE_TIMEOUT_S:
                 index = query.result.index if query.result is not None else 0
-                # An idle query is noticed at the end of a wait; those that no one uses are few and cheap.
+                # Idleness is checked only when a wait ends, which is enough: unused queries are few and cheap.
                 result, applied = await self._send_query(query.name, query.params, index, WAIT_S if index else 0.0)
-                query.take(result, applied)
+                query.store(result, applied)
         except BadRequest as error:
             query.failure = error
         except NodeError as error:

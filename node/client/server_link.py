@@ -35,11 +35,11 @@ OVERLOADED_S_MIN, OVERLOADED_S_MAX = 1.0, 4.0
 """The backoff after servers report that they are overloaded."""
 HEARTBEAT_TIMEOUT_S = 1.0
 """A server that does not respond to a heartbeat in this time is replaced."""
-BEAT_S_MAX = 60.0
-REFUSED_S_MAX = 30.0
+HEARTBEAT_INTERVAL_S_MAX = 60.0
+REJECTED_BACKOFF_S_MAX = 30.0
 """The maximum backoff while the servers close connections without responding."""
-REFUSALS_LOGGED = 3
-NO_LEADER_BEATS_MAX = 2
+REJECTIONS_BEFORE_WARNING = 3
+NO_LEADER_HEARTBEATS_MAX = 2
 """A server that knows no leader for this many heartbeats may be partitioned, so another is tried."""
 REBALANCE_S = 300.0
 """The average time after which an agent moves to another server, to rebalance the agents after a failure. Moving is
@@ -70,9 +70,9 @@ class ServerLink:
         self._node_id = node_id
         self._blocked = blocked
         self._connection: ClientConnection | None = None
-        self._left: list[ClientConnection] = []
+        self._draining: list[ClientConnection] = []
         """Connections to previous servers that still have calls in flight."""
-        self._up = asyncio.Event()
+        self._connected = asyncio.Event()
         self._lost = asyncio.Event()
         self._tasks = Tasks("server link")
         self._avoid = ""
@@ -87,9 +87,9 @@ class ServerLink:
         self.known_leader = False
         self._leader_known_at = asyncio.get_running_loop().time()
         self._reported_contact_ms = 0
-        self._answered = False
+        self._responded = False
         """Whether the server has responded on this connection."""
-        self._heard_at = asyncio.get_running_loop().time()
+        self._last_response_at = asyncio.get_running_loop().time()
 
     @property
     def server(self) -> str:
@@ -102,12 +102,12 @@ class ServerLink:
 
     def last_contact_ms(self) -> int:
         """The age of the state behind the server's last response, in milliseconds."""
-        since_ms = int((asyncio.get_running_loop().time() - self._heard_at) * 1000)
+        since_ms = int((asyncio.get_running_loop().time() - self._last_response_at) * 1000)
         return self._reported_contact_ms + (since_ms if self._connection is None else 0)
 
     def start(self) -> None:
         """Start looking for a server."""
-        self._tasks.spawn(self._keep())
+        self._tasks.spawn(self._maintain_connection())
 
     async def stop(self) -> None:
         """Close the connection."""
@@ -115,8 +115,8 @@ class ServerLink:
         if self._connection is not None:
             self._connection.close()
             self._connection = None
-        for left in self._left:
-            left.close()
+        for draining in self._draining:
+            draining.close()
 
     async def connection(self, timeout_s: float) -> ClientConnection:
         """Return the live connection, waiting for one. Raises Unreachable."""
@@ -125,10 +125,10 @@ class ServerLink:
         try:
             async with asyncio.timeout(timeout_s):
                 while True:
-                    await self._up.wait()
+                    await self._connected.wait()
                     if self._connection is not None and not self._connection.closed:
                         return self._connection
-                    self._up.clear()
+                    self._connected.clear()
         except TimeoutError:
             reason = f"no server can be reached: {self._failures[0]}" if self._failures else ""
             raise Unreachable(reason) from None
@@ -142,35 +142,35 @@ class ServerLink:
         self._cluster_id = cluster_id
         offer_protocols(self._context, (ALPN_RPC,), cluster_id)
 
-    def replace(self, connection: ClientConnection, why: str) -> None:
+    def replace(self, connection: ClientConnection, reason: str) -> None:
         """Close a connection whose server is slow, partitioned or stopping, and connect to another."""
         if connection is self._connection and not connection.closed:
-            log.info("rpc: leaving server %s: %s", connection.peer.node, why)
+            log.info("rpc: leaving server %s: %s", connection.peer.node, reason)
             self._avoid = connection.peer.node
             connection.abort()
 
-    def move(self, connection: ClientConnection, why: str) -> None:
+    def move(self, connection: ClientConnection, reason: str) -> None:
         """Connect to another server. Calls in flight, such as a restore, finish on the old connection."""
         if connection is self._connection and not connection.closed:
-            log.info("rpc: leaving server %s: %s", connection.peer.node, why)
+            log.info("rpc: leaving server %s: %s", connection.peer.node, reason)
             self._avoid = connection.peer.node
-            self._left = [item for item in self._left if not item.closed] + [connection]
+            self._draining = [item for item in self._draining if not item.closed] + [connection]
             self._connection = None  # new calls wait for the next one
-            self._up.clear()
+            self._connected.clear()
             self._lost.set()
             connection.drain()
 
-    def reconnect(self, why: str) -> None:
+    def reconnect(self, reason: str) -> None:
         """Replace the connection, if there is one."""
         if self._connection is not None:
-            self.move(self._connection, why)
+            self.move(self._connection, reason)
 
     # -- staying connected -----------------------------------------------------------------------------------------
 
-    async def _keep(self) -> None:
-        failures = refusals = 0
+    async def _maintain_connection(self) -> None:
+        failures = rejections = 0
         while True:
-            connection = await self._find(min(2.0**failures, TIMEOUT_FACTOR_MAX))
+            connection = await self._dial_any(min(2.0**failures, TIMEOUT_FACTOR_MAX))
             if connection is None:
                 failures += 1
                 if self._foreign_server:
@@ -192,38 +192,40 @@ class ServerLink:
             failures = 0
             self._lost.clear()
             self._connection = connection
-            self._up.set()
-            self._answered = False
-            if not refusals:
+            self._connected.set()
+            self._responded = False
+            if not rejections:
                 log.info("rpc: connected to server %s", connection.peer.node)
-            heartbeat_task = self._tasks.spawn(self._beat(connection))
+            heartbeat_task = self._tasks.spawn(self._heartbeat_loop(connection))
             if not connection.closed:
                 await self._lost.wait()
             heartbeat_task.cancel()
             self._connection = None
             self.known_leader = False
-            self._up.clear()
+            self._connected.clear()
             self._avoid = self._avoid or connection.peer.node
-            if self._answered:
-                refusals = 0
+            if self._responded:
+                rejections = 0
                 log.info("rpc: lost the connection to server %s; connecting to another", connection.peer.node)
                 continue
             # With TLS 1.3, a server rejects a certificate only after the client has completed its handshake.
-            refusals += 1
-            if refusals == REFUSALS_LOGGED:
+            rejections += 1
+            if rejections == REJECTIONS_BEFORE_WARNING:
                 log.warning(
                     "rpc: the servers reject this node's connections; see their logs for the reason. Will keep trying"
                 )
-            await asyncio.sleep(min(REFUSED_S_MAX, BACKOFF_S_MIN * 2.0**refusals) * random.uniform(0.5, 1.0))
+            await asyncio.sleep(
+                min(REJECTED_BACKOFF_S_MAX, BACKOFF_S_MIN * 2.0**rejections) * random.uniform(0.5, 1.0)
+            )
 
-    def _ended(self, connection: ClientConnection) -> None:
+    def _on_connection_closed(self, connection: ClientConnection) -> None:
         if connection is self._connection:
             self._lost.set()
 
-    async def _find(self, patience: float) -> ClientConnection | None:
+    async def _dial_any(self, timeout_factor: float) -> ClientConnection | None:
         """Dial the servers, trying the one just lost last. If one is slow, dial the next too; the first to respond
         wins."""
-        race_after_s = min(RACE_AFTER_S * patience**2, RACE_AFTER_S_MAX)
+        race_after_s = min(RACE_AFTER_S * timeout_factor**2, RACE_AFTER_S_MAX)
         order = self.known.candidates()
         random.shuffle(order)
         current = self.known.current()
@@ -234,7 +236,7 @@ class ServerLink:
         try:
             for name, address in order:
                 reached = asyncio.Event()
-                dialling = self._dial(name, address, DIAL_TIMEOUT_S * patience, reached.set)
+                dialling = self._dial(name, address, DIAL_TIMEOUT_S * timeout_factor, reached.set)
                 running.add(asyncio.get_running_loop().create_task(dialling))
                 done, running = await asyncio.wait(running, timeout=race_after_s, return_when=asyncio.FIRST_COMPLETED)
                 if not done and reached.is_set():
@@ -267,7 +269,7 @@ class ServerLink:
             expect_node=name if self.known.learned.get(name) == address else None,
             timeout_s=timeout_s,
             blocked=self._blocked,
-            on_end=self._ended,
+            on_end=self._on_connection_closed,
             on_reached=on_reached,
         )
 
@@ -289,7 +291,7 @@ class ServerLink:
 
     # -- heartbeats ----------------------------------------------------------------------------------------------
 
-    async def _beat(self, connection: ClientConnection) -> None:
+    async def _heartbeat_loop(self, connection: ClientConnection) -> None:
         """Send heartbeats, and replace a server that does not respond or knows no leader."""
         leaderless = 0
         move_at = asyncio.get_running_loop().time() + REBALANCE_S * random.uniform(0.75, 1.25)
@@ -304,24 +306,24 @@ class ServerLink:
             if self.known.learn(dict(reply.servers)):
                 await asyncio.to_thread(self.known.save)
             self.known_leader, self._reported_contact_ms = reply.known_leader, reply.last_contact_ms
-            self._heard_at = asyncio.get_running_loop().time()
+            self._last_response_at = asyncio.get_running_loop().time()
             if reply.known_leader:
-                self._leader_known_at = self._heard_at
+                self._leader_known_at = self._last_response_at
             leaderless = 0 if reply.known_leader else leaderless + 1
-            if leaderless >= NO_LEADER_BEATS_MAX and await self._other_server_has_leader(connection):
+            if leaderless >= NO_LEADER_HEARTBEATS_MAX and await self._other_server_has_leader(connection):
                 self.replace(connection, "it has no leader, but another server does")
                 return
-            every_s = max(self._liveness.heartbeat_s, min(reply.beat_every_s, BEAT_S_MAX))
-            await asyncio.sleep(every_s * random.uniform(0.8, 1.2))
+            interval_s = max(self._liveness.heartbeat_s, min(reply.beat_every_s, HEARTBEAT_INTERVAL_S_MAX))
+            await asyncio.sleep(interval_s * random.uniform(0.8, 1.2))
             if len(self.known.current()) > 1 and asyncio.get_running_loop().time() > move_at:
                 self.move(connection, "rebalancing")
                 return
 
     async def _heartbeat(self, connection: ClientConnection) -> HeartbeatReply:
         sent_s = time.time()
-        beat = Heartbeat(self.sends_tokens(), self._node_id, self.trust())
-        reply = decode(await connection.call(HEARTBEAT, encode(beat), HEARTBEAT_TIMEOUT_S), HeartbeatReply)
-        self._answered = True
+        heartbeat = Heartbeat(self.sends_tokens(), self._node_id, self.trust())
+        reply = decode(await connection.call(HEARTBEAT, encode(heartbeat), HEARTBEAT_TIMEOUT_S), HeartbeatReply)
+        self._responded = True
         self.on_reply(reply, sent_s, time.time())
         return reply
 

@@ -22,7 +22,7 @@ class Joining:
     """This agent's join port, Consul's ``serf_lan``; 0: none."""
     secret: str = ""
     """The ``encrypt`` key, with which hosts authenticate each other."""
-    founders: int = 0
+    bootstrap_expect: int = 0
     """The number of servers that bootstrap the cluster; 0 if this agent joins a running one."""
     interval_s: float = 30.0
     attempts_max: int = 0
@@ -72,9 +72,9 @@ class ConsulAgent:
         ``shared`` has the tables received from the cluster, including other nodes; this agent's own keys override
         them. ``cluster`` has additional keys for ``[cluster]``.
         """
-        own = {name: table for name, table in self.tables.items() if name != "node"}
-        own["cluster"] = {**own.get("cluster", {}), **cluster}
+        local = {name: table for name, table in self.tables.items() if name != "node"}
+        local["cluster"] = {**local.get("cluster", {}), **cluster}
         nodes = dict(shared.get("nodes", {}))
         nodes[self.node] = {**nodes.get(self.node, {}), **self.tables["node"]}
-        names = dict.fromkeys((*shared, *own))
-        return {name: {**shared.get(name, {}), **own.get(name, {})} for name in names} | {"nodes": nodes}
+        names = dict.fromkeys((*shared, *local))
+        return {name: {**shared.get(name, {}), **local.get(name, {})} for name in names} | {"nodes": nodes}

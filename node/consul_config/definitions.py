@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 
 from node.agent.definition_files import duplicate_warnings, from_file, validation_errors
 from node.agent.definitions import CheckDefinition, ServiceDefinition
-from node.consul_config.reading import Reading
+from node.consul_config.parsed_config import ParsedConfig
 from node.input.consul_json import BadJson, convert
 from raftstate.model.input_warnings import WarningsTo, warn
 
@@ -36,63 +36,63 @@ class ConfiguredCheck:
         return self.definition.check_id or self.definition.name
 
 
-def services_of(reading: Reading) -> Iterator[ConfiguredService]:
-    """Yield the services, recording any errors in the `Reading`."""
-    for named, definition, token in _definitions(reading, ServiceDefinition, "service", "services"):
-        with _prefix_warnings(named):
+def read_services(parsed: ParsedConfig) -> Iterator[ConfiguredService]:
+    """Yield the services, recording any errors in the `ParsedConfig`."""
+    for label, definition, token in _definitions(parsed, ServiceDefinition, "service", "services"):
+        with _prefix_warnings(label):
             for problem in validation_errors(definition):
-                reading.fault(named, problem)
+                parsed.add_error(label, problem)
         yield ConfiguredService(definition, token)
 
 
-def checks_of(reading: Reading) -> Iterator[ConfiguredCheck]:
+def read_checks(parsed: ParsedConfig) -> Iterator[ConfiguredCheck]:
     """Yield the standalone checks."""
-    for named, definition, token in _definitions(reading, CheckDefinition, "check", "checks"):
-        with _prefix_warnings(named):
+    for label, definition, token in _definitions(parsed, CheckDefinition, "check", "checks"):
+        with _prefix_warnings(label):
             problem = definition.problem(scripts_enabled=True)
         if problem or not (definition.name or definition.check_id):
-            reading.fault(named, problem or "has neither a name nor an id")
+            parsed.add_error(label, problem or "has neither a name nor an id")
         yield ConfiguredCheck(definition, token)
 
 
-def replaced(services: Iterable[ConfiguredService], checks: Iterable[ConfiguredCheck]) -> Iterator[str]:
+def replacement_warnings(services: Iterable[ConfiguredService], checks: Iterable[ConfiguredCheck]) -> Iterator[str]:
     """Yield a warning for each definition that is replaced by another with the same ID."""
     yield from duplicate_warnings((f"service {service.definition.service_id()!r}", service) for service in services)
     yield from duplicate_warnings((f"check {check.check_id()!r}", check) for check in checks)
 
 
-def _definitions(reading: Reading, kind: type[T], *keys: str) -> Iterator[tuple[str, T, str]]:
+def _definitions(parsed: ParsedConfig, kind: type[T], *keys: str) -> Iterator[tuple[str, T, str]]:
     """Yield (name for error messages, definition, token)."""
-    for row in reading.rows(*keys):
+    for row in parsed.rows(*keys):
         if not isinstance(row, Mapping):
-            reading.fault(keys[0], "must be a table")
+            parsed.add_error(keys[0], "must be a table")
             continue
         fields, token = from_file(row, kind)
-        named = _named(keys[0], row)
+        label = _label(keys[0], row)
         try:
-            with _prefix_warnings(named):
+            with _prefix_warnings(label):
                 definition = convert(fields, kind)
         except BadJson as error:
-            reading.fault(named, _short(error))
+            parsed.add_error(label, _strip_prefix(error))
         else:
-            yield named, definition, token
+            yield label, definition, token
 
 
 @contextmanager
-def _prefix_warnings(named: str) -> Iterator[None]:
+def _prefix_warnings(label: str) -> Iterator[None]:
     """Prefix warnings with the name of the definition that they are about."""
     warnings: list[str] = []
     with WarningsTo(warnings.append):
         yield
     for warning in warnings:
-        warn(f"{named}: {warning}")
+        warn(f"{label}: {warning}")
 
 
-def _named(kind: str, row: Mapping[str, Any]) -> str:
-    wanted: Iterable[str] = ("name", "id")
-    found = (value for want in wanted for key, value in row.items() if key.lower() == want and value)
+def _label(kind: str, row: Mapping[str, Any]) -> str:
+    id_keys: Iterable[str] = ("name", "id")
+    found = (value for id_key in id_keys for key, value in row.items() if key.lower() == id_key and value)
     return f"{kind} {next(found, '(without a name)')!r}"
 
 
-def _short(error: BadJson) -> str:
+def _strip_prefix(error: BadJson) -> str:
     return str(error).removeprefix("Request decode failed: ")

@@ -34,7 +34,7 @@ _NEVER_FORWARDED = _networks(
 """Addresses that routers never forward (RFC 6890)."""
 
 
-def within(address: Address, networks: Iterable[Network]) -> bool:
+def in_networks(address: Address, networks: Iterable[Network]) -> bool:
     """Whether an address belongs to one of the networks."""
     return any(address in network for network in networks)
 
@@ -64,16 +64,16 @@ class HostAddress:
 
     @property
     def is_forwardable(self) -> bool:
-        return not within(self.address, _NEVER_FORWARDED)
+        return not in_networks(self.address, _NEVER_FORWARDED)
 
     @property
     def is_private(self) -> bool:
-        return within(self.address, NETWORKS["6890"])
+        return in_networks(self.address, NETWORKS["6890"])
 
 
-def addresses_of(host: Interfaces) -> Iterator[HostAddress]:
+def host_addresses(host: Interfaces) -> Iterator[HostAddress]:
     """Yield the addresses of all interfaces, in the host's order."""
     for interface in host:
         for text in interface.addresses:
-            found = ipaddress.ip_interface(text)
-            yield HostAddress(interface, found.ip, found.network.prefixlen)
+            parsed = ipaddress.ip_interface(text)
+            yield HostAddress(interface, parsed.ip, parsed.network.prefixlen)

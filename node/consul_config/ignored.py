@@ -91,7 +91,7 @@ def ignored_settings(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
 
 
 def _acl_settings(values: Mapping[str, Any]) -> Iterator[str]:
-    """Yield the keys that show that the operator expects ACLs to be enforced."""
+    """Yield the keys which indicate that the operator expects ACLs to be enforced."""
     if values.get("acl.default_policy") == "deny":
         yield "acl.default_policy"
     if values.get("acl.tokens.initial_management"):

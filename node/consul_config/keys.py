@@ -6,8 +6,8 @@ declared next to it, in `node.config`. Every other key is in exactly one table:
 
 - `READ`: `node.consul_config.translate` reads it.
 - `NOT_NEEDED`: Lictor does not need it, for the reason that it is listed under. `node.consul_config.ignored` warns
-  about values that ask for more.
-- `REFUSED`: Lictor does not support it; the reason gives an alternative.
+  about values that request behavior that Lictor does not provide.
+- `UNSUPPORTED`: Lictor does not support it; the reason gives an alternative.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from node.config import ClusterConfig, DnsSettings, Limits, Liveness, NodeConfig
 from node.config_reader import settings_of
 
 KINDS: dict[str, tuple[tuple[type, ...], str]] = {
-    "text": ((str,), "a string in quotes"),
-    "truth": ((bool,), "true or false"),
-    "whole": ((int,), "a whole number"),
+    "str": ((str,), "a string in quotes"),
+    "bool": ((bool,), "true or false"),
+    "int": ((int,), "a whole number"),
     "number": ((int, float), "a number"),
-    "time": ((str,), 'a duration in quotes, like "10s"'),
-    "texts": ((list,), "a list of strings"),
+    "duration": ((str,), 'a duration in quotes, like "10s"'),
+    "list": ((list,), "a list of strings"),
     "map": ((dict,), "a table of strings"),
     "tables": ((list, dict), "a table or a list of tables"),
     "any": ((dict,), "a table"),
@@ -35,191 +35,193 @@ KINDS: dict[str, tuple[tuple[type, ...], str]] = {
 """By kind: the types of its values, and how an error names them."""
 
 READ = """
-    node_name:text node_id:text server:truth bootstrap:truth bootstrap_expect:whole data_dir:text domain:text
-    bind_addr:text client_addr:text advertise_addr:text advertise_addr_ipv4:text advertise_addr_ipv6:text
-    addresses.dns:text addresses.http:text addresses.https:text addresses.grpc:text
-    ports.dns:whole ports.http:whole ports.https:whole ports.grpc:whole ports.server:whole ports.serf_lan:whole
-    encrypt:text retry_join:texts start_join:texts retry_interval:time retry_max:whole
-    acl.enabled:truth acl.default_policy:text default_intention_policy:text acl.tokens.initial_management:text
-    acl.tokens.default:text acl.tokens.agent:text acl.tokens.agent_recovery:text acl.tokens.replication:text
-    acl.tokens.config_file_service_registration:text acl.tokens.dns:text
+    node_name:str node_id:str server:bool bootstrap:bool bootstrap_expect:int data_dir:str domain:str
+    bind_addr:str client_addr:str advertise_addr:str advertise_addr_ipv4:str advertise_addr_ipv6:str
+    addresses.dns:str addresses.http:str addresses.https:str addresses.grpc:str
+    ports.dns:int ports.http:int ports.https:int ports.grpc:int ports.server:int ports.serf_lan:int
+    encrypt:str retry_join:list start_join:list retry_interval:duration retry_max:int
+    acl.enabled:bool acl.default_policy:str default_intention_policy:str acl.tokens.initial_management:str
+    acl.tokens.default:str acl.tokens.agent:str acl.tokens.agent_recovery:str acl.tokens.replication:str
+    acl.tokens.config_file_service_registration:str acl.tokens.dns:str
     service:tables services:tables check:tables checks:tables config_entries.bootstrap:tables
-    enable_local_script_checks:truth log_level:text log_json:truth log_file:text log_rotate_duration:time
-    log_rotate_bytes:whole log_rotate_max_files:whole enable_syslog:truth syslog_facility:text pid_file:text
-    autopilot.cleanup_dead_servers:truth autopilot.max_trailing_logs:whole autopilot.min_quorum:whole
-    auto_reload_config:truth watches:tables
-    limits.kv_max_value_size:whole limits.txn_max_req_len:whole primary_datacenter:text
-    tls.defaults.ca_file:text tls.defaults.cert_file:text tls.defaults.key_file:text
-    tls.defaults.verify_incoming:truth tls.https.ca_file:text tls.https.cert_file:text tls.https.key_file:text
-    tls.https.verify_incoming:truth ports.grpc_tls:whole tls.grpc.cert_file:text tls.grpc.key_file:text
-    connect.ca_config.cluster_id:text
+    enable_local_script_checks:bool log_level:str log_json:bool log_file:str log_rotate_duration:duration
+    log_rotate_bytes:int log_rotate_max_files:int enable_syslog:bool syslog_facility:str pid_file:str
+    autopilot.cleanup_dead_servers:bool autopilot.max_trailing_logs:int autopilot.min_quorum:int
+    auto_reload_config:bool watches:tables
+    limits.kv_max_value_size:int limits.txn_max_req_len:int primary_datacenter:str
+    tls.defaults.ca_file:str tls.defaults.cert_file:str tls.defaults.key_file:str
+    tls.defaults.verify_incoming:bool tls.https.ca_file:str tls.https.cert_file:str tls.https.key_file:str
+    tls.https.verify_incoming:bool ports.grpc_tls:int tls.grpc.cert_file:str tls.grpc.key_file:str
+    connect.ca_config.cluster_id:str
 """
 
 NOT_NEEDED = {
     "agents send heartbeats to the servers; there is no gossip": """
-        gossip_lan.gossip_nodes:whole gossip_lan.gossip_interval:time gossip_lan.probe_interval:time
-        gossip_lan.probe_timeout:time gossip_lan.suspicion_mult:whole gossip_lan.retransmit_mult:whole
-        gossip_wan.gossip_nodes:whole gossip_wan.gossip_interval:time gossip_wan.probe_interval:time
-        gossip_wan.probe_timeout:time gossip_wan.suspicion_mult:whole gossip_wan.retransmit_mult:whole
-        serf_lan:text serf_wan:text ports.serf_wan:whole reconnect_timeout_wan:time disable_keyring_file:truth
-        encrypt_verify_incoming:truth encrypt_verify_outgoing:truth
+        gossip_lan.gossip_nodes:int gossip_lan.gossip_interval:duration gossip_lan.probe_interval:duration
+        gossip_lan.probe_timeout:duration gossip_lan.suspicion_mult:int gossip_lan.retransmit_mult:int
+        gossip_wan.gossip_nodes:int gossip_wan.gossip_interval:duration gossip_wan.probe_interval:duration
+        gossip_wan.probe_timeout:duration gossip_wan.suspicion_mult:int gossip_wan.retransmit_mult:int
+        serf_lan:str serf_wan:str ports.serf_wan:int reconnect_timeout_wan:duration disable_keyring_file:bool
+        encrypt_verify_incoming:bool encrypt_verify_outgoing:bool
     """,
     "only hosts with the `encrypt` key or a join token can join": """
-        serf_lan_allowed_cidrs:texts serf_wan_allowed_cidrs:texts
+        serf_lan_allowed_cidrs:list serf_wan_allowed_cidrs:list
     """,
     "nodes always use mutual TLS, with certificates that they get when they join": """
-        auto_encrypt.tls:truth auto_encrypt.allow_tls:truth auto_encrypt.dns_san:texts auto_encrypt.ip_san:texts
-        tls.defaults.verify_outgoing:truth tls.defaults.verify_server_hostname:truth server_name:text
-        tls.internal_rpc.ca_file:text tls.internal_rpc.ca_path:text tls.internal_rpc.cert_file:text
-        tls.internal_rpc.key_file:text tls.internal_rpc.tls_min_version:text tls.internal_rpc.tls_cipher_suites:text
-        tls.internal_rpc.verify_incoming:truth tls.internal_rpc.verify_outgoing:truth
-        tls.internal_rpc.verify_server_hostname:truth tls.https.verify_outgoing:truth
-        tls.internal_rpc.use_auto_cert:truth tls.defaults.use_auto_cert:truth tls.https.use_auto_cert:truth
-        tls.https.verify_server_hostname:truth tls_prefer_server_cipher_suites:truth
+        auto_encrypt.tls:bool auto_encrypt.allow_tls:bool auto_encrypt.dns_san:list auto_encrypt.ip_san:list
+        tls.defaults.verify_outgoing:bool tls.defaults.verify_server_hostname:bool server_name:str
+        tls.internal_rpc.ca_file:str tls.internal_rpc.ca_path:str tls.internal_rpc.cert_file:str
+        tls.internal_rpc.key_file:str tls.internal_rpc.tls_min_version:str tls.internal_rpc.tls_cipher_suites:str
+        tls.internal_rpc.verify_incoming:bool tls.internal_rpc.verify_outgoing:bool
+        tls.internal_rpc.verify_server_hostname:bool tls.https.verify_outgoing:bool
+        tls.internal_rpc.use_auto_cert:bool tls.defaults.use_auto_cert:bool tls.https.use_auto_cert:bool
+        tls.https.verify_server_hostname:bool tls_prefer_server_cipher_suites:bool
     """,
     "local Envoys get their configuration over loopback and authenticate with an ACL token": """
-        addresses.grpc_tls:text tls.grpc.ca_file:text tls.grpc.ca_path:text tls.grpc.tls_min_version:text
-        tls.grpc.tls_cipher_suites:text
-        tls.grpc.verify_incoming:truth tls.grpc.verify_server_hostname:truth tls.grpc.verify_outgoing:truth
-        tls.grpc.use_auto_cert:truth
+        addresses.grpc_tls:str tls.grpc.ca_file:str tls.grpc.ca_path:str tls.grpc.tls_min_version:str
+        tls.grpc.tls_cipher_suites:str
+        tls.grpc.verify_incoming:bool tls.grpc.verify_server_hostname:bool tls.grpc.verify_outgoing:bool
+        tls.grpc.use_auto_cert:bool
         xds.update_max_per_second:number
     """,
-    "the service mesh is always on": "connect.enabled:truth",
+    "the service mesh is always on": "connect.enabled:bool",
     "the CA chooses its own key types and lifetimes": """
-        connect.ca_config.rotation_period:time connect.ca_config.root_cert_ttl:time
-        connect.ca_config.intermediate_cert_ttl:time connect.ca_config.private_key_type:text
-        connect.ca_config.private_key_bits:whole connect.ca_config.csr_max_per_second:number
-        connect.ca_config.csr_max_concurrent:whole connect.ca_config.skip_validation:truth
-        connect.test_ca_leaf_root_change_spread:time
+        connect.ca_config.rotation_period:duration connect.ca_config.root_cert_ttl:duration
+        connect.ca_config.intermediate_cert_ttl:duration connect.ca_config.private_key_type:str
+        connect.ca_config.private_key_bits:int connect.ca_config.csr_max_per_second:number
+        connect.ca_config.csr_max_concurrent:int connect.ca_config.skip_validation:bool
+        connect.test_ca_leaf_root_change_spread:duration
     """,
     "there is one datacenter": """
-        advertise_addr_wan:text advertise_addr_wan_ipv4:text advertise_addr_wan_ipv6:text translate_wan_addrs:truth
-        retry_interval_wan:time retry_max_wan:whole primary_gateways_interval:time acl.enable_token_replication:truth
+        advertise_addr_wan:str advertise_addr_wan_ipv4:str advertise_addr_wan_ipv6:str translate_wan_addrs:bool
+        retry_interval_wan:duration retry_max_wan:int primary_gateways_interval:duration
+        acl.enable_token_replication:bool
     """,
     "the web UI is always served at /ui and has built-in metrics": """
-        ui_config.enabled:truth ui_config.dir:text ui_config.metrics_provider:text
-        ui_config.metrics_provider_files:texts ui_config.metrics_provider_options_json:text
-        ui_config.metrics_proxy.base_url:text ui_config.metrics_proxy.add_headers:tables
-        ui_config.metrics_proxy.path_allowlist:texts ui_config.dashboard_url_templates:map
+        ui_config.enabled:bool ui_config.dir:str ui_config.metrics_provider:str
+        ui_config.metrics_provider_files:list ui_config.metrics_provider_options_json:str
+        ui_config.metrics_proxy.base_url:str ui_config.metrics_proxy.add_headers:tables
+        ui_config.metrics_proxy.path_allowlist:list ui_config.dashboard_url_templates:map
     """,
     "raft timings are set in the `[raft]` section of cluster.toml": """
-        performance.raft_multiplier:whole protocol:whole raft_protocol:whole raft_snapshot_threshold:whole
-        raft_snapshot_interval:time raft_trailing_logs:whole raft_boltdb.NoFreelistSync:truth
-        raft_logstore.backend:text raft_logstore.disable_log_cache:truth raft_logstore.verification.enabled:truth
-        raft_logstore.verification.interval:time raft_logstore.boltdb.no_freelist_sync:truth
-        raft_logstore.wal.segment_size_mb:whole raft_prevote_disabled:truth server_rejoin_age_max:time
+        performance.raft_multiplier:int protocol:int raft_protocol:int raft_snapshot_threshold:int
+        raft_snapshot_interval:duration raft_trailing_logs:int raft_boltdb.NoFreelistSync:bool
+        raft_logstore.backend:str raft_logstore.disable_log_cache:bool raft_logstore.verification.enabled:bool
+        raft_logstore.verification.interval:duration raft_logstore.boltdb.no_freelist_sync:bool
+        raft_logstore.wal.segment_size_mb:int raft_prevote_disabled:bool server_rejoin_age_max:duration
     """,
     "requests are retried during elections, with built-in timeouts": """
-        performance.leave_drain_time:time performance.rpc_hold_timeout:time limits.rpc_client_timeout:time
-        limits.https_handshake_timeout:time performance.grpc_keepalive_interval:time
-        performance.grpc_keepalive_timeout:time
+        performance.leave_drain_time:duration performance.rpc_hold_timeout:duration limits.rpc_client_timeout:duration
+        limits.https_handshake_timeout:duration performance.grpc_keepalive_interval:duration
+        performance.grpc_keepalive_timeout:duration
     """,
     "ACL changes take effect within a second": """
-        acl.policy_ttl:time acl.role_ttl:time acl.token_ttl:time acl.down_policy:text
+        acl.policy_ttl:duration acl.role_ttl:duration acl.token_ttl:duration acl.down_policy:str
     """,
-    "an agent always saves its tokens, in a file with mode 0600": "acl.enable_token_persistence:truth",
+    "an agent always saves its tokens, in a file with mode 0600": "acl.enable_token_persistence:bool",
     "metrics are served at /v1/agent/metrics, also in Prometheus format": """
-        telemetry.prometheus_retention_time:time telemetry.disable_hostname:truth telemetry.filter_default:truth
-        telemetry.prefix_filter:texts telemetry.retry_failed_connection:truth telemetry.enable_host_metrics:truth
-        telemetry.disable_per_tenancy_usage_metrics:truth
+        telemetry.prometheus_retention_time:duration telemetry.disable_hostname:bool telemetry.filter_default:bool
+        telemetry.prefix_filter:list telemetry.retry_failed_connection:bool telemetry.enable_host_metrics:bool
+        telemetry.disable_per_tenancy_usage_metrics:bool
     """,
     "DNS responses are always compressed, truncated if too long, and served from this node's own state": """
-        dns_config.allow_stale:truth dns_config.disable_compression:truth dns_config.enable_truncate:truth
-        dns_config.use_cache:truth dns_config.cache_max_age:time dns_config.recursor_strategy:text
-        dns_config.soa.refresh:whole dns_config.soa.retry:whole dns_config.soa.expire:whole
-        dns_config.soa.min_ttl:whole
+        dns_config.allow_stale:bool dns_config.disable_compression:bool dns_config.enable_truncate:bool
+        dns_config.use_cache:bool dns_config.cache_max_age:duration dns_config.recursor_strategy:str
+        dns_config.soa.refresh:int dns_config.soa.retry:int dns_config.soa.expire:int
+        dns_config.soa.min_ttl:int
     """,
-    "each blocking query sets its own wait time": "default_query_time:time max_query_time:time",
+    "each blocking query sets its own wait time": "default_query_time:duration max_query_time:duration",
     "an agent syncs with the servers automatically": """
-        cache.entry_fetch_max_burst:whole cache.entry_fetch_rate:number use_streaming_backend:truth
-        rpc.enable_streaming:truth http_config.use_cache:truth discovery_max_stale:time check_update_interval:time
-        enable_central_service_config:truth ae_interval:time check_reap_interval:time
-        check_deregister_interval_min:time
+        cache.entry_fetch_max_burst:int cache.entry_fetch_rate:number use_streaming_backend:bool
+        rpc.enable_streaming:bool http_config.use_cache:bool discovery_max_stale:duration
+        check_update_interval:duration
+        enable_central_service_config:bool ae_interval:duration check_reap_interval:duration
+        check_deregister_interval_min:duration
     """,
     "an agent leaves the cluster with `lictor leave`, and rejoins when it is started": """
-        skip_leave_on_interrupt:truth rejoin_after_leave:truth
+        skip_leave_on_interrupt:bool rejoin_after_leave:bool
     """,
     "a server becomes a voter once it has caught up, and is healthy while the others can reach it": """
-        autopilot.last_contact_threshold:time autopilot.server_stabilization_time:time
+        autopilot.last_contact_threshold:duration autopilot.server_stabilization_time:duration
     """,
     "cluster peering is not supported, and the API reports that": """
-        peering.enabled:truth peering.test_allow_peer_registrations:truth
+        peering.enabled:bool peering.test_allow_peer_registrations:bool
     """,
     "it is for Consul Enterprise, and has no effect in Consul's community edition either": """
-        read_replica:truth non_voting_server:truth segments:tables segment:text partition:text
-        acl.tokens.managed_service_provider:tables acl.msp_disable_bootstrap:truth dns_config.prefer_namespace:truth
-        audit.enabled:truth audit.sink:any license_path:text autopilot.disable_upgrade_migration:truth
-        autopilot.redundancy_zone_tag:text autopilot.upgrade_version_tag:text
+        read_replica:bool non_voting_server:bool segments:tables segment:str partition:str
+        acl.tokens.managed_service_provider:tables acl.msp_disable_bootstrap:bool dns_config.prefer_namespace:bool
+        audit.enabled:bool audit.sink:any license_path:str autopilot.disable_upgrade_migration:bool
+        autopilot.redundancy_zone_tag:str autopilot.upgrade_version_tag:str
     """,
     "Lictor has no such feature": """
-        acl_enforce_version_8:truth
-        disable_anonymous_signature:truth disable_update_check:truth disable_coordinates:truth
-        disable_host_node_id:truth disable_http_unprintable_char_filter:truth
-        license_poll_base_time:time license_poll_max_time:time license_update_base_time:time
-        license_update_max_time:time reporting.license.enabled:truth enable_debug:truth
-        sync_coordinate_interval_min:time sync_coordinate_rate_target:number segment_limit:whole
-        segment_name_limit:whole experiments:texts locality.region:text
-        ports.expose_min_port:whole ports.expose_max_port:whole ports.proxy_min_port:whole ports.proxy_max_port:whole
+        acl_enforce_version_8:bool
+        disable_anonymous_signature:bool disable_update_check:bool disable_coordinates:bool
+        disable_host_node_id:bool disable_http_unprintable_char_filter:bool
+        license_poll_base_time:duration license_poll_max_time:duration license_update_base_time:duration
+        license_update_max_time:duration reporting.license.enabled:bool enable_debug:bool
+        sync_coordinate_interval_min:duration sync_coordinate_rate_target:number segment_limit:int
+        segment_name_limit:int experiments:list locality.region:str
+        ports.expose_min_port:int ports.expose_max_port:int ports.proxy_min_port:int ports.proxy_max_port:int
     """,
 }
 
-REFUSED = {
-    "the web UI is always at /ui: remove the key": "ui_config.content_path:text",
+UNSUPPORTED = {
+    "the web UI is always at /ui: remove the key": "ui_config.content_path:str",
     "there is one datacenter: run a cluster in each, and let services call each other by address": """
-        retry_join_wan:texts start_join_wan:texts primary_gateways:texts
-        connect.enable_mesh_gateway_wan_federation:truth
+        retry_join_wan:list start_join_wan:list primary_gateways:list
+        connect.enable_mesh_gateway_wan_federation:bool
     """,
     "only the built-in CA is supported: remove the key": """
-        connect.ca_provider:text connect.ca_config.private_key:text connect.ca_config.root_cert:text
-        connect.enable_serverless_plugin:truth
+        connect.ca_provider:str connect.ca_config.private_key:str connect.ca_config.root_cert:str
+        connect.enable_serverless_plugin:bool
     """,
     "hosts join with the `encrypt` key, or with a token from `lictor join-token create`": """
-        auto_config.enabled:truth auto_config.intro_token:text auto_config.intro_token_file:text
-        auto_config.server_addresses:texts auto_config.dns_sans:texts auto_config.ip_sans:texts
-        auto_config.authorization:any cloud.resource_id:text cloud.client_id:text cloud.client_secret:text
-        cloud.hostname:text cloud.auth_url:text cloud.scada_address:text cloud.node_id:text cloud.node_name:text
+        auto_config.enabled:bool auto_config.intro_token:str auto_config.intro_token_file:str
+        auto_config.server_addresses:list auto_config.dns_sans:list auto_config.ip_sans:list
+        auto_config.authorization:any cloud.resource_id:str cloud.client_id:str cloud.client_secret:str
+        cloud.hostname:str cloud.auth_url:str cloud.scada_address:str cloud.node_id:str cloud.node_name:str
     """,
     "run backups as a separate process: lictor snapshot agent": "snapshot_agent:any",
     "metrics are not pushed: have Prometheus or a statsd exporter scrape /v1/agent/metrics": """
-        telemetry.statsd_address:text telemetry.statsite_address:text telemetry.dogstatsd_addr:text
-        telemetry.dogstatsd_tags:texts telemetry.metrics_prefix:text telemetry.circonus_api_app:text
-        telemetry.circonus_api_token:text telemetry.circonus_api_url:text telemetry.circonus_broker_id:text
-        telemetry.circonus_broker_select_tag:text telemetry.circonus_check_display_name:text
-        telemetry.circonus_check_force_metric_activation:text telemetry.circonus_check_id:text
-        telemetry.circonus_check_instance_id:text telemetry.circonus_check_search_tag:text
-        telemetry.circonus_check_tags:text telemetry.circonus_submission_interval:time
-        telemetry.circonus_submission_url:text
+        telemetry.statsd_address:str telemetry.statsite_address:str telemetry.dogstatsd_addr:str
+        telemetry.dogstatsd_tags:list telemetry.metrics_prefix:str telemetry.circonus_api_app:str
+        telemetry.circonus_api_token:str telemetry.circonus_api_url:str telemetry.circonus_broker_id:str
+        telemetry.circonus_broker_select_tag:str telemetry.circonus_check_display_name:str
+        telemetry.circonus_check_force_metric_activation:str telemetry.circonus_check_id:str
+        telemetry.circonus_check_instance_id:str telemetry.circonus_check_search_tag:str
+        telemetry.circonus_check_tags:str telemetry.circonus_submission_interval:duration
+        telemetry.circonus_submission_url:str
     """,
     "do this in a reverse proxy in front of the API, or use ACLs: docs/tasks/acl.md": """
-        http_config.block_endpoints:texts http_config.allow_write_http_from:texts http_config.response_headers:map
+        http_config.block_endpoints:list http_config.allow_write_http_from:list http_config.response_headers:map
     """,
     "the API has a built-in limit: remove the key": """
-        http_config.max_header_bytes:whole limits.rpc_rate:number limits.rpc_max_burst:whole
-        limits.rpc_max_conns_per_client:whole
+        http_config.max_header_bytes:int limits.rpc_rate:number limits.rpc_max_burst:int
+        limits.rpc_max_conns_per_client:int
     """,
     "servers limit concurrent requests, not the request rate: remove the key": """
-        limits.request_limits.mode:text limits.request_limits.read_rate:number limits.request_limits.write_rate:number
+        limits.request_limits.mode:str limits.request_limits.read_rate:number limits.request_limits.write_rate:number
     """,
-    "limit the number of records with dns_config.udp_answer_limit": "dns_config.a_record_limit:whole",
+    "limit the number of records with dns_config.udp_answer_limit": "dns_config.a_record_limit:int",
     "TLS 1.2 and newer are served, with OpenSSL's default ciphers: remove the key": """
-        tls.defaults.tls_min_version:text tls.https.tls_min_version:text tls.defaults.tls_cipher_suites:text
-        tls.https.tls_cipher_suites:text
+        tls.defaults.tls_min_version:str tls.https.tls_min_version:str tls.defaults.tls_cipher_suites:str
+        tls.https.tls_cipher_suites:str
     """,
-    "specify a single file with ca_file": "tls.defaults.ca_path:text tls.https.ca_path:text",
-    "set OutputMaxSize on each check": "check_output_max_size:whole",
-    "check output is stored in the catalog: make the checks print nothing": "discard_check_output:truth",
-    "set tls_server_name or tls_skip_verify on the checks": "enable_agent_tls_for_checks:truth",
-    "node metadata is available in the catalog, not in DNS": "dns_config.enable_additional_node_meta_txt:truth",
+    "specify a single file with ca_file": "tls.defaults.ca_path:str tls.https.ca_path:str",
+    "set OutputMaxSize on each check": "check_output_max_size:int",
+    "check output is stored in the catalog: make the checks print nothing": "discard_check_output:bool",
+    "set tls_server_name or tls_skip_verify on the checks": "enable_agent_tls_for_checks:bool",
+    "node metadata is available in the catalog, not in DNS": "dns_config.enable_additional_node_meta_txt:bool",
     "a node has one address in the catalog: advertise_addr": "tagged_addresses:map",
-    "an agent does not run remote commands: use ssh": "disable_remote_exec:truth",
-    "reading a tree of keys requires the list permission only in transactions": "acl.enable_key_list_policy:truth",
+    "an agent does not run remote commands: use ssh": "disable_remote_exec:bool",
+    "reading a tree of keys requires the list permission only in transactions": "acl.enable_key_list_policy:bool",
     "Connect.SidecarService uses ports 21000 to 21255: set its port explicitly": """
-        ports.sidecar_min_port:whole ports.sidecar_max_port:whole
+        ports.sidecar_min_port:int ports.sidecar_max_port:int
     """,
     "the socket belongs to the agent's user and group, mode 0660": """
-        unix_sockets.user:text unix_sockets.group:text unix_sockets.mode:text
+        unix_sockets.user:str unix_sockets.group:str unix_sockets.mode:str
     """,
-    "use reconnect_timeout, which applies to all nodes": "advertise_reconnect_timeout:time",
+    "use reconnect_timeout, which applies to all nodes": "advertise_reconnect_timeout:duration",
 }
 
 HARMLESS: dict[str, tuple[Any, ...]] = {
@@ -279,19 +281,19 @@ class Key:
     or the alternative."""
 
     kind: str
-    fate: Literal["copied", "read", "not needed", "refused"]
+    handling: Literal["copied", "read", "not needed", "unsupported"]
     text: str = ""
 
 
 def _parse_specs(
-    specs: str, fate: Literal["copied", "read", "not needed", "refused"], text: str
+    specs: str, handling: Literal["copied", "read", "not needed", "unsupported"], text: str
 ) -> Iterator[tuple[str, Key]]:
     for spec in specs.split():
         name, _, kind = spec.partition(":")
-        yield name, Key(kind, fate, text)
+        yield name, Key(kind, handling, text)
 
 
-def _copied() -> Iterator[tuple[str, Key]]:
+def _copied_keys() -> Iterator[tuple[str, Key]]:
     tables: dict[str, type[msgspec.Struct]] = {
         "cluster": ClusterConfig,
         "dns": DnsSettings,
@@ -299,23 +301,23 @@ def _copied() -> Iterator[tuple[str, Key]]:
         "liveness": Liveness,
         "node": NodeConfig,
     }
-    kinds = {str: "text", bool: "truth", int: "whole", float: "time", tuple: "texts", dict: "map"}
+    kinds = {str: "str", bool: "bool", int: "int", float: "duration", tuple: "list", dict: "map"}
     for table, struct in tables.items():
         for _, key, type_, setting in settings_of(struct):
             if setting.consul:
                 yield setting.consul, Key(kinds[get_origin(type_) or type_], "copied", f"{table}.{key}")
 
 
-def _all() -> Iterator[tuple[str, Key]]:
+def _all_keys() -> Iterator[tuple[str, Key]]:
     yield from _parse_specs(READ, "read", "")
-    yield from _copied()
+    yield from _copied_keys()
     for reason, specs in NOT_NEEDED.items():
         yield from _parse_specs(specs, "not needed", reason)
-    for alternative, specs in REFUSED.items():
-        yield from _parse_specs(specs, "refused", alternative)
+    for alternative, specs in UNSUPPORTED.items():
+        yield from _parse_specs(specs, "unsupported", alternative)
 
 
-KEYS: Mapping[str, Key] = dict(_all())
+KEYS: Mapping[str, Key] = dict(_all_keys())
 """Every key by its full name, such as ``dns_config.node_ttl``."""
-TABLES = frozenset(name[:position] for name in KEYS for position, mark in enumerate(name) if mark == ".")
+TABLES = frozenset(name[:position] for name in KEYS for position, character in enumerate(name) if character == ".")
 """The tables that contain nested keys."""

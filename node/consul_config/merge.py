@@ -11,7 +11,7 @@ from typing import Any
 from node.consul_config.keys import KEYS, TABLES
 from raftstate.model.input_warnings import warn
 
-_LISTS = frozenset(name for name, key in KEYS.items() if key.kind in ("texts", "tables"))
+_LISTS = frozenset(name for name, key in KEYS.items() if key.kind in ("list", "tables"))
 
 
 def merge(files: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
@@ -22,34 +22,34 @@ def merge(files: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
     return merged
 
 
-def _merged(first: Mapping[str, Any], second: Mapping[str, Any], at: str) -> dict[str, Any]:
-    found = dict(first)
+def _merged(first: Mapping[str, Any], second: Mapping[str, Any], prefix: str) -> dict[str, Any]:
+    result = dict(first)
     spellings: dict[str, str] = {}
-    for written, value in second.items():
-        name = _canonical_key(written, at)
-        path = f"{at}{name}"
+    for spelling, value in second.items():
+        name = _canonical_key(spelling, prefix)
+        path = f"{prefix}{name}"
         if value is None:
             continue
-        if spellings.setdefault(name, written) != written:
-            warn(f"{path} is given twice, as {spellings[name]} and as {written}; they are merged as if in two files")
-        old = found.get(name)
+        if spellings.setdefault(name, spelling) != spelling:
+            warn(f"{path} is given twice, as {spellings[name]} and as {spelling}; they are merged as if in two files")
+        old = result.get(name)
         if path not in _LISTS and isinstance(value, list) and len(value) == 1:
             value = value[0]  # an HCL block in its JSON form
         if path in TABLES and isinstance(value, Mapping):
-            found[name] = _merged(old if isinstance(old, Mapping) else {}, value, f"{path}.")
+            result[name] = _merged(old if isinstance(old, Mapping) else {}, value, f"{path}.")
         elif path in _LISTS:
-            found[name] = [*_as_list(old), *_as_list(value)]
+            result[name] = [*_as_list(old), *_as_list(value)]
         elif isinstance(old, Mapping) and isinstance(value, Mapping):
-            found[name] = {**old, **value}
+            result[name] = {**old, **value}
         else:
-            found[name] = value
-    return found
+            result[name] = value
+    return result
 
 
-def _canonical_key(name: str, at: str) -> str:
+def _canonical_key(name: str, prefix: str) -> str:
     """Return a key's canonical spelling; Consul's keys are case-insensitive."""
     lower = name.lower()
-    return lower if f"{at}{lower}" in KEYS or f"{at}{lower}" in TABLES else name
+    return lower if f"{prefix}{lower}" in KEYS or f"{prefix}{lower}" in TABLES else name
 
 
 def _as_list(value: Any) -> list[Any]:

@@ -11,7 +11,7 @@ import ipaddress
 import re
 from collections.abc import Callable
 
-from node.consul_config.host import NETWORKS, HostAddress, Interfaces, addresses_of, within
+from node.consul_config.host import NETWORKS, HostAddress, Interfaces, host_addresses, in_networks
 
 
 class BadTemplate(ValueError):
@@ -20,53 +20,55 @@ class BadTemplate(ValueError):
 
 _TOKEN = re.compile(r'"((?:[^"\\]|\\.)*)"|`([^`]*)`|(\|)|([^\s|"`]+)')
 _ESCAPE = re.compile(r"\\(.)")
-_Found = list[HostAddress]
+_Addresses = list[HostAddress]
 
-_ORDERS: dict[str, Callable[[HostAddress], object]] = {
-    "address": lambda one: (one.address.version, int(one.address)),
-    "default": lambda one: not one.interface.has_default_route,
-    "name": lambda one: one.interface.name,
-    "private": lambda one: not one.is_private,
-    "size": lambda one: one.prefix_length,
-    "type": lambda one: one.address.version,
+_SORT_KEYS: dict[str, Callable[[HostAddress], object]] = {
+    "address": lambda item: (item.address.version, int(item.address)),
+    "default": lambda item: not item.interface.has_default_route,
+    "name": lambda item: item.interface.name,
+    "private": lambda item: not item.is_private,
+    "size": lambda item: item.prefix_length,
+    "type": lambda item: item.address.version,
 }
-_FLAGS_OF_INTERFACES = ("up", "broadcast", "loopback", "multicast", "point-to-point")
-_FLAGS_OF_ADDRESSES: dict[str, Callable[[HostAddress], bool]] = {
-    "forwardable": lambda one: one.is_forwardable,
-    "global unicast": lambda one: (
+_INTERFACE_FLAGS = ("up", "broadcast", "loopback", "multicast", "point-to-point")
+_ADDRESS_FLAGS: dict[str, Callable[[HostAddress], bool]] = {
+    "forwardable": lambda item: item.is_forwardable,
+    "global unicast": lambda item: (
         not (
-            one.address.is_unspecified
-            or one.address.is_loopback
-            or one.address.is_multicast
-            or one.address.is_link_local
+            item.address.is_unspecified
+            or item.address.is_loopback
+            or item.address.is_multicast
+            or item.address.is_link_local
         )
     ),
-    "link-local unicast": lambda one: one.address.is_link_local,
-    "loopback": lambda one: one.address.is_loopback,
-    "multicast": lambda one: one.address.is_multicast,
-    "unspecified": lambda one: one.address.is_unspecified,
+    "link-local unicast": lambda item: item.address.is_link_local,
+    "loopback": lambda item: item.address.is_loopback,
+    "multicast": lambda item: item.address.is_multicast,
+    "unspecified": lambda item: item.address.is_unspecified,
 }
 
 
-def addresses_named(template: str, host: Interfaces) -> list[str]:
+def evaluate_template(template: str, host: Interfaces) -> list[str]:
     """Return the addresses that a template, given without its braces, selects. Raises BadTemplate."""
     source, *steps = _steps(template)
     # A link-local IPv6 address cannot be bound without its interface.
-    every = [one for one in addresses_of(host) if one.address.version == 4 or not one.address.is_link_local]
+    candidates = [
+        item for item in host_addresses(host) if item.address.version == 4 or not item.address.is_link_local
+    ]
     match source:
         case [name] if name in _SOURCES:
-            found = _SOURCES[name](every)
-        case [name] if name in _OWN:
-            found = _OWN[name](every)
+            addresses = _SOURCES[name](candidates)
+        case [name] if name in _IP_FUNCTIONS:
+            addresses = _IP_FUNCTIONS[name](candidates)
         case ["GetInterfaceIP", name]:
-            found = [one for one in _interface_addresses(every, name) if one.is_forwardable][:1]
+            addresses = [item for item in _interface_addresses(candidates, name) if item.is_forwardable][:1]
         case ["GetInterfaceIPs", name]:
-            found = _interface_addresses(every, name)
+            addresses = _interface_addresses(candidates, name)
         case _:
             raise _not_supported(source)
     for step in steps:
-        found = _filtered(found, step)
-    return list(dict.fromkeys(str(one.address) for one in found))
+        addresses = _apply_step(addresses, step)
+    return list(dict.fromkeys(str(item.address) for item in addresses))
 
 
 def _steps(template: str) -> list[list[str]]:
@@ -89,109 +91,113 @@ def _not_supported(words: list[str]) -> BadTemplate:
 # Sources
 
 
-def _ordered(found: _Found, orders: str) -> _Found:
+def _sorted_by(addresses: _Addresses, orders: str) -> _Addresses:
     """Sort addresses by several keys, the most significant first."""
     for order in reversed(orders.lower().split(",")):
         name = order.strip().lstrip("+-")
-        if name not in _ORDERS:
+        if name not in _SORT_KEYS:
             raise _not_supported(["sort", orders])
-        found = sorted(found, key=_ORDERS[name], reverse=order.strip().startswith("-"))  # type: ignore[arg-type]
-    return found
+        addresses = sorted(addresses, key=_SORT_KEYS[name], reverse=order.strip().startswith("-"))  # type: ignore[arg-type]
+    return addresses
 
 
-def _usable(every: _Found, *, private: bool) -> _Found:
-    found = [one for one in every if one.is_forwardable and "up" in one.interface.flags and one.is_private == private]
-    return _ordered(found, "default,type,size")
+def _usable(candidates: _Addresses, *, private: bool) -> _Addresses:
+    addresses = [
+        item
+        for item in candidates
+        if item.is_forwardable and "up" in item.interface.flags and item.is_private == private
+    ]
+    return _sorted_by(addresses, "default,type,size")
 
 
-def _default(every: _Found) -> _Found:
-    found = [one for one in every if one.interface.has_default_route]
-    if not found:
+def _default(candidates: _Addresses) -> _Addresses:
+    addresses = [item for item in candidates if item.interface.has_default_route]
+    if not addresses:
         raise BadTemplate("this host has no default route: specify the address directly")
-    return found
+    return addresses
 
 
-def _interface_addresses(every: _Found, name: str) -> _Found:
+def _interface_addresses(candidates: _Addresses, name: str) -> _Addresses:
     """Return the addresses of the interface with this name; if there is none, treat the name as a pattern."""
-    exact = [one for one in every if one.interface.name == name]
-    return _ordered(exact or _filtered(every, ["include", "name", name]), "type,size")
+    exact = [item for item in candidates if item.interface.name == name]
+    return _sorted_by(exact or _apply_step(candidates, ["include", "name", name]), "type,size")
 
 
-_SOURCES: dict[str, Callable[[_Found], _Found]] = {
-    "GetAllInterfaces": lambda every: every,
+_SOURCES: dict[str, Callable[[_Addresses], _Addresses]] = {
+    "GetAllInterfaces": lambda candidates: candidates,
     "GetDefaultInterfaces": _default,
-    "GetPrivateInterfaces": lambda every: _usable(every, private=True),
-    "GetPublicInterfaces": lambda every: _usable(every, private=False),
+    "GetPrivateInterfaces": lambda candidates: _usable(candidates, private=True),
+    "GetPublicInterfaces": lambda candidates: _usable(candidates, private=False),
 }
-_OWN: dict[str, Callable[[_Found], _Found]] = {
-    "GetPrivateIP": lambda every: _usable(every, private=True)[:1],
-    "GetPrivateIPs": lambda every: _ordered(
-        [one for one in every if one.is_private and one.is_forwardable], "type,size"
+_IP_FUNCTIONS: dict[str, Callable[[_Addresses], _Addresses]] = {
+    "GetPrivateIP": lambda candidates: _usable(candidates, private=True)[:1],
+    "GetPrivateIPs": lambda candidates: _sorted_by(
+        [item for item in candidates if item.is_private and item.is_forwardable], "type,size"
     ),
-    "GetPublicIP": lambda every: _usable(every, private=False)[:1],
-    "GetPublicIPs": lambda every: _ordered([one for one in every if not one.is_private], "type,size"),
+    "GetPublicIP": lambda candidates: _usable(candidates, private=False)[:1],
+    "GetPublicIPs": lambda candidates: _sorted_by([item for item in candidates if not item.is_private], "type,size"),
 }
 
 
 # Filters
 
 
-def _filtered(found: _Found, words: list[str]) -> _Found:
+def _apply_step(addresses: _Addresses, words: list[str]) -> _Addresses:
     try:
         match words:
             case ["attr", "address"]:
-                return found[:1]
+                return addresses[:1]
             case ["join", "address", separator] if separator.isspace():
-                return found
+                return addresses
             case ["sort", orders]:
-                return _ordered(found, orders)
+                return _sorted_by(addresses, orders)
             case ["limit", count]:
-                return found[: int(count)]
+                return addresses[: int(count)]
             case ["offset", count]:
-                return found[int(count) :]
+                return addresses[int(count) :]
             case ["unique", "name" | "address" as by]:
-                keys = {(one.interface.name if by == "name" else one.address): one for one in reversed(found)}
-                return [one for one in found if one in keys.values()]
-            case ["include" | "exclude" as action, by, pattern] if chosen := _SELECTORS.get(by.lower()):
-                return [one for one in found if chosen(one, pattern) == (action == "include")]
+                keys = {(item.interface.name if by == "name" else item.address): item for item in reversed(addresses)}
+                return [item for item in addresses if item in keys.values()]
+            case ["include" | "exclude" as action, by, pattern] if selector := _SELECTORS.get(by.lower()):
+                return [item for item in addresses if selector(item, pattern) == (action == "include")]
     except (ValueError, re.error, KeyError):
         raise BadTemplate(f"cannot parse {' '.join(words)!r} in the template") from None
     raise _not_supported(words)
 
 
-def _has_flag(one: HostAddress, pattern: str) -> bool:
+def _has_flag(item: HostAddress, pattern: str) -> bool:
     """Whether the interface has all of the interface flags, or the address has one of the address flags."""
-    wanted = [flag.strip() for flag in pattern.lower().split("|")]
-    if unknown := [flag for flag in wanted if flag not in (*_FLAGS_OF_INTERFACES, *_FLAGS_OF_ADDRESSES)]:
+    requested = [flag.strip() for flag in pattern.lower().split("|")]
+    if unknown := [flag for flag in requested if flag not in (*_INTERFACE_FLAGS, *_ADDRESS_FLAGS)]:
         raise BadTemplate(f"the template flag {unknown[0]!r} is not supported: specify the address directly")
-    own = {flag for flag in wanted if flag in _FLAGS_OF_INTERFACES}
-    if own and own <= one.interface.flags:
+    interface_flags = {flag for flag in requested if flag in _INTERFACE_FLAGS}
+    if interface_flags and interface_flags <= item.interface.flags:
         return True
-    return any(_FLAGS_OF_ADDRESSES[flag](one) for flag in wanted if flag in _FLAGS_OF_ADDRESSES)
+    return any(_ADDRESS_FLAGS[flag](item) for flag in requested if flag in _ADDRESS_FLAGS)
 
 
-def _has_type(one: HostAddress, pattern: str) -> bool:
+def _has_type(item: HostAddress, pattern: str) -> bool:
     kinds = {"ip": (4, 6), "ipv4": (4,), "ipv6": (6,), "unix": ()}
-    wanted = [kinds[kind] for kind in pattern.lower().split("|")]
-    return any(one.address.version in versions for versions in wanted)
+    requested = [kinds[kind] for kind in pattern.lower().split("|")]
+    return any(item.address.version in versions for versions in requested)
 
 
-def _is_in_rfc_range(one: HostAddress, pattern: str) -> bool:
-    return within(one.address, [network for number in pattern.split("|") for network in NETWORKS[number]])
+def _is_in_rfc_range(item: HostAddress, pattern: str) -> bool:
+    return in_networks(item.address, [network for number in pattern.split("|") for network in NETWORKS[number]])
 
 
-def _is_in_network(one: HostAddress, pattern: str) -> bool:
-    return within(one.address, [ipaddress.ip_network(text, strict=False) for text in pattern.split("|")])
+def _is_in_network(item: HostAddress, pattern: str) -> bool:
+    return in_networks(item.address, [ipaddress.ip_network(text, strict=False) for text in pattern.split("|")])
 
 
 _SELECTORS: dict[str, Callable[[HostAddress, str], bool]] = {
-    "address": lambda one, pattern: re.search(pattern, str(one.address)) is not None,
+    "address": lambda item, pattern: re.search(pattern, str(item.address)) is not None,
     "flag": _has_flag,
     "flags": _has_flag,
-    "name": lambda one, pattern: re.search(pattern, one.interface.name) is not None,
+    "name": lambda item, pattern: re.search(pattern, item.interface.name) is not None,
     "network": _is_in_network,
     "rfc": _is_in_rfc_range,
     "rfcs": _is_in_rfc_range,
-    "size": lambda one, pattern: one.prefix_length == int(pattern),
+    "size": lambda item, pattern: item.prefix_length == int(pattern),
     "type": _has_type,
 }

@@ -31,16 +31,16 @@ from node.dns.recursion import Recursors
 from node.dns.response_cache import rebuild_with
 from raftstate.model.durations import parse_duration_s
 
-REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_S = 3600, 600, 86400, 0
+REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S = 3600, 600, 86400, 0
 BUILTIN_DOMAINS = ("consul", "lictor")
 LABELS_MAX = 16
 NAME_SERVERS_MAX = 3
 CNAMES_MAX = 3
 """The maximum length of a CNAME chain."""
 _ANY_CLASS = 255
-_ANY_KIND = int(QTYPE.ANY)
+_ANY_TYPE = int(QTYPE.ANY)
 _NAME = re.compile(r"[a-z0-9_.-]{1,253}")
-_KINDS = ("service", "connect", "ingress", "node", "addr", "query")
+_LOOKUP_TYPES = ("service", "connect", "ingress", "node", "addr", "query")
 
 
 class Zone:
@@ -58,15 +58,15 @@ class Zone:
     ) -> None:
         self._directory, self._datacenter, self._node_name = directory, datacenter.lower(), node
         self._settings, self._resolver = settings or DnsSettings(), resolver
-        named = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
-        self.domain = (named or list(BUILTIN_DOMAINS))[0]
+        configured = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
+        self.domain = (configured or list(BUILTIN_DOMAINS))[0]
         """The domain used in our own records when the query does not include one."""
-        self.domains = tuple(sorted({*named, *BUILTIN_DOMAINS}, key=lambda item: (-len(item), item)))
+        self.domains = tuple(sorted({*configured, *BUILTIN_DOMAINS}, key=lambda item: (-len(item), item)))
 
-    async def answer(self, request: DNSRecord, *, udp: bool, is_live: int = 0, client: str = "") -> bytes:
+    async def answer(self, request: DNSRecord, *, udp: bool, cname_depth: int = 0, client: str = "") -> bytes:
         """Return the reply to a request, within the size limit of its transport.
 
-        ``is_live``: the host names in the CNAME chain so far; ``client``: the client's address.
+        ``cname_depth`` is the number of CNAMEs followed so far. ``client`` is the client's address.
         """
         reply = Reply(request, udp=udp, recursion_available=self._resolver is not None)
         edns = reply.edns
@@ -90,15 +90,17 @@ class Zone:
             reply.rcode = RCODE.NOTIMP
             return reply.pack()
         labels = name[: -len(domain)].strip(".").split(".") if name != domain else []
-        few = udp and edns.udp_bytes_max <= UDP_PLAIN_MAX
-        question = _Question(reply, request.q.qtype, domain, few, is_live, edns.client or client)
+        limit_answers = udp and edns.udp_bytes_max <= UDP_PLAIN_MAX
+        question = _Question(reply, request.q.qtype, domain, limit_answers, cname_depth, edns.client or client)
         if not labels:
             exists = await self._apex(question)
         else:
-            exists = len(labels) <= LABELS_MAX and bool(_NAME.fullmatch(name)) and await self._named(question, labels)
-        if not reply.answered and not reply.truncated:
+            exists = (
+                len(labels) <= LABELS_MAX and bool(_NAME.fullmatch(name)) and await self._lookup(question, labels)
+            )
+        if not reply.answer_count and not reply.truncated:
             reply.rcode = RCODE.NOERROR if exists else RCODE.NXDOMAIN
-            reply.authority(wire_name(domain), QTYPE.SOA, _soa(domain), NEGATIVE_S)
+            reply.authority(wire_name(domain), QTYPE.SOA, _soa(domain), NEGATIVE_TTL_S)
         return reply.pack()
 
     async def _recurse(self, reply: Reply, request: DNSRecord, *, udp: bool) -> bytes:
@@ -115,7 +117,7 @@ class Zone:
     async def _apex(self, question: _Question) -> bool:
         kind, domain, reply = question.kind, question.domain, question.reply
         if kind in (QTYPE.SOA, QTYPE.ANY):
-            reply.answer(QTYPE.SOA, _soa(domain), NEGATIVE_S)
+            reply.answer(QTYPE.SOA, _soa(domain), NEGATIVE_TTL_S)
         if kind in (QTYPE.NS, QTYPE.ANY):
             await self._name_servers(reply, domain)
         return True
@@ -131,55 +133,59 @@ class Zone:
         if not servers:
             reply.answer(QTYPE.NS, wire_name(f"{self._node_name}.node.{self._datacenter}.{domain}"), ttl_s)
 
-    async def _named(self, question: _Question, labels: list[str]) -> bool:
-        """Answer for ``<what…>.<kind>[.<datacenter>]``; return whether the name exists."""
-        at = next((at for at in range(len(labels) - 1, -1, -1) if labels[at] in _KINDS), None)
-        if at is None and question.kind == QTYPE.SRV and len(labels) >= 2 and labels[1].startswith("_"):
+    async def _lookup(self, question: _Question, labels: list[str]) -> bool:
+        """Answer for ``<name>.<lookup type>[.<datacenter>]``; return whether the name exists."""
+        position = next(
+            (position for position in range(len(labels) - 1, -1, -1) if labels[position] in _LOOKUP_TYPES), None
+        )
+        if position is None and question.kind == QTYPE.SRV and len(labels) >= 2 and labels[1].startswith("_"):
             labels = [*labels[:2], "service", *labels[2:]]  # RFC 2782 names omit it: _web._tcp.consul
-            at = 2
-        if not at or not self._is_local_datacenter(labels[at + 1 :]):
+            position = 2
+        if not position or not self._is_local_datacenter(labels[position + 1 :]):
             return False
-        what, family = labels[:at], labels[at]
-        if family == "addr":
-            return self._hex_address(question, what)
-        if family == "node":
-            return await self._node(question, ".".join(what))
-        if family == "query":
-            return await self._query(question, what)
+        name_labels, lookup_type = labels[:position], labels[position]
+        if lookup_type == "addr":
+            return self._hex_address(question, name_labels)
+        if lookup_type == "node":
+            return await self._node(question, ".".join(name_labels))
+        if lookup_type == "query":
+            return await self._query(question, name_labels)
         tag = ""
-        if len(what) == 2 and what[0].startswith("_") and what[1].startswith("_"):
-            service, tag = what[0][1:], what[1][1:]
+        if len(name_labels) == 2 and name_labels[0].startswith("_") and name_labels[1].startswith("_"):
+            service, tag = name_labels[0][1:], name_labels[1][1:]
             tag = "" if tag == "tcp" else tag  # RFC 2782: the protocol
         else:
             # A tag may contain dots; a service name in DNS may not.
-            service, tag = what[-1], ".".join(what[:-1])
-        spelled = await self._directory.service_name(service)
-        if spelled is None:
+            service, tag = name_labels[-1], ".".join(name_labels[:-1])
+        registered_name = await self._directory.service_name(service)
+        if registered_name is None:
             return False
-        instances = await self._found(family, spelled, tag, may_be_protocol=what[-1] == "_udp")
+        instances = await self._find_instances(
+            lookup_type, registered_name, tag, may_be_protocol=name_labels[-1] == "_udp"
+        )
         if not instances:
             return False
-        ttl_s = self._settings.service_ttl_s(spelled)
+        ttl_s = self._settings.service_ttl_s(registered_name)
         if question.kind == QTYPE.SRV:
             await self._services(question, instances, ttl_s)
         else:
             await self._addresses(question, instances, ttl_s)
         return True
 
-    async def _found(self, family: str, service: str, tag: str, *, may_be_protocol: bool) -> Instances:
-        if family == "ingress":
+    async def _find_instances(self, lookup_type: str, service: str, tag: str, *, may_be_protocol: bool) -> Instances:
+        if lookup_type == "ingress":
             return await self._directory.gateways(service)
-        instances = await self._directory.instances(service, tag, connect=family == "connect")
+        instances = await self._directory.instances(service, tag, connect=lookup_type == "connect")
         if not instances and may_be_protocol:  # no instance has this tag
-            instances = await self._directory.instances(service, "", connect=family == "connect")
+            instances = await self._directory.instances(service, "", connect=lookup_type == "connect")
         return instances
 
-    async def _query(self, question: _Question, what: list[str]) -> bool:
+    async def _query(self, question: _Question, name_labels: list[str]) -> bool:
         """Answer from a prepared query. Its name may contain dots; the RFC 2782 form is ``_name._tcp``."""
-        if len(what) > 1 and what[0].startswith("_") and what[-1].startswith("_"):
-            what = [what[0][1:], *what[1:-1]]
+        if len(name_labels) > 1 and name_labels[0].startswith("_") and name_labels[-1].startswith("_"):
+            name_labels = [name_labels[0][1:], *name_labels[1:-1]]
         question.reply.edns.depends_on_client = True
-        instances, service, ttl = await self._directory.found_by_query(".".join(what), question.client)
+        instances, service, ttl = await self._directory.run_prepared_query(".".join(name_labels), question.client)
         if not instances:
             return False
         ttl_s = int(parse_duration_s(ttl)) if ttl else self._settings.service_ttl_s(service)
@@ -187,30 +193,32 @@ class Zone:
         return True
 
     def _is_local_datacenter(self, suffix: list[str]) -> bool:
-        """Whether what follows the kind names this datacenter: ``dc1``, or ``default.ns.default.ap.dc1.dc``."""
+        """Whether the labels after the lookup type name this datacenter: ``dc1``, or
+        ``default.ns.default.ap.dc1.dc``.
+        """
         if len(suffix) == 1:
             return suffix[0] == self._datacenter
-        endpoints = {"ns": "default", "ap": "default", "dc": self._datacenter}
+        expected = {"ns": "default", "ap": "default", "dc": self._datacenter}
         pairs = list(zip(suffix[::2], suffix[1::2], strict=False))
-        return len(suffix) % 2 == 0 and all(endpoints.get(what) == name for name, what in pairs)
+        return len(suffix) % 2 == 0 and all(expected.get(label) == name for name, label in pairs)
 
     async def _addresses(self, question: _Question, instances: Instances, ttl_s: int) -> None:
-        reply, limit = question.reply, self._settings.udp_answers_max if question.few else -1
+        reply, limit = question.reply, self._settings.udp_answers_max if question.limit_answers else -1
 
         def write() -> None:
             for target in instances.hosts():
                 kind, data = target.address
-                if kind != QTYPE.CNAME and question.kind in (kind, _ANY_KIND):
-                    if reply.answered == limit:
+                if kind != QTYPE.CNAME and question.kind in (kind, _ANY_TYPE):
+                    if reply.answer_count == limit:
                         return  # a complete answer without TC, so the client does not retry over TCP
                     if not reply.answer(kind, data, ttl_s):
                         return
 
         write()
-        if instances.by_address:
-            if reply.answered > 1:
-                rebuild_with(reply.again(write))
-        elif not reply.answered and not reply.truncated:
+        if instances.all_have_ip:
+            if reply.answer_count > 1:
+                rebuild_with(reply.rebuilder(write))
+        elif not reply.answer_count and not reply.truncated:
             aliases = (data for kind, data in (target.address for target in instances.hosts()) if kind == QTYPE.CNAME)
             if alias := next(aliases, b""):
                 await self._alias(question, alias, ttl_s)
@@ -219,24 +227,24 @@ class Zone:
         """Answer with a CNAME, and with the target's addresses if they can be resolved."""
         question.reply.answer(QTYPE.CNAME, host, ttl_s)
         if question.kind != QTYPE.CNAME:
-            for kind, data in await self._resolved(host, question):
+            for kind, data in await self._resolve_host(host, question):
                 if question.wants(kind):
                     question.reply.answer(kind, data, ttl_s, owner=host)
 
-    async def _resolved(self, host: bytes, question: _Question) -> list[Address]:
+    async def _resolve_host(self, host: bytes, question: _Question) -> list[Address]:
         """Return a host's addresses: resolved locally if the name is ours, otherwise by a recursor."""
         name = DNSLabel(host_labels(host))
         text = str(name).rstrip(".").lower()
         if not any(text.endswith("." + domain) for domain in self.domains):
             return [] if self._resolver is None else await self._resolver.addresses(name)
-        if question.is_live == CNAMES_MAX:
+        if question.cname_depth == CNAMES_MAX:
             return []
         request = DNSRecord(q=DNSQuestion(name, QTYPE.ANY if question.kind == QTYPE.SRV else question.kind))
-        return addresses_in(await self.answer(request, udp=False, is_live=question.is_live + 1))
+        return addresses_in(await self.answer(request, udp=False, cname_depth=question.cname_depth + 1))
 
     async def _services(self, question: _Question, instances: Instances, ttl_s: int) -> None:
         suffix = wire_name(question.domain)
-        if instances.by_address:
+        if instances.all_have_ip:
 
             def write() -> None:
                 for target in instances.endpoints():
@@ -245,13 +253,13 @@ class Zone:
                         return
 
             write()
-            if question.reply.answered > 1:
-                rebuild_with(question.reply.again(write))
+            if question.reply.answer_count > 1:
+                rebuild_with(question.reply.rebuilder(write))
             return
         for target in instances.endpoints():
             name, addresses = target.name + suffix, [target.address]
             if target.absolute:
-                name, addresses = target.name, await self._resolved(target.name, question)
+                name, addresses = target.name, await self._resolve_host(target.name, question)
             if not question.reply.answer_service(target.weight, target.port, name, addresses, ttl_s):
                 return
 
@@ -270,10 +278,10 @@ class Zone:
                 question.reply.answer(QTYPE.TXT, character_strings(_attribute(key, value)), ttl_s)
         return True
 
-    def _hex_address(self, question: _Question, what: list[str]) -> bool:
+    def _hex_address(self, question: _Question, name_labels: list[str]) -> bool:
         """Answer for ``<address in hex>.addr``, the target of SRV records."""
         try:
-            packed = bytes.fromhex(what[0]) if len(what) == 1 else b""
+            packed = bytes.fromhex(name_labels[0]) if len(name_labels) == 1 else b""
         except ValueError:
             return False
         kind = {4: QTYPE.A, 16: QTYPE.AAAA}.get(len(packed))
@@ -287,13 +295,13 @@ class Zone:
 
     async def _reverse(self, reply: Reply, request: DNSRecord, name: str, *, udp: bool) -> bytes:
         address = _from_arpa(name)
-        owner = await self._directory.name_at(address) if address else ""
+        owner = await self._directory.reverse_lookup(address) if address else ""
         if not owner and self._resolver is not None:
             return await self._recurse(reply, request, udp=udp)
         reply.authoritative = True
         if not owner:
             reply.rcode = RCODE.NXDOMAIN
-            reply.authority(wire_name(self.domain), QTYPE.SOA, _soa(self.domain), NEGATIVE_S)
+            reply.authority(wire_name(self.domain), QTYPE.SOA, _soa(self.domain), NEGATIVE_TTL_S)
         elif request.q.qtype in (QTYPE.PTR, QTYPE.ANY):
             reply.answer(QTYPE.PTR, wire_name(f"{owner}.{self._datacenter}.{self.domain}"), 0)
         return reply.pack()
@@ -302,9 +310,11 @@ class Zone:
 class _Question:
     """A question, and the reply being built for it."""
 
-    def __init__(self, reply: Reply, kind: int, domain: str, few: bool, is_live: int, client: str) -> None:
-        self.reply, self.kind, self.domain, self.is_live, self.client = reply, kind, domain, is_live, client
-        self.few = few
+    def __init__(
+        self, reply: Reply, kind: int, domain: str, limit_answers: bool, cname_depth: int, client: str
+    ) -> None:
+        self.reply, self.kind, self.domain, self.cname_depth, self.client = reply, kind, domain, cname_depth, client
+        self.limit_answers = limit_answers
         """Whether to limit the number of addresses for this client."""
 
     def wants(self, kind: int) -> bool:
@@ -314,7 +324,7 @@ class _Question:
 
 def _soa(domain: str) -> bytes:
     # The serial number has no meaning here: there are no zone transfers.
-    times = struct.pack("!5I", 1, REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_S)
+    times = struct.pack("!5I", 1, REFRESH_S, RETRY_S, EXPIRE_S, NEGATIVE_TTL_S)
     return wire_name(f"ns.{domain}") + wire_name(f"hostmaster.{domain}") + times
 
 
@@ -324,8 +334,8 @@ def _attribute(key: str, value: str) -> str:
         return value
     key = key.replace("`", "``").replace("=", "`=")
     inner = key.strip(" ")
-    before = len(key) - len(key.lstrip(" "))
-    quoted = "` " * before + inner + "` " * (len(key) - before - len(inner))
+    leading_spaces = len(key) - len(key.lstrip(" "))
+    quoted = "` " * leading_spaces + inner + "` " * (len(key) - leading_spaces - len(inner))
     return f"{quoted}={value.replace('`', '``')}"
 
 

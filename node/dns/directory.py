@@ -26,7 +26,7 @@ from node.queries.prepared_queries import (
 from raftstate.acl import ALLOW_ALL, READ, Authorizer
 from raftstate.model.catalog import InstanceHealth, Node, ServiceInstance
 
-KNOWN_WAIT_S = 2.0
+VIEW_LOAD_TIMEOUT_S = 2.0
 """How long a query may wait for a view that has not been loaded yet."""
 
 
@@ -41,14 +41,14 @@ class ViewDirectory:
         backend: Backend,
         views: Views,
         datacenter: str,
-        own: Node,
+        local_node: Node,
         access: AccessControl | None = None,
     ) -> None:
         self._backend, self._views, self._access = backend, views, access
-        self._datacenter, self._own = datacenter.lower(), own
+        self._datacenter, self._local_node = datacenter.lower(), local_node
         self.only_passing = False
         """Whether instances in warning state are excluded."""
-        self._here = location_of_node(own)
+        self._location = location_of_node(local_node)
 
     async def _authorizer(self) -> Authorizer:
         """Return the authorizer: allow-all without ACLs, otherwise that of the agent's DNS token."""
@@ -81,14 +81,14 @@ class ViewDirectory:
         They are sorted once per change, not once per query.
         """
         query = "health.connect" if connect else "health.service"
-        async with self._views.acquired(query, {"service": service}, timeout_s=KNOWN_WAIT_S) as view:
+        async with self._views.acquired(query, {"service": service}, timeout_s=VIEW_LOAD_TIMEOUT_S) as view:
             authorizer = await self._authorizer()
             depend_on(view.unchanged())
             visible = _visible_to(authorizer)
             key = "dns, passing" if self.only_passing else "dns"
             targets = view.mapped(key, self._target)
 
-            def chosen() -> Instances:
+            def select() -> Instances:
                 return Instances(
                     target
                     for key, target in targets.items()
@@ -97,10 +97,10 @@ class ViewDirectory:
                     and (visible is None or visible(view.rows[key]))
                 )
 
-            return view.memo((key, tag), chosen) if visible is None else chosen()
+            return view.memo((key, tag), select) if visible is None else select()
 
     def _target(self, _: str, row: Any) -> Target | None:
-        return target_of(_health(row), self._datacenter, self._here, only_passing=self.only_passing)
+        return target_of(_health(row), self._datacenter, self._location, only_passing=self.only_passing)
 
     async def gateways(self, service: str) -> Instances:
         """Return the usable instances of the ingress gateways that route to a service."""
@@ -108,13 +108,13 @@ class ViewDirectory:
         entries = await entries_of(self._backend)
         visible = _visible_to(await self._authorizer())
         targets = []
-        for gateway in await gateways_to(self._backend, self._own.datacenter, service, entries):
+        for gateway in await gateways_to(self._backend, self._local_node.datacenter, service, entries):
             found = await self._backend.query("health.service", {"service": gateway}, mode="stale")
             rows = (row for row in found.decode(list[InstanceHealth]) if visible is None or visible(row))
             targets += [self._target("", row) for row in rows]
         return Instances(target for target in targets if target is not None)
 
-    async def found_by_query(self, name: str, client: str) -> tuple[Instances, str, str]:
+    async def run_prepared_query(self, name: str, client: str) -> tuple[Instances, str, str]:
         """Run a prepared query for a client address; return the instances, the service, and the TTL.
 
         The TTL is a duration, or empty if the query sets none. A query that does not exist returns no instances.
@@ -124,14 +124,14 @@ class ViewDirectory:
             query = await resolve_query(self._backend, name, "stale")
         except Refused:
             return Instances(()), "", ""
-        wanted = query.service
+        service_query = query.service
         backend: Reads = self._backend
         if self._access is not None:
             backend, _ = await backend_for(backend, self._access, query, await self._access.principal("", "dns"))
-        rows, _ = await instances(backend, wanted, "stale")
-        here = await location_near(backend, wanted.near, self._own, client) or NOWHERE
-        targets = (target_of(without_ignored_checks(row, wanted), self._datacenter, here) for row in rows)
-        return Instances(target for target in targets if target is not None), wanted.service, query.dns_ttl
+        rows, _ = await instances(backend, service_query, "stale")
+        location = await location_near(backend, service_query.near, self._local_node, client) or NOWHERE
+        targets = (target_of(without_ignored_checks(row, service_query), self._datacenter, location) for row in rows)
+        return Instances(target for target in targets if target is not None), service_query.service, query.dns_ttl
 
     async def node(self, name: str) -> Node | None:
         """Return a node by name, matched case-insensitively."""
@@ -139,7 +139,7 @@ class ViewDirectory:
         row = view.memo("by name", lambda: _by_name(view)).get(name)
         return row if row is not None and (await self._authorizer()).allows("node", row.node, READ) else None
 
-    async def name_at(self, address: str) -> str:
+    async def reverse_lookup(self, address: str) -> str:
         """Return ``NODE.node`` or ``SERVICE.service`` for the owner of an address; empty for none."""
         view, authorizer = await _loaded(self._nodes), await self._authorizer()
         for node in view.memo("by address", lambda: _by_address(view)).get(address, ()):
@@ -185,7 +185,7 @@ def _by_address(view: View) -> dict[str, list[Node]]:
 
 
 async def _loaded(view: View) -> View:
-    if not await view.ready(KNOWN_WAIT_S):
+    if not await view.ready(VIEW_LOAD_TIMEOUT_S):
         raise NodeError(f"no data for {view.name} yet")
     depend_on(view.unchanged())
     return view

@@ -24,7 +24,7 @@ class Edns:
     """The OPT record of a request and of its reply."""
 
     def __init__(self, request: DNSRecord) -> None:
-        found = [record for record in request.ar if record.rtype == QTYPE.OPT]
+        opt_records = [record for record in request.ar if record.rtype == QTYPE.OPT]
         self.rcode: int = RCODE.NOERROR
         """The error code if the request cannot be answered."""
         self.udp_bytes_max = UDP_PLAIN_MAX
@@ -32,19 +32,19 @@ class Edns:
         """The client subnet address sent by a resolver; empty if there is none."""
         self.depends_on_client = False
         """Whether the reply is specific to this client's subnet."""
-        self._used = bool(found)
+        self._present = bool(opt_records)
         self._flags = 0
         self._subnet: tuple[int, int, bytes] | None = None
-        if not found:
+        if not opt_records:
             return
-        self.udp_bytes_max = max(min(int(found[0].edns_len), UDP_BYTES_MAX), UDP_PLAIN_MAX)
-        self._flags = int(found[0].edns_do) << 15
-        if len(found) > 1:
+        self.udp_bytes_max = max(min(int(opt_records[0].edns_len), UDP_BYTES_MAX), UDP_PLAIN_MAX)
+        self._flags = int(opt_records[0].edns_do) << 15
+        if len(opt_records) > 1:
             self.rcode = RCODE.FORMERR
-        elif found[0].edns_ver:
+        elif opt_records[0].edns_ver:
             self.rcode = BADVERS
         else:
-            for option in found[0].rdata:
+            for option in opt_records[0].rdata:
                 if option.code == CLIENT_SUBNET:
                     self._read_subnet(bytes(option.data))
 
@@ -66,7 +66,7 @@ class Edns:
 
     def pack(self, rcode: int) -> bytes:
         """Return the reply's OPT record; empty if the request has none."""
-        if not self._used:
+        if not self._present:
             return b""
         options = b""
         if self._subnet is not None:

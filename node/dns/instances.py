@@ -45,7 +45,7 @@ def address_of(host: str) -> Address | None:
     return Address(QTYPE.A if len(packed) == 4 else QTYPE.AAAA, packed)
 
 
-def target_of(row: InstanceHealth, datacenter: str, here: Location, *, only_passing: bool = False) -> Target | None:
+def target_of(row: InstanceHealth, datacenter: str, origin: Location, *, only_passing: bool = False) -> Target | None:
     """Return an instance's endpoint; None if it is critical or has no usable address."""
     status = row.status()
     usable = status == PASSING or (status == WARNING and not only_passing)
@@ -53,11 +53,11 @@ def target_of(row: InstanceHealth, datacenter: str, here: Location, *, only_pass
     if address is None:
         return None
     weights = row.service.weights
-    own = row.service.address and row.service.address != row.node.address
+    has_own_address = row.service.address and row.service.address != row.node.address
     absolute = address.kind == QTYPE.CNAME
     if absolute:
         name = address.data
-    elif own or not _HOST_LABELS.fullmatch(row.node.node):
+    elif has_own_address or not _HOST_LABELS.fullmatch(row.node.node):
         name = _labels(f"{address.data.hex()}.addr.{datacenter}")
     else:
         name = _labels(f"{row.node.node}.node.{datacenter}")
@@ -68,7 +68,7 @@ def target_of(row: InstanceHealth, datacenter: str, here: Location, *, only_pass
         row.service.port,
         min(weights.warning if status == WARNING else weights.passing, 65535),
         frozenset(tag.lower() for tag in row.service.tags),
-        distance(here, location_of_instance(row)),
+        distance(origin, location_of_instance(row)),
     )
 
 
@@ -86,7 +86,7 @@ class Instances:
             endpoints.setdefault((target.name, target.port), target)
             hosts.setdefault(target.address.data, target)
         self._endpoints, self._hosts = _by_distance(endpoints.values()), _by_distance(hosts.values())
-        self.by_address = all(target.address.kind != QTYPE.CNAME for target in hosts.values())
+        self.all_have_ip = all(target.address.kind != QTYPE.CNAME for target in hosts.values())
         """Whether every instance has an IP address rather than a host name."""
 
     def __bool__(self) -> bool:
@@ -112,8 +112,8 @@ def _shuffled(groups: list[list[Target]]) -> Iterator[Target]:
     """Shuffle each group lazily (Fisher-Yates), so only the targets that are used cost time."""
     for group in groups:
         moved: dict[int, Target] = {}
-        for left in range(len(group), 0, -1):
-            chosen = int(random.random() * left)
+        for remaining in range(len(group), 0, -1):
+            chosen = int(random.random() * remaining)
             target = moved.get(chosen, group[chosen])
-            moved[chosen] = moved.get(left - 1, group[left - 1])
+            moved[chosen] = moved.get(remaining - 1, group[remaining - 1])
             yield target

@@ -55,10 +55,10 @@ def wire_name(name: str) -> bytes:
 
 def host_labels(wire: bytes) -> list[bytes]:
     """Return the labels of a name in wire form, without compression."""
-    labels, at = [], 0
-    while length := wire[at]:
-        labels.append(wire[at + 1 : at + 1 + length])
-        at += 1 + length
+    labels, offset = [], 0
+    while length := wire[offset]:
+        labels.append(wire[offset + 1 : offset + 1 + length])
+        offset += 1 + length
     return labels
 
 
@@ -76,7 +76,7 @@ def addresses_in(message: bytes) -> list[Address]:
 def character_strings(text: str) -> bytes:
     """Return a TXT record's data: strings of 255 bytes at most."""
     data = text.encode()
-    parts = [data[at : at + 255] for at in range(0, len(data), 255)] or [b""]
+    parts = [data[offset : offset + 255] for offset in range(0, len(data), 255)] or [b""]
     return b"".join(bytes((len(part),)) + part for part in parts)
 
 
@@ -95,40 +95,40 @@ class Reply:
         self.edns = Edns(request)
         self._question = _question(request)
         limit = self.edns.udp_bytes_max if udp else TCP_MAX
-        self._initial_room = limit - HEADER_BYTES - len(self._question) - self.edns.size
+        self._capacity = limit - HEADER_BYTES - len(self._question) - self.edns.size
         self._clear()
 
     def _clear(self) -> None:
         self._answers, self._authority, self._additional = bytearray(), bytearray(), bytearray()
         self._counts = [0, 0, 0]
         self._resolved: set[bytes] = set()
-        self._room = self._initial_room
+        self._free_bytes = self._capacity
 
-    def again(self, write: Callable[[], None]) -> Callable[[bytes], bytes]:
+    def rebuilder(self, write: Callable[[], None]) -> Callable[[bytes], bytes]:
         """Return a function that rebuilds this reply for another request ID; ``write`` adds the answers."""
 
-        def make(id: bytes) -> bytes:
+        def rebuild(id: bytes) -> bytes:
             self._clear()
             self.truncated = False
             write()
             return id + self.pack()[2:]
 
-        return make
+        return rebuild
 
     @property
-    def answered(self) -> int:
+    def answer_count(self) -> int:
         """The number of answers."""
         return self._counts[0]
 
     def answer(self, kind: int, data: bytes, ttl_s: int, owner: bytes = QUESTION_NAME) -> bool:
         """Add an answer; False if it does not fit, and then the reply is truncated."""
         record = _record(owner, kind, data, ttl_s)
-        if len(record) > self._room:
+        if len(record) > self._free_bytes:
             self.truncated = True
             return False
         self._answers += record
         self._counts[0] += 1
-        self._room -= len(record)
+        self._free_bytes -= len(record)
         return True
 
     def answer_service(
@@ -144,7 +144,7 @@ class Reply:
             owner = struct.pack("!H", 0xC000 | position) if position < _POINTERS_END else target
             resolved = [_record(owner, kind, address, ttl_s) for kind, address in addresses]
             glue = b"".join(resolved)
-        if len(record) + len(glue) > self._room:
+        if len(record) + len(glue) > self._free_bytes:
             self.truncated = True
             return False
         self._add(0, self._answers, record)
@@ -161,14 +161,14 @@ class Reply:
         """Add a record to the additional section if it fits."""
         self._add_optional(2, self._additional, _record(owner, kind, data, ttl_s))
 
-    def _add_optional(self, section: int, written: bytearray, record: bytes) -> None:
-        if len(record) <= self._room:
-            self._add(section, written, record)
+    def _add_optional(self, section: int, buffer: bytearray, record: bytes) -> None:
+        if len(record) <= self._free_bytes:
+            self._add(section, buffer, record)
 
-    def _add(self, section: int, written: bytearray, records: bytes, count: int = 1) -> None:
-        written += records
+    def _add(self, section: int, buffer: bytearray, records: bytes, count: int = 1) -> None:
+        buffer += records
         self._counts[section] += count
-        self._room -= len(records)
+        self._free_bytes -= len(records)
 
     def pack(self) -> bytes:
         """Return the message."""

@@ -12,10 +12,10 @@ from dnslib import QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
 from node.dns.message import HEADER_BYTES, Address, addresses_in
 from node.dns.response_cache import depend_on, never_current
-from node.host.datagrams import connected_datagrams
+from node.host.datagrams import connect_udp
 
 log = logging.getLogger("lictor.dns")
-PORT = 53
+DNS_PORT = 53
 
 
 class Recursors:
@@ -29,12 +29,12 @@ class Recursors:
         depend_on(never_current)
         data = bytes(request.pack())
         # Use a fresh ID, so that knowing the client's ID is not enough to forge the reply.
-        own = secrets.token_bytes(2)
+        query_id = secrets.token_bytes(2)
         for host, port in self._servers:
             try:
                 async with asyncio.timeout(self._timeout_s):
-                    ask = _query_udp if udp else _query_tcp
-                    reply = await ask(host, port, own + data[2:])
+                    query = _query_udp if udp else _query_tcp
+                    reply = await query(host, port, query_id + data[2:])
             except (OSError, TimeoutError, asyncio.IncompleteReadError) as error:
                 log.warning("DNS server %s does not reply: %s", host, error or "timeout")
                 continue
@@ -58,16 +58,16 @@ def _endpoint(server: str) -> tuple[str, int]:
     """Return host and port of ``10.0.0.2``, ``10.0.0.2:5353``, ``fd00::2`` or ``[fd00::2]:5353``."""
     if server.startswith("["):
         host, _, port = server[1:].partition("]")
-        return host, int(port.lstrip(":") or PORT)
+        return host, int(port.lstrip(":") or DNS_PORT)
     if server.count(":") == 1:
         host, _, port = server.partition(":")
         return host, int(port)
-    return server, PORT
+    return server, DNS_PORT
 
 
 async def _query_udp(host: str, port: int, data: bytes) -> bytes:
     loop = asyncio.get_running_loop()
-    with await connected_datagrams(host, port) as sock:
+    with await connect_udp(host, port) as sock:
         await loop.sock_sendall(sock, data)
         while True:
             reply = await loop.sock_recv(sock, 65535)

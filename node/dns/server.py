@@ -100,7 +100,7 @@ class DnsServer:
             else {"local_addr": (address, self.port)}
         )
         self._udp, _ = await asyncio.get_running_loop().create_datagram_endpoint(
-            lambda: _Datagrams(self._received), **udp
+            lambda: _Datagrams(self._on_datagram), **udp
         )
 
     async def stop(self) -> None:
@@ -153,7 +153,7 @@ class DnsServer:
     def _is_stale(self) -> bool:
         return self._backend.contact().last_contact_ms > self._settings.max_stale_s * 1000
 
-    def _received(self, data: bytes, sender: Any) -> None:
+    def _on_datagram(self, data: bytes, sender: Any) -> None:
         if self._inflight >= UDP_INFLIGHT_MAX or self._udp is None or self._udp.is_closing():
             return
         if (reply := self._response_cache.find(data)) is not None and not self._is_stale():
@@ -196,12 +196,12 @@ class DnsServer:
 
 
 class _Datagrams(asyncio.DatagramProtocol):
-    def __init__(self, received: Callable[[bytes, Any], None]) -> None:
-        self._received = received
+    def __init__(self, on_datagram: Callable[[bytes, Any], None]) -> None:
+        self._on_datagram = on_datagram
 
     def datagram_received(self, data: bytes, addr: Any) -> None:
         LOOP.requests += 1
-        self._received(data, addr)
+        self._on_datagram(data, addr)
 
 
 def _malformed(data: bytes) -> bytes | None:

@@ -26,9 +26,9 @@ def node_id(data_dir: Path) -> str:
         pass
     except ValueError:
         log.warning("%s does not contain a UUID: generating a new node id", path)
-    built = str(uuid.uuid4())
-    write_private(path, built.encode())
-    return built
+    new_id = str(uuid.uuid4())
+    write_private(path, new_id.encode())
+    return new_id
 
 
 class DataDirBusy(NodeError):

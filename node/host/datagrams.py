@@ -6,7 +6,7 @@ import asyncio
 import socket
 
 
-async def connected_datagrams(host: str, port: int) -> socket.socket:
+async def connect_udp(host: str, port: int) -> socket.socket:
     """Return a socket that sends to and receives from a single address. Raises OSError."""
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM)
     family, kind, protocol, _, address = found[0]

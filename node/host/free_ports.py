@@ -7,7 +7,7 @@ import socket
 from node.host.inherited_listeners import bound_socket
 
 
-def kinds_of(*, udp: bool) -> tuple[socket.SocketKind, ...]:
+def socket_types(*, udp: bool) -> tuple[socket.SocketKind, ...]:
     """Return the socket types that a port needs: TCP, and UDP if it is used too."""
     return (socket.SOCK_STREAM, socket.SOCK_DGRAM) if udp else (socket.SOCK_STREAM,)
 
@@ -23,4 +23,4 @@ def bind_error(address: str, port: int, kind: socket.SocketKind) -> int:
 
 def is_free(address: str, port: int, *, udp: bool = False) -> bool:
     """Whether a port can be bound."""
-    return not any(bind_error(address, port, kind) for kind in kinds_of(udp=udp))
+    return not any(bind_error(address, port, kind) for kind in socket_types(udp=udp))

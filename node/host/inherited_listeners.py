@@ -7,11 +7,11 @@ import socket
 import time
 from typing import Any
 
-from node.host.service_manager import forget_socket, inherited_sockets, keep_socket
+from node.host.service_manager import inherited_sockets, remove_stored_socket, store_socket
 from raftstate.model.address import host_port, is_ip
 
 BACKLOG = 1024
-FREED_WITHIN_S = 2.0
+RELEASE_TIMEOUT_S = 2.0
 """How long the service manager may take to close a socket."""
 
 
@@ -24,7 +24,7 @@ class InheritedListeners:
     """The agent's listening sockets, by kind (such as ``http``), address and port."""
 
     def __init__(self) -> None:
-        self._found: dict[str, socket.socket] | None = None
+        self._inherited: dict[str, socket.socket] | None = None
         """The sockets inherited from the previous process; None until first needed."""
         self._used: set[str] = set()
 
@@ -38,40 +38,40 @@ class InheritedListeners:
 
     def _open(self, kind: str, host: str, port: int, type: socket.SocketKind) -> socket.socket:
         name = f"{kind} {host.replace(':', '_')} {port}"
-        if self._found is None:
-            self._found = inherited_sockets()
-        if (kept := self._found.get(name)) is not None:
-            sock = kept.dup()  # the original stays open until startup is complete, even if this copy is closed
+        if self._inherited is None:
+            self._inherited = inherited_sockets()
+        if (original := self._inherited.get(name)) is not None:
+            sock = original.dup()  # the original stays open until startup is complete, even if this copy is closed
             sock.setblocking(False)
         else:
-            freed = self._free(port, type) if port else False
-            sock = bound_socket(host, port, type, time.monotonic() + FREED_WITHIN_S if freed else 0.0)
+            released = self._release_port(port, type) if port else False
+            sock = bound_socket(host, port, type, time.monotonic() + RELEASE_TIMEOUT_S if released else 0.0)
         self._used.add(name)
         if port:
-            keep_socket(name, sock)
+            store_socket(name, sock)
         return sock
 
-    def _free(self, port: int, type: socket.SocketKind) -> bool:
+    def _release_port(self, port: int, type: socket.SocketKind) -> bool:
         """Close inherited sockets for this port on other addresses; return whether there were any."""
-        found = self._found or {}
-        names = [name for name, sock in found.items() if sock.type == type and sock.getsockname()[1] == port]
+        inherited = self._inherited or {}
+        names = [name for name, sock in inherited.items() if sock.type == type and sock.getsockname()[1] == port]
         for name in names:
             if name not in self._used:
-                found.pop(name).close()
-                forget_socket(name)
+                inherited.pop(name).close()
+                remove_stored_socket(name)
         return bool(names)
 
-    def begin(self) -> None:
+    def close_unused(self) -> None:
         """Close the inherited sockets that this process does not use. Call this once all listeners are open."""
-        for name, sock in (self._found or {}).items():
+        for name, sock in (self._inherited or {}).items():
             sock.close()
             if name not in self._used:
-                forget_socket(name)
-        self._found = {}
+                remove_stored_socket(name)
+        self._inherited = {}
 
 
-def bound_socket(host: str, port: int, type: socket.SocketKind, until: float = 0.0) -> socket.socket:
-    """Return a new socket. ``until``: the ``time.monotonic`` deadline for retrying while the port is in use."""
+def bound_socket(host: str, port: int, type: socket.SocketKind, deadline: float = 0.0) -> socket.socket:
+    """Return a new socket. ``deadline``: the ``time.monotonic`` deadline for retrying while the port is in use."""
     while True:
         sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, type)
         try:
@@ -85,7 +85,7 @@ def bound_socket(host: str, port: int, type: socket.SocketKind, until: float = 0
             sock.setblocking(False)
         except OSError as error:
             sock.close()
-            if time.monotonic() < until:
+            if time.monotonic() < deadline:
                 time.sleep(0.01)
                 continue
             text = f"error while attempting to bind on address {host_port(host, port)}: {str(error.strerror).lower()}"

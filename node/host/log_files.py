@@ -53,13 +53,13 @@ class RotatedFile(LineFile):
             path /= FILE_NAME
         super().__init__(str(path), create_directory=True)
         self._path, self._settings = path, settings
-        self._began, self._try_at = time.time(), 0.0
+        self._started_at, self._retry_at = time.time(), 0.0
 
     def write(self, lines: memoryview) -> int:
         """Like :meth:`LineFile.write`. A file that cannot be renamed keeps growing."""
         self.reopen_if_rotated()
         if self._is_due():
-            self._try_at = time.time() + ROTATION_RETRY_S
+            self._retry_at = time.time() + ROTATION_RETRY_S
             try:
                 self._rotate()
             except OSError as error:
@@ -68,15 +68,15 @@ class RotatedFile(LineFile):
 
     def _is_due(self) -> bool:
         now, settings = time.time(), self._settings
-        if not self.is_regular() or now < self._try_at:
+        if not self.is_regular() or now < self._retry_at:
             return False
-        is_old = settings.rotate_after_s and now - self._began > settings.rotate_after_s
+        is_old = settings.rotate_after_s and now - self._started_at > settings.rotate_after_s
         return bool(is_old or (settings.rotate_bytes and self.size() >= settings.rotate_bytes))
 
     def _rotate(self) -> None:
-        ended = utc_now().strftime("%Y%m%dT%H%M%S.%f")
-        self._path.rename(self._path.with_name(f"{self._path.stem}-{ended}{self._path.suffix}"))
-        self._began, self._try_at = time.time(), 0.0
+        timestamp = utc_now().strftime("%Y%m%dT%H%M%S.%f")
+        self._path.rename(self._path.with_name(f"{self._path.stem}-{timestamp}{self._path.suffix}"))
+        self._started_at, self._retry_at = time.time(), 0.0
         if self._settings.files_max:
             old = sorted(self._path.parent.glob(f"{self._path.stem}-*{self._path.suffix}"), reverse=True)
             for file in old[max(self._settings.files_max, 0) :]:

@@ -17,18 +17,18 @@ _LEVELS = {"WARNING": "warn", "CRITICAL": "crit"}
 
 def quoted(text: str) -> str:
     """Format text as a log value: quoted if necessary, and always on one line."""
-    if text and text.isprintable() and not any(mark in text for mark in ' "=\\'):
+    if text and text.isprintable() and not any(character in text for character in ' "=\\'):
         return text
     escaped = text.replace("\\", "\\\\").replace('"', '\\"')
-    return f'"{on_one_line(escaped)}"'
+    return f'"{escape_unprintable(escaped)}"'
 
 
-def on_one_line(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """Return text with unprintable characters escaped."""
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode() for char in text)
 
 
-def time_of(record: logging.LogRecord) -> str:
+def format_timestamp(record: logging.LogRecord) -> str:
     """Return a record's timestamp in RFC 3339 format."""
     moment = datetime.datetime.fromtimestamp(record.created, datetime.UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -39,7 +39,7 @@ class KeyValueFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         level = _LEVELS.get(record.levelname, record.levelname.lower())
-        line = f"time={time_of(record)} level={level} from={record.name} msg={quoted(record.getMessage())}"
+        line = f"time={format_timestamp(record)} level={level} from={record.name} msg={quoted(record.getMessage())}"
         if record.exc_info and record.exc_info[1] is not None:
             line += f" trace={quoted(''.join(traceback.format_exception(record.exc_info[1]))[-4000:])}"
         return line
@@ -53,38 +53,38 @@ class JsonFormatter(logging.Formatter):
             "@level": _LEVELS.get(record.levelname, record.levelname.lower()),
             "@message": record.getMessage(),
             "@module": record.name,
-            "@timestamp": time_of(record),
+            "@timestamp": format_timestamp(record),
         }
         return json.dumps(fields)
 
 
 @contextmanager
-def following(handler: logging.Handler) -> Iterator[None]:
+def attached_handler(handler: logging.Handler) -> Iterator[None]:
     """Send a handler all records at or above its level, including those below the node's own log level."""
     root = logging.getLogger()
-    _followers[handler] = root.level if not _followers else next(iter(_followers.values()))
+    _attached[handler] = root.level if not _attached else next(iter(_attached.values()))
     root.addHandler(handler)
     root.setLevel(min(root.level, handler.level))
     try:
         yield
     finally:
-        own_level = _followers.pop(handler)
+        node_level = _attached.pop(handler)
         root.removeHandler(handler)
-        root.setLevel(min([own_level, *(other.level for other in _followers)]))
+        root.setLevel(min([node_level, *(other.level for other in _attached)]))
 
 
-_followers: dict[logging.Handler, int] = {}
-"""The handlers added by `following`, and the root logger's level without them."""
+_attached: dict[logging.Handler, int] = {}
+"""The handlers added by `attached_handler`, and the root logger's level without them."""
 
 
 def set_log_level(level: str) -> None:
     """Log messages of this level and above."""
-    own_level = logging.getLevelNamesMapping()[level.upper()]
-    _followers.update(dict.fromkeys(_followers, own_level))
-    logging.getLogger().setLevel(min([own_level, *(handler.level for handler in _followers)]))
+    node_level = logging.getLevelNamesMapping()[level.upper()]
+    _attached.update(dict.fromkeys(_attached, node_level))
+    logging.getLogger().setLevel(min([node_level, *(handler.level for handler in _attached)]))
 
 
-class Recent(logging.Handler):
+class RecentLogs(logging.Handler):
     """A buffer of the most recent log records at or above the node's log level."""
 
     def __init__(self) -> None:
@@ -102,10 +102,10 @@ class Recent(logging.Handler):
 
 
 RECENT_LINES, RECENT_CHARS = 1000, 2000
-recent = Recent()
+recent = RecentLogs()
 
 
-def set_up_logging(level: str) -> None:
+def setup_logging(level: str) -> None:
     """Send every logger's lines to stderr, and buffer the most recent ones."""
     handler = log_handler()
     handler.setLevel(getattr(logging, level.upper()))  # the root level may be lower while a client streams the log

@@ -29,25 +29,25 @@ def notify_ready() -> None:
     notify("READY=1")
 
 
-def keep_socket(name: str, sock: socket.socket) -> None:
+def store_socket(name: str, sock: socket.socket) -> None:
     """Ask the service manager to keep a socket for the next process."""
     notify("FDSTORE=1", f"FDNAME={name}", sock=sock)
 
 
-def forget_socket(name: str) -> None:
+def remove_stored_socket(name: str) -> None:
     """Ask the service manager to close the sockets that it keeps under this name."""
     notify("FDSTOREREMOVE=1", f"FDNAME={name}")
 
 
-def own_kept_sockets() -> None:
-    """Make this process the only holder of the sockets that were kept for it, until it asks to keep them again.
+def take_ownership_of_sockets() -> None:
+    """Remove the inherited sockets from the service manager's store until this process stores them again.
 
     If the process then fails to start, the sockets close. Otherwise they would accept connections throughout a crash
     loop, and pass the TCP checks of load balancers.
     """
     if os.environ.get("LISTEN_PID") == str(os.getpid()):
         for name in filter(None, os.environ.get("LISTEN_FDNAMES", "").split(":")):
-            forget_socket(name)
+            remove_stored_socket(name)
 
 
 def inherited_sockets() -> dict[str, socket.socket]:
@@ -55,9 +55,9 @@ def inherited_sockets() -> dict[str, socket.socket]:
     never do."""
     count, owner = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_PID", "")
     names = os.environ.pop("LISTEN_FDNAMES", "").split(":")
-    found: dict[str, socket.socket] = {}
+    sockets: dict[str, socket.socket] = {}
     if owner != str(os.getpid()) or not count.isdigit():
-        return found
+        return sockets
     for number in range(int(count)):
         os.set_inheritable(FIRST_FD + number, False)
         try:
@@ -67,8 +67,8 @@ def inherited_sockets() -> dict[str, socket.socket]:
             continue
         sock.setblocking(False)
         name = names[number] if number < len(names) else ""
-        if name in found:
+        if name in sockets:
             sock.close()
         else:
-            found[name] = sock
-    return found
+            sockets[name] = sock
+    return sockets

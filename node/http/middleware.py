@@ -18,7 +18,7 @@ from multidict import CIMultiDict
 
 from node.agent.definitions import BadDefinition
 from node.errors import Busy, NodeError, NoLeader, TimedOut, UnknownOutcome
-from node.host.logs import on_one_line
+from node.host.logs import escape_unprintable
 from node.http.body import Parked
 from node.http.context import CONTEXT, LOCAL_NAMES, REQUEST_BODY
 from node.http.errors import HttpError
@@ -76,7 +76,7 @@ def _collect(warnings: list[str], warning: str) -> None:
 
 
 def _header_value(text: str) -> str:
-    return on_one_line(text).encode("ascii", "backslashreplace").decode()[:WARNING_CHARS_MAX]
+    return escape_unprintable(text).encode("ascii", "backslashreplace").decode()[:WARNING_CHARS_MAX]
 
 
 def _log(request: web.Request, response: web.StreamResponse, warnings: list[str]) -> None:

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from node.host.logs import on_one_line
+from node.host.logs import escape_unprintable
 from node.http.redaction import without_private_keys
 
 log = logging.getLogger("lictor.http")
@@ -122,7 +122,7 @@ def _describe(exchange: Exchange) -> str:
         path = exchange.route if exchange.route.startswith("/") else "/".join([*path.split("/")[:3], HIDDEN])
     name = _registered_name(exchange.body) if exchange.route in _REGISTRATIONS else ""
     subject = f" ({without_private_keys(name)[:80]!r})" if name else ""
-    return on_one_line(f"{exchange.method[:20]} {path[:TEXT_CHARS_MAX]}{subject} from {exchange.peer}")
+    return escape_unprintable(f"{exchange.method[:20]} {path[:TEXT_CHARS_MAX]}{subject} from {exchange.peer}")
 
 
 def _sanitize(path: str, text: str) -> str:
@@ -130,7 +130,7 @@ def _sanitize(path: str, text: str) -> str:
     text = _URL_CREDENTIALS.sub(HIDDEN, without_private_keys(text.strip()[: 4 * TEXT_CHARS_MAX]))
     if path.startswith(_TOKEN_PATHS):
         text = _UUID_OR_QUOTED.sub(HIDDEN, text)
-    return on_one_line(text[:TEXT_CHARS_MAX])
+    return escape_unprintable(text[:TEXT_CHARS_MAX])
 
 
 def _registered_name(body: bytes) -> str:

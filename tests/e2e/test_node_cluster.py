@@ -180,7 +180,7 @@ async def test_operators_see_and_move_leadership(tmp_path: Path) -> None:
         health = await client.operator("autopilot.health")
         assert len(health["Servers"]) == 3
         with pytest.raises(BadRequest, match="node's own API"):
-            await client._repeat(
+            await client._retry(
                 lambda connection, left_s: connection.call("operator", b"\x92\xacfaults.block\x80", left_s),
                 5,
                 write=False,

@@ -154,7 +154,7 @@ async def test_a_client_takes_no_name_that_another_node_has(tmp_path: Path, name
         async with agent_of(server), agent_of((other := await start(config, "client-2")).clients["client-2"]):
             await eventually(lambda: {"server-1", "client-2"} <= set(server.nodes.store.nodes.rows))
             with pytest.raises(Exception, match=f"there is another node called {name}"):
-                await client._request(await _csr(name), name)
+                await client._request_certificate(await _csr(name), name)
         await other.clients["client-2"].stop()
         await client.stop()
     finally:

@@ -21,7 +21,7 @@ from node.agent.checks.resolving import Resolve, connect_first, no_resolution
 from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
 from node.agent.checks.tail import Tail
 from node.agent.definitions import CheckDefinition
-from node.host.datagrams import connected_datagrams
+from node.host.datagrams import connect_udp
 from proxy.net.reachable import probe_port
 from raftstate.model.catalog import CRITICAL, PASSING, WARNING
 from raftstate.model.durations import format_duration
@@ -90,7 +90,7 @@ def udp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> 
 
     async def probe() -> CheckResult:
         loop = asyncio.get_running_loop()
-        with await connected_datagrams((await resolve(host))[0], port) as sock:
+        with await connect_udp((await resolve(host))[0], port) as sock:
             await loop.sock_sendall(sock, b"lictor health check")
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(UDP_WAIT_S, (definition.timeout or 2 * UDP_WAIT_S) / 2)):

@@ -7,7 +7,7 @@ import logging
 
 from aiohttp import web
 
-from node.host.logs import JsonFormatter, following, on_one_line, recent, time_of
+from node.host.logs import JsonFormatter, attached_handler, escape_unprintable, format_timestamp, recent
 from node.http.context import AGENT_READ, Context, Routes
 from node.http.errors import BadRequest, NotFound
 
@@ -32,7 +32,7 @@ class ConsulFormatter(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         level = {"WARNING": "WARN", "CRITICAL": "ERROR"}.get(record.levelname, record.levelname)
-        return f"{time_of(record)} [{level}] {record.name}: {on_one_line(record.getMessage())}"
+        return f"{format_timestamp(record)} [{level}] {record.name}: {escape_unprintable(record.getMessage())}"
 
 
 class LineQueue(logging.Handler):
@@ -76,7 +76,7 @@ async def monitor(ctx: Context, request: web.Request) -> web.StreamResponse:
         return web.Response(text=history)
     queue = LineQueue(LEVELS[level], formatter)
     response = web.StreamResponse(headers={"Content-Type": "text/plain; charset=utf-8"})
-    with following(queue):
+    with attached_handler(queue):
         await response.prepare(request)
         await response.write(history.encode())
         while request.transport is not None and not request.transport.is_closing():

@@ -17,7 +17,7 @@ from node.consul_config.merge import merge
 from node.consul_config.translate import Host, translate
 from node.consul_start import ConsulStart
 from node.errors import NodeError
-from node.host.service_manager import forget_socket, inherited_sockets, keep_socket, notify_ready
+from node.host.service_manager import inherited_sockets, notify_ready, remove_stored_socket, store_socket
 from node.join_port.port import JoinPort
 from tests.support.managed import Managed
 from tests.support.ports import free_ports
@@ -74,12 +74,12 @@ def test_sockets_are_kept_by_the_service_manager(tmp_path: Path, monkeypatch: py
         manager.bind(f"{tmp_path}/notify")
         manager.settimeout(10)
         monkeypatch.setenv("NOTIFY_SOCKET", f"{tmp_path}/notify")
-        keep_socket("http 127.0.0.1 8500", sock)
+        store_socket("http 127.0.0.1 8500", sock)
         message, (kept,), _, _ = socket.recv_fds(manager, 1000, 2)
         with socket.socket(fileno=kept) as same:
             assert message == b"FDSTORE=1\nFDNAME=http 127.0.0.1 8500"
             assert same.getsockname() == sock.getsockname()
-        forget_socket("http 127.0.0.1 8500")
+        remove_stored_socket("http 127.0.0.1 8500")
         assert manager.recv(1000) == b"FDSTOREREMOVE=1\nFDNAME=http 127.0.0.1 8500"
 
 
@@ -94,7 +94,7 @@ PROGRAM = """
 import os, socket
 from node.host.inherited_listeners import LISTENERS
 tcp, udp = LISTENERS.tcp("http", "127.0.0.1", {port}), LISTENERS.udp("dns", "127.0.0.1", {port})
-LISTENERS.begin()
+LISTENERS.close_unused()
 from node.host.service_manager import notify_ready
 notify_ready()
 tcp.settimeout(60)

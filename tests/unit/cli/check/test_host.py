@@ -95,11 +95,11 @@ def test_a_nodes_certificate(tmp_path: Path) -> None:
 
 
 def test_a_node_warns_of_a_disk_that_is_nearly_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert host_services.warning_of("a", tmp_path / "gone") == ""
-    monkeypatch.setattr(host_services, "FREE_BYTES_LEAST", 0)
-    assert host_services.warning_of("a", tmp_path) == ""
-    monkeypatch.setattr(host_services, "FREE_BYTES_LEAST", 1 << 62)
-    assert "the disk of a has " in host_services.warning_of("a", tmp_path)
+    assert host_services.disk_warning("a", tmp_path / "gone") == ""
+    monkeypatch.setattr(host_services, "FREE_BYTES_MIN", 0)
+    assert host_services.disk_warning("a", tmp_path) == ""
+    monkeypatch.setattr(host_services, "FREE_BYTES_MIN", 1 << 62)
+    assert "the disk of a has " in host_services.disk_warning("a", tmp_path)
 
 
 def test_the_certificate_of_https(tmp_path: Path) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from node.consul_config.addresses import BadAddress, own_address, resolve
+from node.consul_config.addresses import BadAddress, default_advertise_address, resolve
 from node.consul_config.host import Interface
 
 HOST = [
@@ -83,8 +83,8 @@ def test_what_names_none_is_refused(text: str) -> None:
 
 def test_the_own_address_is_the_only_private_one() -> None:
     lo, overlay = HOST[0], Interface("overlay0", ("100.64.0.7/10",))
-    assert own_address([lo, overlay, HOST[2]]) == "10.0.0.5"
-    assert own_address([lo, overlay]) == "100.64.0.7"
-    assert own_address([lo]) == "127.0.0.1"
+    assert default_advertise_address([lo, overlay, HOST[2]]) == "10.0.0.5"
+    assert default_advertise_address([lo, overlay]) == "100.64.0.7"
+    assert default_advertise_address([lo]) == "127.0.0.1"
     with pytest.raises(BadAddress, match="choose one"):
-        own_address(HOST)
+        default_advertise_address(HOST)

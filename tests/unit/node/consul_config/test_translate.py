@@ -101,7 +101,7 @@ def test_settings_of_the_whole_agent_get_their_places() -> None:
     assert cluster.dns.only_passing
     assert cluster.dns.recursors == ("10.0.0.2",)
     assert (cluster.limits.http_connections_per_client_max, cluster.limits.command_bytes_max) == (300, 1114112)
-    assert (agent.joining.founders, agent.joining.addresses) == (3, ("10.0.0.6", "10.0.0.7"))
+    assert (agent.joining.bootstrap_expect, agent.joining.addresses) == (3, ("10.0.0.6", "10.0.0.7"))
     assert agent.data_dir == "/srv/data"
 
 

@@ -13,7 +13,7 @@ from raftstate.model.similar import most_similar
 
 
 @dataclass
-class Reading:
+class ParsedConfig:
     """A configuration's values, by full key name."""
 
     values: dict[str, Any] = field(default_factory=dict)
@@ -40,66 +40,66 @@ class Reading:
         try:
             return parse_duration_s(self.text(key, default))
         except ValueError as error:
-            self.fault(key, str(error))
+            self.add_error(key, str(error))
             return 0.0
 
     def rows(self, *keys: str) -> list[Any]:
         """Return the elements of list values."""
         return [row for key in keys for row in self.values.get(key, ())]
 
-    def fault(self, key: str, text: str) -> None:
+    def add_error(self, key: str, text: str) -> None:
         """Record an error for a key."""
         self.problems.append(f"{key}: {text}")
 
 
-def read(config: Mapping[str, Any]) -> Reading:
+def classify_keys(config: Mapping[str, Any]) -> ParsedConfig:
     """Classify the keys of a merged configuration; unknown keys are errors."""
-    reading = Reading()
-    flat = dict(_flat(config, "", reading))
+    parsed = ParsedConfig()
+    flat = dict(_flatten(config, "", parsed))
     for old, name in OLD_NAMES.items():
         if old in flat and flat.setdefault(name, flat[old]) != flat[old]:
-            reading.warnings.append(f"{old} has no effect: {name} is set too, and takes precedence")
+            parsed.warnings.append(f"{old} has no effect: {name} is set too, and takes precedence")
     ignored = dict(ignored_settings(flat))
-    reading.warnings += [f"{key} has no effect: {instead}" for key, instead in ignored.items()]
+    parsed.warnings += [f"{key} has no effect: {instead}" for key, instead in ignored.items()]
     for name, value in flat.items():
         if name not in OLD_NAMES:
-            _store(reading, name, value, warned=name in ignored)
-    return reading
+            _store(parsed, name, value, warned=name in ignored)
+    return parsed
 
 
-def _flat(table: Mapping[str, Any], at: str, reading: Reading) -> Iterator[tuple[str, Any]]:
+def _flatten(table: Mapping[str, Any], prefix: str, parsed: ParsedConfig) -> Iterator[tuple[str, Any]]:
     for name, value in table.items():
-        path = f"{at}{name}"
+        path = f"{prefix}{name}"
         if path in KEYS or path in OLD_NAMES:
             yield path, value
         elif path not in TABLES:
-            here = [key[len(at) :].partition(".")[0] for key in (*KEYS, *OLD_NAMES) if key.startswith(at)]
-            near = most_similar(name, here)
-            reading.fault(path, "unknown key" + (f"; did you mean {near!r}?" if near else ""))
+            siblings = [key[len(prefix) :].partition(".")[0] for key in (*KEYS, *OLD_NAMES) if key.startswith(prefix)]
+            closest = most_similar(name, siblings)
+            parsed.add_error(path, "unknown key" + (f"; did you mean {closest!r}?" if closest else ""))
         elif isinstance(value, Mapping):
-            yield from _flat(value, f"{path}.", reading)
+            yield from _flatten(value, f"{path}.", parsed)
         else:
-            reading.fault(path, "must be a table")
+            parsed.add_error(path, "must be a table")
 
 
-def _is_of(kind: str, value: Any) -> bool:
+def _has_kind(kind: str, value: Any) -> bool:
     if isinstance(value, bool):
-        return kind == "truth"
-    if kind in ("texts", "map") and isinstance(value, list | dict):
+        return kind == "bool"
+    if kind in ("list", "map") and isinstance(value, list | dict):
         members = value.values() if isinstance(value, dict) else value
         if not all(isinstance(member, str) for member in members):
             return False
     return isinstance(value, KINDS[kind][0])
 
 
-def _store(reading: Reading, name: str, value: Any, *, warned: bool) -> None:
+def _store(parsed: ParsedConfig, name: str, value: Any, *, warned: bool) -> None:
     key = KEYS[name]
-    if not _is_of(key.kind, value):
-        reading.fault(name, f"must be {KINDS[key.kind][1]}")  # without the value, which may be a secret
-    elif key.fate in ("copied", "read"):
-        reading.values[name] = value
-    elif key.fate == "not needed":
+    if not _has_kind(key.kind, value):
+        parsed.add_error(name, f"must be {KINDS[key.kind][1]}")  # without the value, which may be a secret
+    elif key.handling in ("copied", "read"):
+        parsed.values[name] = value
+    elif key.handling == "not needed":
         if not warned:
-            reading.notes.setdefault(key.text, []).append(name)
+            parsed.notes.setdefault(key.text, []).append(name)
     elif value not in HARMLESS.get(name, (False, 0, "", [], {})):
-        reading.fault(name, f"is not supported. Instead: {key.text}")
+        parsed.add_error(name, f"is not supported. Instead: {key.text}")
