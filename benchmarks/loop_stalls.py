@@ -105,7 +105,7 @@ async def serve(config: ClusterConfig, name: str) -> None:
         elif line == "caught up":
             while not server.replica.started:  # noqa: ASYNC110 - it first asks the other server for the cluster
                 await asyncio.sleep(0.01)
-            await server.replica.membership.wait_vote(300)
+            await server.replica.membership.wait_until_voter(300)
         rows = len(server.replica.machine.store.kv.rows)  # type: ignore[attr-defined]
         print(json.dumps({"rows": rows, "written": written[0], **watch.take()}), flush=True)
     for task in tasks:

@@ -52,10 +52,10 @@ class _Disk:
     def listdir(self, path: str) -> list[str]:
         return []
 
-    def create(self, path: str, room: int = 0) -> _File:
+    def create(self, path: str, preallocate: int = 0) -> _File:
         return _File()
 
-    def open_append(self, path: str, room: int = 0) -> _File:
+    def open_append(self, path: str, preallocate: int = 0) -> _File:
         return _File()
 
     def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
@@ -115,9 +115,9 @@ class _Server:
     def call_later(self, delay: float, callback: Callable[[], None]) -> _Timer:
         return _Timer()  # nothing here waits for time
 
-    def _run_sync(self, group: Group, done: SyncDone, *, here: bool) -> bool:
+    def _run_sync(self, group: Group, done: SyncDone, *, inline: bool) -> bool:
         number = group.write()
-        if here and number >= 0:
+        if inline and number >= 0:
             group.synced(None)
             return True
 
@@ -137,8 +137,8 @@ class _Server:
 
     def take(self, peer: str, data: bytes) -> None:
         self.core.receive(peer, decode_message(data))
-        self.driver.heard()
-        self.driver.pump_if_poked()
+        self.driver.on_message()
+        self.driver.pump_if_woken()
 
     @staticmethod
     def _fail(error: BaseException) -> None:
@@ -156,11 +156,11 @@ class Bench:
         self.leader = self.servers["leader"]
         self._count = 0
         for server in self.servers.values():
-            server.driver.poke()
+            server.driver.wake()
         self.settle()
         self.now += 10.0
         self.leader.core.tick()
-        self.leader.driver.poke()
+        self.leader.driver.wake()
         self.settle()
         assert self.leader.core.is_leader
 
@@ -185,7 +185,7 @@ class Bench:
 
         def propose() -> None:
             self.leader.core.propose(data, lambda _value, error: outcome.append(error))
-            self.leader.driver.poke()
+            self.leader.driver.wake()
 
         self.due.append((self.leader, propose))
         self.settle()

@@ -10,7 +10,7 @@ import msgspec
 from node.errors import Refused
 from raftstate.model.levels import NO_LEVEL, RequiredLevel
 from raftstate.state.commands import Command
-from raftstate.state.levels import needed_by
+from raftstate.state.levels import required_level
 
 
 @cache
@@ -21,9 +21,9 @@ def _commands() -> msgspec.msgpack.Decoder[Command]:
 
 
 def needed_by_encoded(command: bytes | msgspec.Raw) -> RequiredLevel:
-    """Like `needed_by`, for a MessagePack-encoded command."""
+    """Like `required_level`, for a MessagePack-encoded command."""
     try:
-        return needed_by(_commands().decode(command))
+        return required_level(_commands().decode(command))
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
         return NO_LEVEL  # the state machine reports the error
 

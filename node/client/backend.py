@@ -61,7 +61,7 @@ from node.verbs import (
 )
 from raftstate.model.levels import RequiredLevel
 from raftstate.model.wire import to_msgpack
-from raftstate.state.levels import needed_by
+from raftstate.state.levels import required_level
 
 if TYPE_CHECKING:
     from raftstate.state.commands import Command
@@ -136,7 +136,7 @@ class RpcBackend:
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
         """See Backend.apply."""
-        await self._require_level(needed_by(command))
+        await self._require_level(required_level(command))
         try:
             raw = msgspec.Raw(to_msgpack(command))
         except (TypeError, OverflowError) as error:

@@ -15,7 +15,7 @@ from raftstate.chain.kinds.service_splitter import SERVICE_SPLITTER
 from raftstate.model.catalog import GATEWAYS
 from raftstate.model.identity import Identity
 from raftstate.model.intention import AUDIT
-from raftstate.state.intentions import described
+from raftstate.state.intentions import describe
 
 CHAIN_KINDS = (SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name)
 
@@ -77,7 +77,7 @@ class Access:
             level, reason = REFUSED, "no intention allows them, and the default is to deny"
         else:
             is_exact = (intention.source_name, intention.destination_name) == (source, target)
-            level, reason = INFO if is_exact else REFUSED, f"the intention {described(intention)} denies them"
+            level, reason = INFO if is_exact else REFUSED, f"the intention {describe(intention)} denies them"
             command = command.replace("create", "create -replace", 1) if is_exact else command
         text = f"{what} cannot be used: calls from {source} to {target} are denied: {reason}"
         return failing("denied", text, f"to allow these calls: {command}", level, service=target, source=source)

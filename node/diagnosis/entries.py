@@ -10,7 +10,7 @@ from node.diagnosis.references import needs_of, read_command, suggestion
 from node.mesh.problems import DEGRADED, named
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.chain.references import references_of_entry, references_of_intention
-from raftstate.state.intentions import described
+from raftstate.state.intentions import describe
 
 
 def jwt_providers(evidence: Evidence) -> Iterator[Declared]:
@@ -56,7 +56,7 @@ def missing_entries(evidence: Evidence) -> Iterator[Declared]:
             users.setdefault(key, {})[f"{kind} {name!r}"] = None
     for intention in evidence.intentions:
         for key in references_of_intention(intention):
-            users.setdefault(key, {})[f"the intention {described(intention)}"] = None
+            users.setdefault(key, {})[f"the intention {describe(intention)}"] = None
     for kind, name in sorted(users.keys() - evidence.entries.keys()):
         by = list(users[kind, name])
         text = f"{named(by)} {'refers' if len(by) == 1 else 'refer'} to {kind} {name!r}, which does not exist"

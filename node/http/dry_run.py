@@ -15,7 +15,7 @@ from raftstate.model.intention import Intention
 from raftstate.state import commands as c
 from raftstate.state import config_entries
 from raftstate.state.batch import batch
-from raftstate.state.levels import needed_by
+from raftstate.state.levels import required_level
 from raftstate.state.refusal import Refused
 from raftstate.state.scratch import scratch_store
 from raftstate.state.step import Step
@@ -26,7 +26,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
 
     ``policies`` maps the IDs of the stored ACL policies to their names.
     """
-    if (needed := needed_by(command)).level:
+    if (needed := required_level(command)).level:
         await call_verb(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.by))
     command = await with_sealed_keys(ctx.backend, command)
     store = scratch_store(

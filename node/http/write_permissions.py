@@ -50,7 +50,7 @@ def _denial(principal: Principal, op: c.TxnOp, missing: Permission) -> str:
     return (
         denial_message(principal, hidden_as)
         if first_missing(principal, (hidden_as,))
-        else f"{c.named_row(op)} doesn't exist"
+        else f"{c.describe_row(op)} doesn't exist"
     )
 
 

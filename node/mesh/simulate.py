@@ -14,7 +14,7 @@ from raftstate.model.identity import Identity
 from raftstate.model.intention import WILDCARD, Intention
 from raftstate.model.wire import Wire
 from raftstate.state.intention_tables import IntentionKey, intention_key
-from raftstate.state.intentions import described
+from raftstate.state.intentions import describe
 
 CUT, ALLOWED, DEPENDS = "cut", "allowed", "depends"
 
@@ -119,7 +119,7 @@ def _reason(decision: Decision) -> str:
     verdict = "allows it" if decision.allowed else "denies it"
     if decision.permissions:
         verdict = decision.reason.rpartition(": ")[2]
-    return f"intention {described(decision.intention)}: {verdict}"
+    return f"intention {describe(decision.intention)}: {verdict}"
 
 
 def _has_headers(decision: Decision) -> bool:

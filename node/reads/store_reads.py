@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 from node.backend import WAIT_S_MAX, Applied, Rejection, ViewEvent
 from node.errors import BadRequest
 from node.reads.view_hub import ViewHub
-from raftstate.state.answer import Answer
 from raftstate.state.catalog_queries import ChangedInstances, changed_instances
 from raftstate.state.families import BadQuery, run_query
+from raftstate.state.result import ReadResult
 
 if TYPE_CHECKING:
     from raftstate.replica.watch import Watches
@@ -38,7 +38,7 @@ class StoreReads:
         self._machine, self._watches = machine, watches
         self.hub = ViewHub(self, watches.listen, applied_index or (lambda: machine.store.index))
 
-    def query(self, name: str, params: Mapping[str, Any]) -> Answer:
+    def query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
         """Run a query for a client. Raises BadRequest."""
         if name.startswith("internal.") and name not in PUBLIC_INTERNAL:
             raise BadRequest(f"query {name!r} is internal to the servers")
@@ -52,7 +52,7 @@ class StoreReads:
         """Return what has changed since a marker; None if the query must be rerun."""
         return changed_instances(self._machine.store, name, params, mark)
 
-    def run_any_query(self, name: str, params: Mapping[str, Any]) -> Answer:
+    def run_any_query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
         """Run any query. Raises BadRequest for an unknown name or a bad parameter."""
         try:
             return run_query(self._machine.store, name, params)

@@ -23,9 +23,9 @@ from node.reads.views import Rows, apply_changes, canonical, difference, rows_of
 from node.rpc.server import Feed
 
 if TYPE_CHECKING:
-    from raftstate.state.answer import Answer
     from raftstate.state.catalog_queries import ChangedInstances
     from raftstate.state.changes import WatchKey
+    from raftstate.state.result import ReadResult
 
 log = logging.getLogger("lictor.views")
 
@@ -45,7 +45,7 @@ SUBSCRIBERS_PER_BATCH = 16
 class Source(Protocol):
     """Runs queries."""
 
-    def query(self, name: str, params: Mapping[str, Any]) -> Answer:
+    def query(self, name: str, params: Mapping[str, Any]) -> ReadResult:
         """Run a query."""
 
     def mark(self) -> Any:

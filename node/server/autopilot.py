@@ -60,8 +60,8 @@ def health(
         is_leader, name = member.id == status.leader, names.get(member.id, member.id)
         lag = 0 if is_leader else status.lag.get(member.id, status.last_index)
         last_index = max(0, status.last_index - lag)
-        silent_s = 0.0 if is_leader else status.silent_s.get(member.id, 0.0)
-        in_contact = member.id not in status.cut_off and silent_s <= last_contact_max_s
+        last_contact_s = 0.0 if is_leader else status.last_contact_s.get(member.id, 0.0)
+        in_contact = member.id not in status.disconnected and last_contact_s <= last_contact_max_s
         healthy = is_leader or (alive(name) and in_contact and last_index > 0 and lag <= config.max_trailing_logs)
         voters += member.voter
         healthy_voters += member.voter and healthy
@@ -73,7 +73,7 @@ def health(
                 "SerfStatus": "alive" if is_leader or alive(name) else "failed",
                 "Version": version(name),
                 "Leader": is_leader,
-                "LastContact": "0s" if is_leader else f"{int(silent_s * 1000)}ms",
+                "LastContact": "0s" if is_leader else f"{int(last_contact_s * 1000)}ms",
                 "LastTerm": status.term,
                 "LastIndex": last_index,
                 "Healthy": healthy,

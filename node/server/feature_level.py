@@ -22,7 +22,7 @@ from raftstate.errors import RaftError
 from raftstate.model.levels import LEVEL, RequiredLevel
 from raftstate.replica.replica import Replica
 from raftstate.state.commands import Command, KVCas
-from raftstate.state.levels import KEY, level_of, needed_by
+from raftstate.state.levels import KEY, level_of, required_level
 from raftstate.state.store import Store
 
 log = logging.getLogger("lictor.server")
@@ -63,7 +63,7 @@ class FeatureLevel:
             return None
         reached = self.current
         self._at_own_level = reached >= LEVEL
-        needed = needed_by_encoded(command) if isinstance(command, msgspec.Raw) else needed_by(command)
+        needed = needed_by_encoded(command) if isinstance(command, msgspec.Raw) else required_level(command)
         return needed if needed.level > reached else None
 
     async def require(self, needed: RequiredLevel) -> None:

@@ -133,7 +133,7 @@ async def wait_until_voter(
     this name may be a voter.
     """
     while True:
-        if await replica.membership.wait_vote(VOTE_WAIT_S):
+        if await replica.membership.wait_until_voter(VOTE_WAIT_S):
             members, _ = await query_members(node, others, peers)
             if any(
                 member["Voter"] and (member["ID"], member["Address"]) == (node.name, node.rpc_endpoint)

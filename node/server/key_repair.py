@@ -79,7 +79,7 @@ class KeyRepair:
         yield c.BatchChange(c.SetConfigEntry(row.kind, row.name, entry), row.modify_index)
         if key_material.exposes_key(row.kind, row.entry):
             exposed = ExposedKey(row.kind, row.name, _affected_certificates(row))
-            yield c.BatchChange(exposed_keys.recorded(exposed, row.modify_index))
+            yield c.BatchChange(exposed_keys.record_command(exposed, row.modify_index))
 
     async def _write(self, subject: str, *changes: c.BatchChange) -> bool:
         try:
@@ -98,7 +98,7 @@ def _intention_changes(row: Intention) -> Iterator[c.BatchChange]:
     stored = msgspec.to_builtins(row)
     if (clean := key_material.without_private_keys(stored)) != stored:
         yield c.BatchChange(c.UpsertIntention(msgspec.convert(clean, Intention), resolve=False), row.modify_index)
-        yield c.BatchChange(exposed_keys.recorded(ExposedKey(INTENTION, row.id), row.modify_index))
+        yield c.BatchChange(exposed_keys.record_command(ExposedKey(INTENTION, row.id), row.modify_index))
 
 
 def _affected_certificates(row: ConfigEntry) -> tuple[str, ...]:

@@ -115,7 +115,7 @@ class LeaderRoute:
                 )
             failures += 1
             await self._back_off(failures, deadline - loop.time())
-        reason = self._replica.waits_for
+        reason = self._replica.wait_reason
         raise UnknownOutcome() if outcome_unknown else NoLeader(f"No cluster leader: {reason}" if reason else "")
 
     async def _attempt(self, run_locally: RunLocally[T], forward: Forward[T], remaining_s: float) -> T:

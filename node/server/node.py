@@ -159,7 +159,7 @@ class ServerNode:
         )
         self.nodes = KnownNodes(self.replica, config.liveness)
         startup = RaftStartup(cluster, member, self.replica, self.peers, marker=rejoin, on_failure=self._on_failure)
-        route = LeaderRoute(self.replica, self.peers, unreachable=self.transport.silent)
+        route = LeaderRoute(self.replica, self.peers, unreachable=self.transport.unreachable)
         self.backend = ServerBackend(self.replica, route, node=node.name)
         self.backend.authority = authority = self._make_ca(cluster_key)
         self.backend.verbs = verbs = OperatorVerbs(
@@ -227,7 +227,7 @@ class ServerNode:
             startup.complete(),
             keep_address_current(member, self.replica, verbs),
             assign_cluster_id(self.replica, self.peers),
-            self.level.keep_current(self.transport.drop_refused),
+            self.level.keep_current(self.transport.drop_rejected),
             orders.run(),
             KeyRepair(lambda: self.nodes.store, self.backend.apply, keys).run(self._has_caught_up),
         ):
@@ -247,7 +247,7 @@ class ServerNode:
             on_read=self._delivered,
             on_connected=self._peer_lost,  # messages sent before the link was up are lost too
             on_disconnected=self._peer_lost,
-            refuses=lambda peer, protocol: self.level.rejection_reason(peer, negotiated_level(protocol)),
+            rejection_reason=lambda peer, protocol: self.level.rejection_reason(peer, negotiated_level(protocol)),
             fault_filter=self.faults.blocks if config.fault_injection else None,
             configured={server.name: server.rpc_endpoint for server in cluster.servers()},
         )

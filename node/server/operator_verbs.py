@@ -187,7 +187,7 @@ class OperatorVerbs:
         if replica.started:
             status = replica.status()
         else:  # it has no cluster state yet
-            status = RaftStatus(replica.id, "waiting", failure=replica.waits_for)
+            status = RaftStatus(replica.id, "waiting", failure=replica.wait_reason)
         return {
             "id": status.id,
             "state": status.role,

@@ -68,7 +68,7 @@ class RaftStartup:
     async def start(self, marker: Marker | None, journal: Journal, snapshots: SnapshotStore) -> None:
         """Start raft if the disk has cluster state, or if this is the only server. Raises RaftError."""
         if marker is not None and marker.stage == LEAVE:
-            self._replica.waits_for = "it has lost its raft data and is waiting to rejoin"
+            self._replica.wait_reason = "it has lost its raft data and is waiting to rejoin"
             return
         initial_entries = bootstrap_entries(journal)
         if initial_entries is not None:
@@ -109,7 +109,7 @@ class RaftStartup:
         started_at, logged_at, logged = loop.time(), 0.0, ""
         while self._status.stage in (EMPTY, BOOTSTRAPPED):
             step = await self._next_step(loop.time() - started_at)
-            self._replica.waits_for = step.reason
+            self._replica.wait_reason = step.reason
             if step.action == "wait":
                 now = loop.time()
                 if now - started_at > LOG_AFTER_S and (step.reason != logged or now - logged_at > LOG_INTERVAL_S):

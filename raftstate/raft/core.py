@@ -19,7 +19,7 @@ from collections.abc import Callable
 from raftstate.errors import MembershipRefused, TooBusy, TransferFailed
 from raftstate.raft.config import RaftConfig
 from raftstate.raft.election import Outbox
-from raftstate.raft.install_snapshot import Installing, base_of
+from raftstate.raft.install_snapshot import SnapshotTransfer, base_of
 from raftstate.raft.interfaces import Apply, Base, Dependencies, Log, Snapshots
 from raftstate.raft.membership import Member, Members, Recovery
 from raftstate.raft.messages import (
@@ -45,7 +45,7 @@ __all__ = ["Member", "Members", "Outbox", "RaftConfig", "RaftCore"]
 TransferDone = Callable[[TransferFailed | None], None]
 
 
-class RaftCore(Installing):
+class RaftCore(SnapshotTransfer):
     """The Raft state of one server.
 
     `log` is the journal, and `snapshots` the store from whose newest snapshot the state machine has already been
@@ -100,16 +100,16 @@ class RaftCore(Installing):
         if not self.is_leader:
             self._tick_follower(now)
             return
-        if now - self._quorum_heard(now) > self.config.election_timeout_max_s:
+        if now - self._last_quorum_contact(now) > self.config.election_timeout_max_s:
             self._step_down(self.term, now)  # a leader that has lost contact with its quorum steps down
             return
         if self._notice_at is not None and now >= self._notice_at:
             self._send_commit_notice(now)
         if now >= self._heartbeat_at:
-            self._beat(now)
+            self._send_heartbeats(now)
             for peer, progress in self._progress.items():
                 if progress.snapshot is not None:
-                    self._nudge_snapshot(peer, progress)
+                    self._resend_stalled_snapshot(peer, progress)
             self._promote_learner()
         if self._transfer is not None and now >= self._transfer[1]:
             self._end_transfer(TransferFailed(f"{self._transfer[0]!r} did not take over in time: try again"))
@@ -120,14 +120,14 @@ class RaftCore(Installing):
             return self._deadline
         return self._heartbeat_at if self._notice_at is None else min(self._heartbeat_at, self._notice_at)
 
-    def _quorum_heard(self, now: float) -> float:
-        def heard(server: str) -> float:
+    def _last_quorum_contact(self, now: float) -> float:
+        def last_contact(server: str) -> float:
             if server == self.id:
                 return now
             progress = self._progress.get(server)
             return progress.heard_at if progress else 0.0
 
-        return self.members.quorum_value(heard)
+        return self.members.quorum_value(last_contact)
 
     # -- messages --------------------------------------------------------------------------------------------------
 
@@ -171,31 +171,33 @@ class RaftCore(Installing):
         """Record that the connection to a peer broke, so messages in flight to it may be lost."""
         progress = self._progress.get(peer)
         if progress is not None:
-            progress.lost()
-            progress.cut_off = True
+            progress.restart_after_loss()
+            progress.disconnected = True
 
     @property
-    def silent(self) -> bool:
+    def outbox_empty(self) -> bool:
         """Whether `take_outbox` would return no message."""
-        if self._free or self._held:
+        if self._send_now or self._send_after_sync:
             return False
-        return not (self.is_leader and (self._fresh or (self._reads is not None and self._reads.wants_round)))
+        return not (
+            self.is_leader and (self._has_new_entries or (self._reads is not None and self._reads.wants_round))
+        )
 
     @property
-    def at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether this server is the leader and has nothing to send or apply."""
-        return self.is_leader and self.silent and self.applied >= self.commit
+        return self.is_leader and self.outbox_empty and self.applied >= self.commit
 
     def take_outbox(self) -> Outbox:
         """Return the messages to send. `Outbox` specifies when each may be sent."""
         if self.is_leader:
             if self._reads is not None and self._reads.wants_round:
-                self._beat(self.enter())
-            if self._fresh:
+                self._send_heartbeats(self.enter())
+            if self._has_new_entries:
                 self.enter()
                 self._send_appends()
-        out = Outbox(self._free, self._held, self.term)
-        self._free, self._held = [], []
+        out = Outbox(self._send_now, self._send_after_sync, self.term)
+        self._send_now, self._send_after_sync = [], []
         return out
 
     def synced(self, term: int) -> None:
@@ -209,7 +211,7 @@ class RaftCore(Installing):
     # -- membership ------------------------------------------------------------------------------------------------
 
     @property
-    def membership_settled(self) -> bool:
+    def membership_committed(self) -> bool:
         """Whether the current membership and an entry of this leader's term are both committed."""
         return self.commit >= max(self.noop_index, self.membership_index)
 
@@ -220,7 +222,7 @@ class RaftCore(Installing):
         """
         self.enter()
         self.require_leader()
-        if not self.membership_settled:
+        if not self.membership_committed:
             raise MembershipRefused("another membership change is still in progress: wait for it and try again")
         after = change(self.members)
         reason = self.members.step_error(after)
@@ -230,7 +232,7 @@ class RaftCore(Installing):
 
     def _promote_learner(self) -> None:
         """Promote one caught-up learner to voter."""
-        if not self.membership_settled or self._transfer is not None:
+        if not self.membership_committed or self._transfer is not None:
             return
         for member in self.members.all:
             progress = self._progress.get(member.id)
@@ -257,8 +259,8 @@ class RaftCore(Installing):
 
     # -- leadership transfer ---------------------------------------------------------------------------------------
 
-    def transfer(self, to: str | None, done: TransferDone) -> None:
-        """Transfer leadership to `to`, or to the voter with the longest log. New proposals are rejected meanwhile.
+    def transfer(self, target: str | None, done: TransferDone) -> None:
+        """Transfer leadership to `target`, or to the voter with the longest log. Proposals are rejected meanwhile.
 
         `done(None)` is called once this server is no longer the leader. Raises NotLeader or TransferFailed.
         """
@@ -267,12 +269,12 @@ class RaftCore(Installing):
         others = [server for server in self.members.voters if server != self.id]
         if self._transfer is not None:
             raise TransferFailed("leadership is already being transferred: wait for that to finish")
-        if to is None:
+        if target is None:
             live = [peer for peer in others if now - self._progress[peer].heard_at < 3 * self.config.heartbeat_s]
-            to = max(live, key=lambda peer: self._progress[peer].match, default=None)
-        if to is None or to not in others:
-            raise TransferFailed(f"no other voter {to or 'is reachable'}: see `lictor operator raft list-peers`")
-        self._transfer = (to, now + self.config.election_timeout_min_s * 2, done)
+            target = max(live, key=lambda peer: self._progress[peer].match, default=None)
+        if target is None or target not in others:
+            raise TransferFailed(f"no other voter {target or 'is reachable'}: see `lictor operator raft list-peers`")
+        self._transfer = (target, now + self.config.election_timeout_min_s * 2, done)
         self._timeout_now_sent = False
         self._finish_transfer()
 
@@ -295,8 +297,8 @@ class RaftCore(Installing):
             self._end_transfer(TransferFailed(f"{target!r} is no longer a member"))
         elif self._progress[target].match == self.last_index == self.applied:
             # Another leader may be elected from now on, even if this transfer times out: no lease in this term.
-            self._lease_given_up = self._timeout_now_sent = True
-            self._free.append((target, TimeoutNow(self.term)))
+            self._lease_revoked = self._timeout_now_sent = True
+            self._send_now.append((target, TimeoutNow(self.term)))
 
     def _end_transfer(self, error: TransferFailed | None) -> None:
         transfer, self._transfer = self._transfer, None
@@ -334,11 +336,11 @@ class RaftCore(Installing):
         """How many entries each other member still lacks; empty unless leading."""
         return {peer: self.last_index - progress.match for peer, progress in self._progress.items()}
 
-    def cut_off(self) -> frozenset[str]:
+    def disconnected(self) -> frozenset[str]:
         """The members whose connection broke and that have not responded since; empty unless leading."""
-        return frozenset(peer for peer, progress in self._progress.items() if progress.cut_off)
+        return frozenset(peer for peer, progress in self._progress.items() if progress.disconnected)
 
-    def silent_s(self) -> dict[str, float]:
+    def last_contact_s(self) -> dict[str, float]:
         """The seconds since each other member last responded; empty unless leading."""
         now = self._clock()
         return {peer: max(0.0, now - progress.heard_at) for peer, progress in self._progress.items()}

@@ -13,7 +13,7 @@ from raftstate.raft.interfaces import Dependencies
 from raftstate.raft.log_setting import LogSetting
 from raftstate.raft.membership import Members, decode_members
 from raftstate.raft.messages import Message, PreVote, PreVoteReply, RequestVote, TimeoutNow, VoteReply
-from raftstate.raft.pysyncobj_adapter import CANDIDATE, CLUSTER_ID, FOLLOWER, LEADER, MEMBERS, Driven
+from raftstate.raft.pysyncobj_adapter import CANDIDATE, CLUSTER_ID, FOLLOWER, LEADER, MEMBERS, SyncObjAdapter
 
 NEVER = float("-inf")
 
@@ -22,22 +22,22 @@ NEVER = float("-inf")
 class Outbox:
     """The messages that `take_outbox` returns to the driver.
 
-    `free` messages promise nothing about this server's disk, and may be sent immediately. `held` messages may be sent
-    only once all journal writes pending now are synced; then `synced` must be called with `term`.
+    `immediate` messages promise nothing about this server's disk, and may be sent immediately. `after_sync` messages
+    may be sent only once all journal writes pending now are synced; then `synced` must be called with `term`.
     """
 
-    free: list[tuple[str, Message]] = field(default_factory=list)
-    held: list[tuple[str, Message]] = field(default_factory=list)
+    immediate: list[tuple[str, Message]] = field(default_factory=list)
+    after_sync: list[tuple[str, Message]] = field(default_factory=list)
     term: int = 0
 
 
-class Election(Driven):
+class Election(SyncObjAdapter):
     """Leader election: campaigning, voting, following, stepping down."""
 
     def __init__(self, deps: Dependencies) -> None:
         self.config = deps.config
-        self._free: list[tuple[str, Message]] = []
-        self._held: list[tuple[str, Message]] = []
+        self._send_now: list[tuple[str, Message]] = []
+        self._send_after_sync: list[tuple[str, Message]] = []
         self._pre_votes: set[str] | None = None
         """Servers that granted the current pre-vote."""
         self._votes: set[str] = set()
@@ -61,9 +61,9 @@ class Election(Driven):
         self._heard_at = since if self.term or self.first_index else NEVER
         # Campaigning is a vote for this server, so it waits until that promise expires: the old leader may still be
         # serving reads under its lease. Waiting longer is unnecessary, since pre-vote protects a live leader.
-        first_s = self._rng.uniform(2 * self.config.heartbeat_s, self.config.election_timeout_min_s)
+        initial_delay_s = self._rng.uniform(2 * self.config.heartbeat_s, self.config.election_timeout_min_s)
         promised_until = self._heard_at + self.config.election_timeout_min_s
-        first_at = max(now + first_s, promised_until + first_s - 2 * self.config.heartbeat_s)
+        first_at = max(now + initial_delay_s, promised_until + initial_delay_s - 2 * self.config.heartbeat_s)
         self._deadline = now if self.members.voters == (self.id,) else first_at
 
     @property
@@ -93,8 +93,8 @@ class Election(Driven):
         member = self.members.get(self.id)
         return member is not None and member.voter
 
-    def _to_voters(self, message: Message, lane: list[tuple[str, Message]]) -> None:
-        lane.extend((voter, message) for voter in self.members.voters if voter != self.id)
+    def _send_to_voters(self, message: Message, queue: list[tuple[str, Message]]) -> None:
+        queue.extend((voter, message) for voter in self.members.voters if voter != self.id)
 
     def _on_leadership_lost(self) -> None:
         raise NotImplementedError
@@ -120,7 +120,7 @@ class Election(Driven):
         if self.members.is_quorum(self._pre_votes):
             self._campaign(now, transfer=False)
         else:
-            self._to_voters(PreVote(self.term + 1, self.last_index, self.last_term), self._free)
+            self._send_to_voters(PreVote(self.term + 1, self.last_index, self.last_term), self._send_now)
 
     def _campaign(self, now: float, *, transfer: bool) -> None:
         self._pre_votes = None
@@ -130,12 +130,12 @@ class Election(Driven):
         # `synced` counts this server's own vote, once it is durable.
         self._votes = set()
         self._deadline = now + self._election_timeout()
-        self._to_voters(RequestVote(self.term, self.last_index, self.last_term, transfer), self._held)
+        self._send_to_voters(RequestVote(self.term, self.last_index, self.last_term, transfer), self._send_after_sync)
 
     def _count_vote(self, voter: str) -> None:
         self._votes.add(voter)
         if self.role == CANDIDATE and self.members.is_quorum(self._votes):
-            self._lead()
+            self._become_leader()
 
     def _on_pre_vote_reply(self, peer: str, message: PreVoteReply, now: float) -> None:
         if not message.granted:
@@ -167,9 +167,9 @@ class Election(Driven):
 
     def _on_pre_vote(self, peer: str, message: PreVote, now: float) -> None:
         if message.term <= self.term:
-            self._free.append((peer, PreVoteReply(self.term, False)))
+            self._send_now.append((peer, PreVoteReply(self.term, False)))
         elif self.members.all and not self._has_live_leader(now) and self._is_up_to_date(message):
-            self._free.append((peer, PreVoteReply(message.term, True)))
+            self._send_now.append((peer, PreVoteReply(message.term, True)))
 
     def _on_request_vote(self, peer: str, message: RequestVote, now: float) -> None:
         if not self.members.all:
@@ -191,7 +191,7 @@ class Election(Driven):
                 self._set_term(self.term, peer)
             self._pre_votes = None
             self._deadline = now + self._election_timeout()
-        self._held.append((peer, VoteReply(self.term, granted)))
+        self._send_after_sync.append((peer, VoteReply(self.term, granted)))
 
     # -- follower --------------------------------------------------------------------------------------------------
 

@@ -12,7 +12,7 @@ from raftstate.raft.election import Election
 from raftstate.raft.interfaces import Dependencies
 from raftstate.raft.messages import AppendEntries, AppendReply, Heartbeat, HeartbeatReply
 from raftstate.raft.pysyncobj_adapter import REGULAR, RESTORE
-from raftstate.raft.restore import RestoreInLog
+from raftstate.raft.restore import LogRestore
 
 UNKNOWN_INDEX = 1 << 62
 
@@ -21,12 +21,12 @@ def _no_restore(*_: object) -> NoReturn:
     raise RaftError("this state machine cannot be replaced by a backup")
 
 
-class Following(Election):
+class FollowerReplication(Election):
     """One server's log, as a leader extends it. The leader applies its own entries the same way."""
 
     def __init__(self, deps: Dependencies) -> None:
         self._apply = deps.apply
-        self.backup = RestoreInLog(_no_restore, _no_restore)
+        self.backup = LogRestore(_no_restore, _no_restore)
         """Restores a backup. The driver sets it if its state machine supports restores."""
         self._leader_commit_at_start = UNKNOWN_INDEX
         """The leader's commit index, once it covers all entries that may have been applied before a restart."""
@@ -36,19 +36,19 @@ class Following(Election):
 
     def _on_heartbeat(self, peer: str, message: Heartbeat, now: float) -> None:
         if not self._follow(peer, message.term, now):
-            self._free.append((peer, HeartbeatReply(self.term, message.round)))
+            self._send_now.append((peer, HeartbeatReply(self.term, message.round)))
             return
         # The leader never sends a commit index beyond what it knows we have.
         self._follow_commit(min(message.commit, self.last_index), leader_commit=message.commit)
-        self._free.append((peer, HeartbeatReply(self.term, message.round)))
+        self._send_now.append((peer, HeartbeatReply(self.term, message.round)))
 
     def _follow_commit(self, index: int, leader_commit: int) -> None:
         """Commit up to `index`, as far as the logs are known to match. `leader_commit`: the leader's commit index."""
         if index > self.commit:
             self._set_commit(index)
         # An index committed in the leader's own term covers all earlier terms, and within a term it only grows.
-        known = leader_commit <= index and self.term_at(leader_commit) == self.term
-        if known and self._leader_commit_at_start == UNKNOWN_INDEX:
+        covers_earlier_terms = leader_commit <= index and self.term_at(leader_commit) == self.term
+        if covers_earlier_terms and self._leader_commit_at_start == UNKNOWN_INDEX:
             self._leader_commit_at_start = leader_commit
 
     @property
@@ -60,16 +60,16 @@ class Following(Election):
 
     def _on_append(self, peer: str, message: AppendEntries, now: float) -> None:
         if not self._follow(peer, message.term, now):
-            self._free.append((peer, AppendReply(self.term, message.round, False, 0)))
+            self._send_now.append((peer, AppendReply(self.term, message.round, False, 0)))
             return
         if self._installing:
             return
         previous, match = message.prev_index, message.prev_index + len(message.entries)
         first = self.first_index
         if previous >= first and self.term_at(previous) != message.prev_term:
-            hint = self._hint(previous, message.prev_term)
+            hint = self._conflict_hint(previous, message.prev_term)
             reply = AppendReply(self.term, message.round, False, 0, previous, hint, self.term_at(hint) or 0)
-            self._free.append((peer, reply))
+            self._send_now.append((peer, reply))
             return
         # Entries below `first` are committed, so they match.
         index = previous
@@ -77,26 +77,26 @@ class Following(Election):
             index += 1
             if index <= first:
                 continue
-            known = self.term_at(index)
-            if known == term:
+            local_term = self.term_at(index)
+            if local_term == term:
                 continue
-            if known is not None:
+            if local_term is not None:
                 self._truncate(index)
-                self._forget_settings(index)
+                self._truncate_settings(index)
             self.log.add(command, index, term)
             self._adopt_setting(index, term, command)
         match = max(match, first)
         self._follow_commit(min(message.commit, match), leader_commit=message.commit)
-        self._held.append((peer, AppendReply(self.term, message.round, True, match)))
+        self._send_after_sync.append((peer, AppendReply(self.term, message.round, True, match)))
 
-    def _hint(self, previous: int, previous_term: int) -> int:
+    def _conflict_hint(self, previous: int, previous_term: int) -> int:
         """The greatest index below `previous` that may match: its term is not above the leader's (never < commit)."""
         index = min(previous - 1, self.last_index)
         while index > self.commit and (self.term_at(index) or 0) > previous_term:
             index -= 1
         return max(index, self.first_index)
 
-    def _forget_settings(self, start: int) -> None:
+    def _truncate_settings(self, start: int) -> None:
         self.cluster_ids.truncate(start)
         self.memberships.truncate(start)
 
@@ -107,7 +107,7 @@ class Following(Election):
 
     # -- applying --------------------------------------------------------------------------------------------------
 
-    def apply_some(self) -> bool:
+    def apply_committed(self) -> bool:
         """Apply up to `apply_batch` committed entries or `apply_bytes`; return whether more are left."""
         count = min(self.commit - self.applied, self.config.apply_batch)
         if count <= 0 or self._installing:

@@ -1,7 +1,7 @@
 """Snapshot transfer between servers, installing, and log compaction.
 
-The core never waits for a disk here: the driver makes a received snapshot durable and restores it (`Install`), and
-makes local snapshots (`raftstate.replica.snapshots`).
+The core never waits for a disk here: the driver makes a received snapshot durable and restores it (`PendingInstall`),
+and makes local snapshots (`raftstate.replica.snapshots`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ log = logging.getLogger(__name__)
 
 
 @dataclass
-class Install:
+class PendingInstall:
     """A fully received snapshot. The driver commits the writer, restores the state machine from it, and then calls
     `installed`. On failure the server stops.
     """
@@ -48,20 +48,20 @@ class _Receiving:
     """Chunks that arrived out of order, as (data, is last) by number. Bounded by the chunks allowed in flight."""
 
 
-class Installing(Replication):
+class SnapshotTransfer(Replication):
     """Snapshot transfer to a follower whose next entry has been compacted away."""
 
     def __init__(self, deps: Dependencies) -> None:
         self._snapshots = deps.snapshots
         self._receiving: _Receiving | None = None
-        self._install: Install | None = None
+        self._install: PendingInstall | None = None
         self.snapshot_wanted = False
         """A follower needs a snapshot and none is intact and recent enough, so the driver should take one."""
         super().__init__(deps)
 
     # -- leader ----------------------------------------------------------------------------------------------------
 
-    def _newest(self) -> Any:
+    def _newest_snapshot(self) -> Any:
         """Return the newest intact snapshot."""
         try:
             return self._snapshots.latest()
@@ -69,34 +69,34 @@ class Installing(Replication):
             return None  # the store has logged it; a new snapshot can be made from the state in memory
 
     def _begin_snapshot(self, peer: str, progress: Progress) -> None:
-        meta = self._newest()
+        meta = self._newest_snapshot()
         if meta is None or meta.index < self.first_index:
-            self._want_snapshot(progress)
+            self._request_snapshot(progress)
             return
-        progress.snapshot = self._sending(meta)
-        self._pump_snapshot(peer, progress)
+        progress.snapshot = self._open_snapshot(meta)
+        self._send_snapshot_chunks(peer, progress)
 
-    def _sending(self, meta: Any) -> SnapshotSend:
+    def _open_snapshot(self, meta: Any) -> SnapshotSend:
         members = encode_members(members_of(meta))
         return SnapshotSend(meta.index, meta.term, members, meta.cluster_id, meta, self._snapshots.open(meta))
 
-    def _want_snapshot(self, progress: Progress) -> None:
+    def _request_snapshot(self, progress: Progress) -> None:
         self.snapshot_wanted = True
         progress.snapshot = None
         progress.probe()
         progress.probe_sent = True  # retried at a later heartbeat
 
-    def _pump_snapshot(self, peer: str, progress: Progress) -> None:
+    def _send_snapshot_chunks(self, peer: str, progress: Progress) -> None:
         send = progress.snapshot
         assert send is not None
         assert self._reads is not None
         while not send.finished and send.next_chunk - send.acked < self.config.snapshot_chunks_inflight:
             number = send.next_chunk
             try:
-                data, last = send.take()
+                data, last = send.next_data()
             except SnapshotDamaged as error:
                 log.warning("raft: cannot send the snapshot to %s, taking a new one: %s", peer, error.what)
-                self._want_snapshot(progress)
+                self._request_snapshot(progress)
                 return
             message = InstallSnapshot(
                 self.term,
@@ -109,14 +109,14 @@ class Installing(Replication):
                 data=data,
                 cluster_id=send.cluster_id,
             )
-            self._free.append((peer, message))
+            self._send_now.append((peer, message))
 
     def _on_snapshot_reply(self, peer: str, message: SnapshotReply, now: float) -> None:
         progress = self._record_reply(peer, message.round, now)
         if progress is None or progress.snapshot is None or progress.snapshot.index != message.index:
             return
         send = progress.snapshot
-        progress.silent_rounds = 0
+        progress.stalled_rounds = 0
         if message.done:
             progress.snapshot = None
             progress.accepted(message.index)
@@ -124,27 +124,27 @@ class Installing(Replication):
             self._send_append(peer)
         elif message.next_chunk < send.acked:
             self._rewind_snapshot(progress, message.next_chunk)  # it has restarted and lost the chunks it had
-            self._pump_snapshot(peer, progress)
+            self._send_snapshot_chunks(peer, progress)
         elif message.next_chunk <= send.next_chunk:
             send.acknowledged(message.next_chunk)
-            self._pump_snapshot(peer, progress)
+            self._send_snapshot_chunks(peer, progress)
 
-    def _nudge_snapshot(self, peer: str, progress: Progress) -> None:
+    def _resend_stalled_snapshot(self, peer: str, progress: Progress) -> None:
         """Resend the chunks that were not acknowledged in time. Called on each heartbeat."""
         send = progress.snapshot
         assert send is not None
-        progress.silent_rounds += 1
-        if progress.silent_rounds >= 4 and progress.heard_at > self._clock() - self.config.election_timeout_max_s:
-            progress.silent_rounds = 0
+        progress.stalled_rounds += 1
+        if progress.stalled_rounds >= 4 and progress.heard_at > self._clock() - self.config.election_timeout_max_s:
+            progress.stalled_rounds = 0
             self._rewind_snapshot(progress, send.acked)
-            self._pump_snapshot(peer, progress)
+            self._send_snapshot_chunks(peer, progress)
 
     def _rewind_snapshot(self, progress: Progress, chunk: int) -> None:
         old = progress.snapshot
         assert old is not None
-        newest = self._newest()
+        newest = self._newest_snapshot()
         if newest is not None and newest.index > old.index:
-            progress.snapshot = self._sending(newest)
+            progress.snapshot = self._open_snapshot(newest)
             return
         # Resend from the last acknowledged chunk: if all were acknowledged, the final reply is what was lost.
         chunk = max(0, chunk - 1)
@@ -155,7 +155,7 @@ class Installing(Replication):
 
     def _on_install(self, peer: str, message: InstallSnapshot, now: float) -> None:
         if not self._follow(peer, message.term, now):
-            self._free.append((peer, SnapshotReply(self.term, message.index, 0, False, message.round)))
+            self._send_now.append((peer, SnapshotReply(self.term, message.index, 0, False, message.round)))
             return
         if self._install is not None:
             self._reply(peer, message, self._install.chunks)
@@ -163,7 +163,7 @@ class Installing(Replication):
         if message.index <= self.commit:
             # This server already has everything that it has committed, but may confirm only what is durable.
             self._drop_receiving()
-            self._held.append((peer, SnapshotReply(self.term, message.index, 0, True, message.round)))
+            self._send_after_sync.append((peer, SnapshotReply(self.term, message.index, 0, True, message.round)))
             return
         receiving = self._receiving
         if receiving is None or (receiving.leader, receiving.leader_term, receiving.index) != (
@@ -189,7 +189,7 @@ class Installing(Replication):
             if last:
                 self._receiving = None
                 self._installing = True
-                self._install = Install(
+                self._install = PendingInstall(
                     receiving.writer,
                     message.index,
                     message.snapshot_term,
@@ -201,7 +201,7 @@ class Installing(Replication):
         self._reply(peer, message, receiving.next_chunk)
 
     def _reply(self, peer: str, message: InstallSnapshot, next_chunk: int) -> None:
-        self._free.append((peer, SnapshotReply(self.term, message.index, next_chunk, False, message.round)))
+        self._send_now.append((peer, SnapshotReply(self.term, message.index, next_chunk, False, message.round)))
 
     def _drop_receiving(self) -> None:
         if self._receiving is not None:
@@ -209,7 +209,7 @@ class Installing(Replication):
             self._receiving = None
 
     @property
-    def install(self) -> Install | None:
+    def install(self) -> PendingInstall | None:
         """A received snapshot that waits for the driver."""
         return self._install
 
@@ -228,9 +228,9 @@ class Installing(Replication):
         self.cluster_ids.reset(install.index, install.term, install.cluster_id, keep_later=log_matches)
         self._set_commit(max(self.commit, install.index))
         self._set_applied(install.index)
-        self.backup.forget()
+        self.backup.reset()
         if self.leader is not None:
-            self._held.append((self.leader, SnapshotReply(self.term, install.index, 0, True, 0)))
+            self._send_after_sync.append((self.leader, SnapshotReply(self.term, install.index, 0, True, 0)))
 
     # -- compaction ------------------------------------------------------------------------------------------------
 
@@ -254,10 +254,10 @@ class Installing(Replication):
         """Return the first index to keep when a snapshot covers the log up to `index`."""
         start = max(self.first_index, index - self.config.trailing_entries)
         size = 0
-        for command, at, _ in reversed(self.entries(start + 1, index - start)):
+        for command, entry_index, _ in reversed(self.entries(start + 1, index - start)):
             size += len(command)
             if size > self.config.trailing_bytes:
-                return at
+                return entry_index
         return start
 
 

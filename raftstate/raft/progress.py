@@ -32,29 +32,29 @@ class SnapshotSend:
     acked: int = 0
     """Chunks the follower has written."""
     finished: bool = False
-    _kept: deque[bytes] = field(default_factory=deque)
-    _first_kept: int = 0
+    _buffered: deque[bytes] = field(default_factory=deque)
+    _first_buffered: int = 0
     """Number of the first kept chunk."""
 
-    def take(self) -> tuple[bytes, bool]:
+    def next_data(self) -> tuple[bytes, bool]:
         """Return the next chunk and whether it is the last one."""
-        at = self.next_chunk - self._first_kept
-        while len(self._kept) < at + 2 and (chunk := next(self.chunks, None)) is not None:
-            self._kept.append(chunk)
+        offset = self.next_chunk - self._first_buffered
+        while len(self._buffered) < offset + 2 and (chunk := next(self.chunks, None)) is not None:
+            self._buffered.append(chunk)
         self.next_chunk += 1
-        self.finished = at + 1 >= len(self._kept)
-        return (self._kept[at] if at < len(self._kept) else b""), self.finished
+        self.finished = offset + 1 >= len(self._buffered)
+        return (self._buffered[offset] if offset < len(self._buffered) else b""), self.finished
 
     def acknowledged(self, chunks: int) -> None:
         """Record how many chunks the follower has. The last is kept, in case its reply is lost."""
         self.acked = chunks
-        while self._first_kept < chunks - 1 and self._kept:
-            self._kept.popleft()
-            self._first_kept += 1
+        while self._first_buffered < chunks - 1 and self._buffered:
+            self._buffered.popleft()
+            self._first_buffered += 1
 
     def rewind(self, chunk: int) -> bool:
         """Resume from this chunk; return False if it is no longer kept."""
-        if chunk < self._first_kept:
+        if chunk < self._first_buffered:
             return False
         self.next_chunk = self.acked = chunk
         self.finished = False
@@ -62,8 +62,8 @@ class SnapshotSend:
 
     def reopen(self, chunks: Iterator[bytes], chunk: int) -> None:
         """Resume from this chunk, which is the first of `chunks`."""
-        self._kept.clear()
-        self.chunks, self._first_kept = chunks, chunk
+        self._buffered.clear()
+        self.chunks, self._first_buffered = chunks, chunk
         self.rewind(chunk)
 
 
@@ -86,10 +86,10 @@ class Progress:
     """The snapshot being sent, if any. No append is sent meanwhile."""
     heard_at: float = 0.0
     """When its last reply in our term arrived, by our clock."""
-    cut_off: bool = False
+    disconnected: bool = False
     """Whether its connection broke after that."""
     acked_round: int = 0
-    silent_rounds: int = 0
+    stalled_rounds: int = 0
     """Heartbeat replies since its last reply to an append."""
     commit_sent: int = 0
     _inflight: deque[tuple[int, int]] = field(default_factory=deque)
@@ -120,9 +120,9 @@ class Progress:
 
     def accepted(self, match: int) -> bool:
         """Record that the follower has everything up to `match`. Return whether that is more than was known."""
-        self.silent_rounds = 0
-        grown = match > self.match
-        if grown:
+        self.stalled_rounds = 0
+        advanced = match > self.match
+        if advanced:
             self.match = match
         self.next = max(self.next, match + 1)
         while self._inflight and self._inflight[0][0] <= match:
@@ -130,11 +130,11 @@ class Progress:
         if self.probing:
             # Discard any optimistic progress: the pipeline starts at the known matching index.
             self.probing, self.probe_sent, self.next = False, False, self.match + 1
-        return grown
+        return advanced
 
-    def refused(self, prev_index: int, candidate: int) -> bool:
+    def rejected(self, prev_index: int, candidate: int) -> bool:
         """Record that it lacks `prev_index` and may match at `candidate`. Return False if the reply is stale."""
-        self.silent_rounds = 0
+        self.stalled_rounds = 0
         if prev_index <= self.match or prev_index >= self.next:
             return False
         if self.probing and prev_index != self.next - 1:
@@ -150,7 +150,7 @@ class Progress:
         self._inflight.clear()
         self._inflight_bytes = 0
 
-    def lost(self) -> None:
+    def restart_after_loss(self) -> None:
         """Restart after `match`, because messages to the follower were lost (a broken connection, or no reply)."""
         self.next = self.match + 1
         self.probe()

@@ -70,10 +70,10 @@ class _NoTransport(Transport):  # type: ignore[misc]
 
 
 def _unsupported(name: str) -> Callable[..., NoReturn]:
-    def refuse(*_: object, **__: object) -> NoReturn:
+    def fail(*_: object, **__: object) -> NoReturn:
         raise AssertionError(f"pysyncobj's own {name} must not run")
 
-    return refuse
+    return fail
 
 
 def prepare_log(log: Log, snapshot: Position | None, bootstrap: Members, cluster_id: str = "") -> None:
@@ -100,7 +100,7 @@ def prepare_log(log: Log, snapshot: Position | None, bootstrap: Members, cluster
         log.reset_to(snapshot.index, snapshot.term)
 
 
-class Driven(SyncObj):  # type: ignore[misc]
+class SyncObjAdapter(SyncObj):  # type: ignore[misc]
     """SyncObj's state under plain names, with our log, clock and randomness. `log` is never empty.
 
     `applied` is the state machine's current index: the newest snapshot's, or 0.
@@ -138,8 +138,8 @@ class Driven(SyncObj):  # type: ignore[misc]
     @property
     def is_leader(self) -> bool:
         """Whether this core believes that it is the leader; only a confirmed round or the lease proves it."""
-        leads: bool = self._SyncObj__raftState == LEADER
-        return leads
+        is_leader: bool = self._SyncObj__raftState == LEADER
+        return is_leader
 
     @property
     def leader(self) -> str | None:
@@ -233,7 +233,7 @@ class Driven(SyncObj):  # type: ignore[misc]
     def _set_leader(self, server: str | None) -> None:
         self._SyncObj__raftLeader = None if server is None else Node(server)
 
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         """Become the leader. pysyncobj appends the no-op and triggers the first appends."""
         self._SyncObj__onBecomeLeader()
 

@@ -20,7 +20,7 @@ class Reads:
 
     def __init__(self, now: float) -> None:
         self.round = 0
-        self._began: deque[tuple[int, float]] = deque([(0, now)])
+        self._round_starts: deque[tuple[int, float]] = deque([(0, now)])
         """(round, when it began), oldest first; the head is the newest round a quorum has echoed."""
         self._confirmed = False
         self._waiting: deque[tuple[int, int, ReadDone]] = deque()
@@ -40,7 +40,7 @@ class Reads:
     def begin_round(self, now: float) -> int:
         """Start a round, which serves all reads queued so far."""
         self.round += 1
-        self._began.append((self.round, now))
+        self._round_starts.append((self.round, now))
         for commit, done in self._next:
             self._waiting.append((self.round, commit, done))
         self._next.clear()
@@ -49,8 +49,8 @@ class Reads:
     def confirm(self, members: Members, echoed: Callable[[str], int]) -> list[tuple[int, ReadDone]]:
         """Process new echoes, and return the reads whose round a quorum has echoed."""
         quorum_round = int(members.quorum_value(echoed))
-        while len(self._began) > 1 and self._began[1][0] <= quorum_round:
-            self._began.popleft()
+        while len(self._round_starts) > 1 and self._round_starts[1][0] <= quorum_round:
+            self._round_starts.popleft()
         self._confirmed = self._confirmed or quorum_round > 0
         ready = []
         while self._waiting and self._waiting[0][0] <= quorum_round:
@@ -60,7 +60,7 @@ class Reads:
 
     def lease_start(self) -> float | None:
         """Return when the newest round that a quorum confirmed began; None before the first one."""
-        return self._began[0][1] if self._confirmed else None
+        return self._round_starts[0][1] if self._confirmed else None
 
     def fail(self) -> list[ReadDone]:
         """Return all waiting reads, because leadership was lost."""

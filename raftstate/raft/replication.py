@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from raftstate.errors import CommandTooLarge, NotLeader, TooBusy, UnknownOutcome
-from raftstate.raft.following import Following
+from raftstate.raft.following import FollowerReplication
 from raftstate.raft.interfaces import Dependencies
 from raftstate.raft.membership import Members, encode_members
 from raftstate.raft.messages import AppendEntries, AppendReply, Heartbeat, HeartbeatReply
@@ -21,7 +21,7 @@ ProposeDone = Callable[[Any, Any], None]
 """Called once: with (value, None) when applied, or (None, error) if this server cannot know the outcome."""
 
 
-class Replication(Following):
+class Replication(FollowerReplication):
     """Replication of the log from the leader to its followers."""
 
     def __init__(self, deps: Dependencies) -> None:
@@ -33,11 +33,11 @@ class Replication(Following):
         self._heartbeat_at = 0.0
         self._notice_at: float | None = None
         """When the commit index is sent to followers that have had no append since."""
-        self._fresh = False
+        self._has_new_entries = False
         """Whether the log has grown since appends were last sent."""
         self._waiting_bytes = 0
         self._waiting_count = 0
-        self._lease_given_up = False
+        self._lease_revoked = False
         super().__init__(deps)
 
     # -- leader: accepting proposals -------------------------------------------------------------------------------
@@ -79,31 +79,31 @@ class Replication(Following):
         self._waiting_count += 1
         self._waiting_bytes += size
 
-        def settled(value: Any, error: Any) -> None:
+        def on_done(value: Any, error: Any) -> None:
             self._waiting_count -= 1
             self._waiting_bytes -= size
             done(value, error)
 
         index = self._append_own(command)
-        self._wait_commit(index, settled)
-        self._fresh = True
+        self._wait_commit(index, on_done)
+        self._has_new_entries = True
         return index
 
-    def _lead(self) -> None:
+    def _become_leader(self) -> None:
         now = self._clock()
         self._reads = Reads(now)
-        self._lease_given_up = False
+        self._lease_revoked = False
         self._track_members()
         if self.memberships.forced:
             self._append_forced_settings()
-        super()._lead()
-        self._beat(now)
+        super()._become_leader()
+        self._send_heartbeats(now)
 
     def _on_leadership_lost(self) -> None:
         reads, self._reads = self._reads, None
         self._progress = {}
         self._notice_at = None
-        self._fresh = False
+        self._has_new_entries = False
         lost_reads = self._early_reads + (reads.fail() if reads else [])
         self._early_reads = []
         for read in lost_reads:
@@ -116,7 +116,7 @@ class Replication(Following):
 
     # -- leader: sending -------------------------------------------------------------------------------------------
 
-    def _beat(self, now: float) -> None:
+    def _send_heartbeats(self, now: float) -> None:
         """Send a heartbeat to every member; it begins a new round of confirmation."""
         assert self._reads is not None
         self._heartbeat_at = now + self.config.heartbeat_s
@@ -124,20 +124,20 @@ class Replication(Following):
         for peer, progress in self._progress.items():
             commit = min(self.commit, progress.match)
             progress.commit_sent = max(progress.commit_sent, commit)
-            self._free.append((peer, Heartbeat(self.term, commit, round_)))
+            self._send_now.append((peer, Heartbeat(self.term, commit, round_)))
         if not self._progress:
             self._confirm_round()
 
     def _send_appends(self) -> None:
-        self._fresh = False
-        built: dict[int, tuple[AppendEntries, int]] = {}
+        self._has_new_entries = False
+        cache: dict[int, tuple[AppendEntries, int]] = {}
         for peer in list(self._progress):
-            self._send_append(peer, built)
+            self._send_append(peer, cache)
         if self._notice_at is not None and not any(map(self._needs_commit_notice, self._progress.values())):
             self._notice_at = None  # the appends have carried it
 
-    def _send_append(self, peer: str, built: dict[int, tuple[AppendEntries, int]] | None = None) -> None:
-        """Send a follower what it lacks, within its limits. `built` caches this pass's messages and sizes by index.
+    def _send_append(self, peer: str, cache: dict[int, tuple[AppendEntries, int]] | None = None) -> None:
+        """Send a follower what it lacks, within its limits. `cache` caches this pass's messages and sizes by index.
 
         Followers at the same index get the same message object, so it is encoded only once.
         """
@@ -145,7 +145,7 @@ class Replication(Following):
         last = self.last_index
         while progress.can_send() and (progress.probing or progress.next <= last):
             previous = progress.next - 1
-            if built is None or (ready := built.get(previous)) is None:
+            if cache is None or (ready := cache.get(previous)) is None:
                 previous_term = self.term_at(previous)
                 if previous_term is None:
                     self._begin_snapshot(peer, progress)
@@ -153,12 +153,12 @@ class Replication(Following):
                 entries, size = self._batch(progress.next)
                 assert self._reads is not None
                 message = AppendEntries(self.term, previous, previous_term, self.commit, self._reads.round, entries)
-                if built is not None:
-                    built[previous] = message, size
+                if cache is not None:
+                    cache[previous] = message, size
             else:
                 message, size = ready
             end = previous + len(message.entries)
-            self._free.append((peer, message))
+            self._send_now.append((peer, message))
             progress.commit_sent = max(progress.commit_sent, min(self.commit, end))
             progress.sent(end, size)
 
@@ -181,7 +181,7 @@ class Replication(Following):
         progress = self._progress.get(peer)
         if progress is None:
             return None
-        progress.heard_at, progress.cut_off = now, False
+        progress.heard_at, progress.disconnected = now, False
         if round_ > progress.acked_round:
             progress.acked_round = round_
             self._confirm_round()
@@ -200,7 +200,7 @@ class Replication(Following):
                 self._send_append(peer)
             if self._notice_at is None and self._needs_commit_notice(progress):
                 self._notice_at = now + self.config.commit_notice_s
-        elif progress.refused(message.prev_index, self._possible_match(message.hint_index, message.hint_term)):
+        elif progress.rejected(message.prev_index, self._possible_match(message.hint_index, message.hint_term)):
             progress.probe()
             self._send_append(peer)
 
@@ -218,16 +218,16 @@ class Replication(Following):
             return
         if progress.probing:
             if progress.probe_sent:
-                progress.silent_rounds += 1
-                if progress.silent_rounds < 2:
+                progress.stalled_rounds += 1
+                if progress.stalled_rounds < 2:
                     return
-            progress.silent_rounds, progress.probe_sent = 0, False
+            progress.stalled_rounds, progress.probe_sent = 0, False
             self._send_append(peer)
         elif progress.match < progress.next - 1:
             # It replies to heartbeats but not to appends: they were lost, or its disk is slow. A probe tells which.
-            progress.silent_rounds += 1
-            if progress.silent_rounds >= 3:
-                progress.lost()
+            progress.stalled_rounds += 1
+            if progress.stalled_rounds >= 3:
+                progress.restart_after_loss()
                 self._send_append(peer)
 
     # -- leader: commit --------------------------------------------------------------------------------------------
@@ -263,7 +263,7 @@ class Replication(Following):
         for peer, progress in self._progress.items():
             if self._needs_commit_notice(progress):
                 progress.commit_sent = commit = min(self.commit, progress.match)
-                self._free.append((peer, Heartbeat(self.term, commit, self._reads.round)))
+                self._send_now.append((peer, Heartbeat(self.term, commit, self._reads.round)))
 
     # -- leader: reads ---------------------------------------------------------------------------------------------
 
@@ -285,7 +285,7 @@ class Replication(Following):
     def lease_valid(self) -> bool:
         """Whether no other leader can exist at this moment, and everything ever acknowledged is committed here."""
         now = self.enter()
-        if not self.is_leader or self.commit < self.noop_index or self._lease_given_up:
+        if not self.is_leader or self.commit < self.noop_index or self._lease_revoked:
             return False
         if self.members.voters == (self.id,):
             return True
@@ -326,8 +326,8 @@ class Replication(Following):
     def _track_members(self) -> None:
         """Track the progress of exactly the other current members."""
         now = self._clock()
-        wanted = {member.id for member in self.members.all if member.id != self.id}
-        for gone in set(self._progress) - wanted:
-            del self._progress[gone]
-        for new in sorted(wanted - set(self._progress)):
-            self._progress[new] = Progress(self.config, next=self.last_index + 1, heard_at=now)
+        others = {member.id for member in self.members.all if member.id != self.id}
+        for removed in set(self._progress) - others:
+            del self._progress[removed]
+        for added in sorted(others - set(self._progress)):
+            self._progress[added] = Progress(self.config, next=self.last_index + 1, heard_at=now)

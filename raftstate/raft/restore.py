@@ -3,8 +3,8 @@
 A restore is a sequence of RESTORE entries in one term: begin, parts, end. Each server builds the new state alongside
 the old one as it applies the parts, and swaps it in at the end, so no step is slow and reads see the old state until
 then. No snapshot is taken meanwhile, since it would not contain the parts. An abandoned restore is therefore
-cancelled, by a VOID entry or by a new term. Parts do not identify their restore, because a leader admits only one at
-a time (`raftstate.replica.backup.OneRestore`).
+cancelled, by an ABORT entry or by a new term. Parts do not identify their restore, because a leader admits only one
+at a time (`raftstate.replica.backup.RestoreGuard`).
 
 Indexes must never decrease, but the restored rows carry the backup's indexes, which may be higher than this log's.
 From then on the state machine counts ahead of the log by `StateMachine.offset`, which is part of its state.
@@ -15,12 +15,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol
 
-BEGIN, PART, END, VOID = b"b", b"p", b"e", b"v"
+BEGIN, PART, END, ABORT = b"b", b"p", b"e", b"v"
 PART_BYTES = 128 * 1024
 """The maximum amount of state in one log entry."""
 
 
-class Restoring(Protocol):
+class StateRestorer(Protocol):
     """A new state that is being read; see `raftstate.state.snapshot.Restorer`."""
 
     def feed(self, chunk: bytes) -> None: ...
@@ -29,21 +29,21 @@ class Restoring(Protocol):
     def discard(self) -> None: ...
 
 
-class RestoreInLog:
+class LogRestore:
     """Progress of a restore on one server, as it applies the entries."""
 
-    def __init__(self, begin: Callable[[], Restoring], replaced: Callable[[Any], None]) -> None:
-        """`begin` starts a new state; `replaced` is called with the state that it replaces."""
-        self._begin, self._replaced = begin, replaced
+    def __init__(self, begin: Callable[[], StateRestorer], on_replaced: Callable[[Any], None]) -> None:
+        """`begin` starts a new state; `on_replaced` is called with the state that it replaces."""
+        self._begin, self._on_replaced = begin, on_replaced
         self._term = 0
-        self._fresh: Restoring | None = None
+        self._restorer: StateRestorer | None = None
         self._chunk = bytearray()
 
     def in_progress(self, term: int) -> bool:
         """Whether a restore is in progress, which a snapshot would lose. `term` is that of the last applied entry."""
         if term != self._term:
-            self.forget()
-        return self._fresh is not None
+            self.reset()
+        return self._restorer is not None
 
     def apply(self, index: int, term: int, payload: bytes) -> bool:
         """Apply the payload of a RESTORE entry, and return whether it replaced the state.
@@ -52,30 +52,30 @@ class RestoreInLog:
         """
         kind = payload[:1]
         if kind == BEGIN:
-            self.forget()
-            self._term, self._fresh = term, self._begin()
-        elif self._fresh is None or term != self._term:
-            return False  # it began under another leader or before a snapshot, so it is void on all servers
-        elif kind == VOID:
-            self.forget()
+            self.reset()
+            self._term, self._restorer = term, self._begin()
+        elif self._restorer is None or term != self._term:
+            return False  # it began under another leader or before a snapshot, so all servers ignore it
+        elif kind == ABORT:
+            self.reset()
         elif kind == PART:
             self._chunk += payload[2:]
             if payload[1]:
-                self._fresh.feed(bytes(self._chunk))
+                self._restorer.feed(bytes(self._chunk))
                 self._chunk.clear()
         elif kind == END:
-            fresh, self._fresh = self._fresh, None
-            self._replaced(fresh.finish(at=index))
+            restorer, self._restorer = self._restorer, None
+            self._on_replaced(restorer.finish(at=index))
             return True
         return False
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Drop the parts collected so far."""
-        self._fresh = None
+        self._restorer = None
         self._chunk.clear()
 
 
 def parts_of(chunk: bytes) -> list[bytes]:
     """Split one snapshot chunk into payloads. A flag byte marks the last payload of the chunk."""
-    cuts = [chunk[at : at + PART_BYTES] for at in range(0, len(chunk), PART_BYTES)] or [b""]
-    return [PART + (b"\x01" if number == len(cuts) - 1 else b"\x00") + cut for number, cut in enumerate(cuts)]
+    slices = [chunk[at : at + PART_BYTES] for at in range(0, len(chunk), PART_BYTES)] or [b""]
+    return [PART + (b"\x01" if number == len(slices) - 1 else b"\x00") + data for number, data in enumerate(slices)]

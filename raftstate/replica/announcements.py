@@ -21,7 +21,7 @@ _ELECTIONS = counter(
 
 
 class Announcements:
-    """The members, leader, role and cluster ID last announced. `make` announces any changes to them."""
+    """The members, leader, role and cluster ID last announced. `announce` announces any changes to them."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
@@ -35,12 +35,12 @@ class Announcements:
         self.on_cluster_id: Callable[[str], None] = lambda _cluster_id: None
         """Called when the cluster's id becomes known, or changes."""
 
-    def make(self, core: RaftCore) -> None:
+    def announce(self, core: RaftCore) -> None:
         """Announce what has changed."""
         members = core.members
         if members is not self._members:
-            known, self._members = self._members, members
-            if members != known:
+            previous, self._members = self._members, members
+            if members != previous:
                 self._peers.set_peers({m.id: m.address for m in members.all if m.id != core.id})
         if core.cluster_id != self.cluster_id:
             self.cluster_id = core.cluster_id

@@ -9,14 +9,14 @@ from contextlib import AbstractContextManager, contextmanager
 from typing import IO, Any
 
 from raftstate.errors import RaftError, TooBusy, UnknownOutcome
-from raftstate.raft.restore import BEGIN, END, VOID, Restoring, parts_of
+from raftstate.raft.restore import ABORT, BEGIN, END, StateRestorer, parts_of
 from raftstate.state.machine import StateMachine
 from raftstate.storage.snapshot_format import SnapshotDecoder, SnapshotEncoder, SnapshotHeader
 
 READ_BYTES = 256 * 1024
 SPOOL_BYTES = 4 * 1024 * 1024
 """A backup up to this size is kept in memory while it is restored, a larger one in an unnamed temporary file."""
-IN_FLIGHT = 8
+PARTS_IN_FLIGHT = 8
 """Parts proposed at a time: enough to keep the disks busy without crowding out other writes."""
 
 
@@ -34,7 +34,7 @@ async def save(machine: StateMachine, header: SnapshotHeader) -> AsyncIterator[b
         frozen.close()
 
 
-class OneRestore:
+class RestoreGuard:
     """Admits one restore at a time to this server's log, and cancels a restore that fails midway."""
 
     def __init__(self, abandon: Callable[[bytes], None]) -> None:
@@ -43,7 +43,7 @@ class OneRestore:
         self._in_progress = False
 
     @contextmanager
-    def turn(self) -> Iterator[None]:
+    def exclusive(self) -> Iterator[None]:
         """Raises TooBusy while another restore is in the log."""
         if self._in_progress:
             raise TooBusy(
@@ -54,45 +54,45 @@ class OneRestore:
         try:
             yield
         except BaseException:
-            self._abandon(VOID)  # otherwise the servers would keep waiting for its end, and take no snapshots
+            self._abandon(ABORT)  # otherwise the servers would keep waiting for its end, and take no snapshots
             raise
         finally:
             self._in_progress = False
 
 
 async def restore(
-    pieces: AsyncIterator[bytes],
+    stream: AsyncIterator[bytes],
     propose: Callable[[bytes], Awaitable[object]],
-    scratch: Callable[[], Restoring],
+    scratch: Callable[[], StateRestorer],
     admit: Callable[[Any], None],
-    turn: Callable[[], AbstractContextManager[None]],
+    exclusive: Callable[[], AbstractContextManager[None]],
 ) -> None:
     """Verify a whole backup, then propose it to the log.
 
     `scratch` creates a scratch state for the verification. `admit` receives that state once it is complete, and
-    raises if the backup must not be restored. `turn` is `OneRestore.turn`. Raises SnapshotDamaged or TooBusy before
-    anything has changed, or UnknownOutcome if leadership is lost midway.
+    raises if the backup must not be restored. `exclusive` comes from `RestoreGuard`. Raises SnapshotDamaged or
+    TooBusy before anything has changed, or UnknownOutcome if leadership is lost midway.
     """
     with tempfile.SpooledTemporaryFile(SPOOL_BYTES) as spool:
         # Reject input that is not a backup on its first bytes, before it fills the disk.
         decoder = _decoder()
-        async for piece in pieces:
-            for _ in decoder.feed(piece):
+        async for data in stream:
+            for _ in decoder.feed(data):
                 pass
-            _keep(spool, piece)
+            _spool(spool, data)
         decoder.finish()
-        checked = await asyncio.to_thread(_check, spool, scratch)
+        verified = await asyncio.to_thread(_verify, spool, scratch)
         try:
-            admit(checked)
+            admit(verified)
         finally:
-            await asyncio.to_thread(checked.discard)
-        with turn():
+            await asyncio.to_thread(verified.discard)
+        with exclusive():
             await _propose_all(spool, propose)
 
 
-def _keep(spool: IO[bytes], piece: bytes) -> None:
+def _spool(spool: IO[bytes], data: bytes) -> None:
     try:
-        spool.write(piece)
+        spool.write(data)
     except OSError as error:
         raise RaftError(
             f"the leader cannot buffer the backup in {tempfile.gettempdir()} to verify it ({error}); nothing was "
@@ -106,14 +106,14 @@ async def _propose_all(spool: IO[bytes], propose: Callable[[bytes], Awaitable[ob
     for chunk in _chunks(spool):
         for part in parts_of(chunk):
             batch.append(part)
-            if len(batch) == IN_FLIGHT:
-                await _all(propose, batch)
-    await _all(propose, batch)
+            if len(batch) == PARTS_IN_FLIGHT:
+                await _propose_batch(propose, batch)
+    await _propose_batch(propose, batch)
     if not await propose(END):
         raise UnknownOutcome("another leader took over during the restore, which cancelled it: start it again")
 
 
-async def _all(propose: Callable[[bytes], Awaitable[object]], batch: list[bytes]) -> None:
+async def _propose_batch(propose: Callable[[bytes], Awaitable[object]], batch: list[bytes]) -> None:
     # The parts are proposed in order. Wait for all of them, even after a failure, before the restore's next step.
     outcomes = await asyncio.gather(*(propose(part) for part in batch), return_exceptions=True)
     batch.clear()
@@ -122,13 +122,13 @@ async def _all(propose: Callable[[bytes], Awaitable[object]], batch: list[bytes]
             raise outcome
 
 
-def _check(spool: IO[bytes], scratch: Callable[[], Restoring]) -> Restoring:
+def _verify(spool: IO[bytes], scratch: Callable[[], StateRestorer]) -> StateRestorer:
     """Read the whole backup as the servers will, because one that they cannot read would stop them all."""
-    fresh = scratch()
+    restorer = scratch()
     for chunk in _chunks(spool):
-        fresh.feed(chunk)
-    fresh.check()
-    return fresh
+        restorer.feed(chunk)
+    restorer.check()
+    return restorer
 
 
 def _decoder() -> SnapshotDecoder:

@@ -1,8 +1,8 @@
 """Drives a RaftCore: passes messages, timers and disk syncs between the core and the event loop.
 
-Every input calls `poke`, which schedules one processing pass (a *pump*) per loop iteration. That pass handles all
-inputs together, so many proposals share one append and one disk sync. Messages that promise durability (`held`) wait
-here until the sync that covers them has returned.
+Every input calls `wake`, which schedules one processing pass (a *pump*) per loop iteration. That pass handles all
+inputs together, so many proposals share one append and one disk sync. Messages that promise durability (`after_sync`)
+wait here until the sync that covers them has returned.
 
 Work that nobody waits for comes last. A follower with a fast disk syncs inline, and acknowledges before it applies.
 With a slower disk it returns to the event loop immediately, because the kernel runs the sync on the requesting CPU,
@@ -32,10 +32,10 @@ APPLY_LATER_S = 0.002
 class RunSync(Protocol):
     """Makes a group durable off the loop, then calls `done(error or None)` on the loop.
 
-    With `here` it may instead sync inline. It then returns True or raises JournalFailed, and `done` is not called.
+    With `inline` it may instead sync inline. It then returns True or raises JournalFailed, and `done` is not called.
     """
 
-    def __call__(self, group: Group, done: SyncDone, /, *, here: bool) -> bool: ...
+    def __call__(self, group: Group, done: SyncDone, /, *, inline: bool) -> bool: ...
 
 
 class Handle(Protocol):
@@ -69,48 +69,48 @@ class Driver:
         self._timer: Handle | None = None
         self._timer_at = 0.0
         self._apply_timer: Handle | None = None
-        self._poked = self._scheduled = False
-        self._quiet = True
+        self._woken = self._scheduled = False
+        self._idle = True
         """Whether no sync has started since the timer last fired."""
         self._running = True
-        self._held: list[tuple[str, Message]] = []
+        self._after_sync: list[tuple[str, Message]] = []
         self.syncing = False
         """Whether a sync is in flight. The journal must not be closed meanwhile."""
 
-    def poke(self) -> None:
+    def wake(self) -> None:
         """Schedule a pump in this iteration of the loop, because the core has new input."""
-        if not self._poked and self._running:
-            self._poked = True
+        if not self._woken and self._running:
+            self._woken = True
             if not self._scheduled:
                 self._scheduled = True
-                self._loop.call_soon(self._turn)
+                self._loop.call_soon(self._run_scheduled)
 
-    def heard(self) -> None:
-        """Note that the core has handled a message; most acknowledgements leave a leader with nothing to do."""
-        if self._core.at_rest:
+    def on_message(self) -> None:
+        """Record that the core has handled a message; most acknowledgements leave a leader with nothing to do."""
+        if self._core.is_idle:
             self._set_timer()
         else:
-            self.poke()
+            self.wake()
 
-    def pump_if_poked(self) -> None:
+    def pump_if_woken(self) -> None:
         """Pump now if there is new input: no more will arrive in this turn of the loop."""
-        if self._poked:
+        if self._woken:
             self._pump()
 
-    def _turn(self) -> None:
+    def _run_scheduled(self) -> None:
         self._scheduled = False
-        self.pump_if_poked()  # a sync that ended may have pumped meanwhile
+        self.pump_if_woken()  # a sync that ended may have pumped meanwhile
 
     def _pump(self, *, apply_now: bool = False) -> None:
-        self._poked = False
+        self._woken = False
         if not self._running:
             return
         try:
             core = self._core
             # Send and sync first, since others wait for that; apply while the disks are working.
-            began = self._move()
+            sync_started = self._send_and_sync()
             more = False
-            if began and not apply_now and not core.is_leader:
+            if sync_started and not apply_now and not core.is_leader:
                 self._apply_later()
             else:
                 if self._apply_timer is not None:
@@ -118,34 +118,34 @@ class Driver:
                     self._apply_timer = None
                 has_unapplied = core.applied < core.commit
                 if has_unapplied:
-                    more = core.apply_some()
+                    more = core.apply_committed()
                 self._after()
-                if has_unapplied and not core.silent:
-                    self._move()
+                if has_unapplied and not core.outbox_empty:
+                    self._send_and_sync()
         except BaseException as error:  # noqa: BLE001 - a core in an unknown state must stop, whatever the error
             self.fail(error)
             return
         if more:
-            self.poke()
+            self.wake()
         self._set_timer()
 
     def _apply_later(self) -> None:
         """Apply after a delay, unless the end of the sync or the next message triggers a pump first."""
         if self._apply_timer is None:
-            self._apply_timer = self._loop.call_later(APPLY_LATER_S, self._apply_due)
+            self._apply_timer = self._loop.call_later(APPLY_LATER_S, self._on_apply_timer)
 
-    def _apply_due(self) -> None:
+    def _on_apply_timer(self) -> None:
         self._apply_timer = None
         self._pump(apply_now=True)
 
-    def _move(self) -> bool:
+    def _send_and_sync(self) -> bool:
         """Send what may be sent; return whether a sync was begun."""
         core = self._core
-        if not core.silent:
+        if not core.outbox_empty:
             out = core.take_outbox()
-            for peer, message in out.free:
+            for peer, message in out.immediate:
                 self._send(peer, message)
-            self._held += out.held
+            self._after_sync += out.after_sync
         return not self.syncing and self._sync()  # messages held during a sync wait for the next group
 
     def _set_timer(self) -> None:
@@ -160,16 +160,16 @@ class Driver:
             self._timer.cancel()
         delay = TIMER_STEP_S * max(1, math.ceil((deadline - self._clock()) / TIMER_STEP_S))
         self._timer_at = deadline
-        self._timer = self._loop.call_later(delay, self._due)
+        self._timer = self._loop.call_later(delay, self._on_timer)
 
-    def _due(self) -> None:
+    def _on_timer(self) -> None:
         self._timer = None
         if not self._running:
             return
         try:
-            if self._quiet and not self.syncing:
+            if self._idle and not self.syncing:
                 self._journal.on_idle()
-            self._quiet = True
+            self._idle = True
             due = self._core.next_deadline() <= self._clock()
             if due:
                 self._core.tick()
@@ -183,39 +183,39 @@ class Driver:
 
     def _sync(self) -> bool:
         group = self._journal.take_pending()
-        held = self._held
-        if group is None and not held:
+        after_sync = self._after_sync
+        if group is None and not after_sync:
             return False
-        self._held = []
+        self._after_sync = []
         if group is None:
-            self._release(held)
+            self._release(after_sync)
             return False
         core = self._core
         term = core.term
-        self._quiet = False
+        self._idle = False
         # A leader's heartbeats and reads must not wait for its own disk, because a quorum does not need that disk.
-        if not self._run_sync(group, lambda error: self._synced(error, held, term), here=not core.is_leader):
+        if not self._run_sync(group, lambda error: self._synced(error, after_sync, term), inline=not core.is_leader):
             self.syncing = True
             return True
-        if held:
-            self._release(held)
+        if after_sync:
+            self._release(after_sync)
         core.synced(term)
-        if not core.silent:
-            self.poke()  # our own vote has made us the leader
+        if not core.outbox_empty:
+            self.wake()  # our own vote has made us the leader
         return False
 
-    def _synced(self, error: BaseException | None, held: list[tuple[str, Message]], term: int) -> None:
+    def _synced(self, error: BaseException | None, after_sync: list[tuple[str, Message]], term: int) -> None:
         self.syncing = False
         if not self._running:
             return
         if error is not None:
             self.fail(error)
             return
-        if held:
-            self._release(held)
+        if after_sync:
+            self._release(after_sync)
         try:
             self._core.synced(term)
-            is_idle = self._core.at_rest and not (self._poked or self._held or self._journal.dirty)
+            is_idle = self._core.is_idle and not (self._woken or self._after_sync or self._journal.dirty)
         except BaseException as failure:  # noqa: BLE001 - as above
             self.fail(failure)
             return
@@ -224,9 +224,9 @@ class Driver:
         else:
             self._pump()
 
-    def _release(self, held: list[tuple[str, Message]]) -> None:
+    def _release(self, after_sync: list[tuple[str, Message]]) -> None:
         term = self._core.term
-        for peer, message in held:
+        for peer, message in after_sync:
             # A reply that was held across a term change may refer to entries that have since been replaced.
             if message.term == term:
                 self._send(peer, message)

@@ -29,35 +29,35 @@ class Propose(Protocol):
 class Membership:
     """One replica's interface to the cluster's membership.
 
-    `running` returns its core, or raises Stopped if it is not running.
+    `running_core` returns its core, or raises Stopped if it is not running.
     """
 
     def __init__(
         self,
-        running: Callable[[], RaftCore],
+        running_core: Callable[[], RaftCore],
         conditions: Conditions,
         clock: Callable[[], float],
         *,
-        poke: Callable[[], None],
+        wake: Callable[[], None],
         propose: Propose,
     ) -> None:
-        self._running, self._conditions, self._clock = running, conditions, clock
-        self._poke, self._propose = poke, propose
+        self._running_core, self._conditions, self._clock = running_core, conditions, clock
+        self._wake, self._propose = wake, propose
 
     async def wait_leader(self, timeout_s: float) -> str:
         """Wait until a leader is known and, if it is this server, ready to serve. Raises NoQuorum."""
-        core = self._running()
+        core = self._running_core()
 
-        def known() -> bool:
+        def has_leader() -> bool:
             return core.leader is not None and (not core.is_leader or core.applied >= core.noop_index)
 
-        await self._conditions.until(known, timeout_s)
+        await self._conditions.until(has_leader, timeout_s)
         assert core.leader is not None
         return core.leader
 
-    async def wait_vote(self, timeout_s: float) -> bool:
+    async def wait_until_voter(self, timeout_s: float) -> bool:
         """Wait until this server has caught up and become a voter; return False on timeout."""
-        core = self._running()
+        core = self._running_core()
 
         def is_voter() -> bool:
             member = core.members.get(core.id)
@@ -74,12 +74,12 @@ class Membership:
 
         Raises MembershipRefused, NotLeader, or NoQuorum if it does not catch up and remains a learner.
         """
-        core = self._running()
+        core = self._running_core()
         try:
             server_address(address)
         except RaftError as error:
             raise MembershipRefused(f"{server!r} cannot be added: {error}") from None
-        await self._settled(core, timeout_s)
+        await self._wait_committed(core, timeout_s)
         present = core.members.get(server)
         if present is None or not present.voter or present.address != address:
             member = Member(server, address, bool(present and present.voter))
@@ -106,27 +106,27 @@ class Membership:
 
         Raises MembershipRefused, NotLeader, UnknownOutcome, NoQuorum.
         """
-        core = self._running()
-        await self._settled(core, timeout_s)
+        core = self._running_core()
+        await self._wait_committed(core, timeout_s)
         if core.members.get(server) is None:
             return
         await self._propose(lambda core, done: core.change_members(lambda all: all.without(server), done), timeout_s)
 
-    async def _settled(self, core: RaftCore, timeout_s: float) -> None:
+    async def _wait_committed(self, core: RaftCore, timeout_s: float) -> None:
         """Wait until earlier changes are committed, since another leader could still undo them.
 
         Raises NotLeader, NoQuorum.
         """
-        await self._conditions.until(lambda: core.membership_settled or not core.is_leader, timeout_s)
+        await self._conditions.until(lambda: core.membership_committed or not core.is_leader, timeout_s)
         if not core.is_leader:
             raise NotLeader(core.leader)
 
-    async def transfer_leadership(self, to: str | None = None, timeout_s: float = 5.0) -> None:
-        """Transfer leadership to `to`, or to the most up-to-date voter, and wait until another server is the leader.
+    async def transfer_leadership(self, target: str | None = None, timeout_s: float = 5.0) -> None:
+        """Transfer leadership to `target`, or to the most up-to-date voter, and wait for the new leader.
 
         Raises NotLeader, TransferFailed.
         """
-        core = self._running()
+        core = self._running_core()
         deadline = self._clock() + timeout_s
         result: asyncio.Future[TransferFailed | None] = asyncio.get_running_loop().create_future()
 
@@ -134,8 +134,8 @@ class Membership:
             if not result.done():
                 result.set_result(error)
 
-        core.transfer(to, done)
-        self._poke()
+        core.transfer(target, done)
+        self._wake()
         try:
             async with asyncio.timeout(timeout_s):
                 error = await result

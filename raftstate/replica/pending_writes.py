@@ -16,7 +16,7 @@ _COMMIT = timing(
     "Time from proposing a write until it was committed and applied here, or failed.",
     consul="consul.raft.commitTime",
 )
-EXPIRY_S = 0.05
+EXPIRY_INTERVAL_S = 0.05
 """The interval between checks for overdue writes."""
 
 Write = asyncio.Future[Any] | Submission
@@ -39,7 +39,7 @@ class PendingWrites:
         """Fail this write with UnknownOutcome if it has no outcome by the deadline."""
         self._deadlines[write] = deadline, timeout_s
         if self._timer is None:
-            self._timer = asyncio.get_running_loop().call_later(EXPIRY_S, self._expire)
+            self._timer = asyncio.get_running_loop().call_later(EXPIRY_INTERVAL_S, self._expire)
 
     def remove(self, write: Write) -> None:
         """Record that a write has its outcome."""
@@ -68,4 +68,4 @@ class PendingWrites:
                 text = f"no quorum confirmed the write within {timeout_s:g} s: retry with the same request id"
                 write.set_exception(UnknownOutcome(text))
         if self._deadlines:
-            self._timer = asyncio.get_running_loop().call_later(EXPIRY_S, self._expire)
+            self._timer = asyncio.get_running_loop().call_later(EXPIRY_INTERVAL_S, self._expire)

@@ -28,20 +28,21 @@ def contact_ms(core: RaftCore, now: float) -> int:
 class ReadBarriers:
     """The read barriers of one replica.
 
-    `running` returns its core, or raises Stopped if it is not running. `applied_index` returns the state's index.
+    `running_core` returns its core, or raises Stopped if it is not running. `applied_index` returns the state's
+    index.
     """
 
     def __init__(
         self,
-        running: Callable[[], RaftCore],
+        running_core: Callable[[], RaftCore],
         conditions: Conditions,
         clock: Callable[[], float],
         *,
-        poke: Callable[[], None],
+        wake: Callable[[], None],
         applied_index: Callable[[], int],
     ) -> None:
-        self._running, self._conditions, self._clock = running, conditions, clock
-        self._poke, self._applied_index = poke, applied_index
+        self._running_core, self._conditions, self._clock = running_core, conditions, clock
+        self._wake, self._applied_index = wake, applied_index
         self._caught_up, self._start_until = False, 0.0
 
     def started(self) -> None:
@@ -57,7 +58,7 @@ class ReadBarriers:
 
         Raises NotLeader, NoQuorum, Stopped.
         """
-        core = self._running()
+        core = self._running_core()
         if mode == "stale":
             if not self._caught_up:
                 await self._catch_up(core)
@@ -76,7 +77,7 @@ class ReadBarriers:
 
         core.read(lease=lease, done=done)
         if not result.done():
-            self._poke()
+            self._wake()
             try:
                 async with asyncio.timeout(timeout_s):
                     await result
@@ -89,10 +90,10 @@ class ReadBarriers:
 
     async def _catch_up(self, core: RaftCore) -> None:
         """Wait until the state is as new as before the restart. Without a leader, give up after START_WAIT_S."""
-        left_s = self._start_until - self._clock()
+        remaining_s = self._start_until - self._clock()
         try:
-            if left_s > 0:
-                await self._conditions.until(lambda: core.caught_up, left_s)
+            if remaining_s > 0:
+                await self._conditions.until(lambda: core.caught_up, remaining_s)
         except NoQuorum:
             member = core.members.get(core.id)
             if member is None or not member.voter:
@@ -111,7 +112,7 @@ class ReadBarriers:
 
         Raises NoQuorum if that takes longer.
         """
-        self._running()
+        self._running_core()
         await self._conditions.until(lambda: self._applied_index() >= index, timeout_s)
 
     def _stamp(self, core: RaftCore) -> ReadStamp:

@@ -21,7 +21,7 @@ from raftstate.raft.interfaces import Snapshots
 from raftstate.raft.membership import Recovery
 from raftstate.raft.messages import BadMessage, Message, decode_message, encode_message
 from raftstate.raft.pysyncobj_adapter import ROLES, prepare_log
-from raftstate.raft.restore import RestoreInLog
+from raftstate.raft.restore import LogRestore
 from raftstate.replica import backup
 from raftstate.replica.announcements import Announcements
 from raftstate.replica.conditions import Conditions
@@ -29,7 +29,7 @@ from raftstate.replica.driver import Driver
 from raftstate.replica.membership import Membership
 from raftstate.replica.pending_writes import PendingWrites
 from raftstate.replica.read_barriers import ReadBarriers, contact_ms
-from raftstate.replica.snapshots import SnapshotWork, free_state
+from raftstate.replica.snapshots import SnapshotManager, free_state
 from raftstate.replica.submissions import OnOutcome, Submission
 from raftstate.replica.types import Peers, RaftStatus
 from raftstate.state.machine import StateMachine
@@ -85,25 +85,29 @@ class Replica:
         self._tasks: set[asyncio.Task[None]] = set()
         self._writes, self._conditions = PendingWrites(clock), Conditions()
         self.reads = ReadBarriers(
-            self._running_core, self._conditions, clock, poke=self._poke, applied_index=lambda: self.applied_index
+            self._running_core,
+            self._conditions,
+            clock,
+            wake=self._wake_driver,
+            applied_index=lambda: self.applied_index,
         )
         self.membership = Membership(
-            self._running_core, self._conditions, clock, poke=self._poke, propose=self._propose
+            self._running_core, self._conditions, clock, wake=self._wake_driver, propose=self._propose
         )
         self._encoded: tuple[Message | None, bytes] = (None, b"")
         """The message sent last, and its bytes."""
-        self._snapshot_work = SnapshotWork(
+        self._snapshot_manager = SnapshotManager(
             machine,
             snapshots,
             entries=snapshot_entries,
             bytes_=snapshot_bytes,
             clock=clock,
-            on_written=self._poke,
+            on_written=self._wake_driver,
             on_replaced=self._state_replaced,
         )
-        self._one_restore = backup.OneRestore(self._abandon_restore)
+        self._restore_guard = backup.RestoreGuard(self._abandon_restore)
         self.announcements = Announcements(peers)
-        self.waits_for = ""
+        self.wait_reason = ""
         """Why this server has not started yet, for errors."""
 
     # -- lifecycle -------------------------------------------------------------------------------------------------
@@ -117,7 +121,7 @@ class Replica:
 
     async def start(self) -> None:
         """Restore the newest snapshot and start participating. Raises RaftError if the data on disk is damaged."""
-        await self._snapshot_work.load(self._journal[0][1] if len(self._journal) else 0)
+        await self._snapshot_manager.load(self._journal[0][1] if len(self._journal) else 0)
         self._core = RaftCore(
             self.id,
             self._journal,
@@ -131,8 +135,8 @@ class Replica:
             recovery=self._recovery,
         )
         self.reads.started()
-        self.waits_for = ""
-        self._core.backup = RestoreInLog(self.machine.restorer, self._replaced_by_backup)
+        self.wait_reason = ""
+        self._core.backup = LogRestore(self.machine.restorer, self._replaced_by_backup)
         self._syncs.open()
         self._driver = Driver(
             self._core,
@@ -144,7 +148,7 @@ class Replica:
             after=self._after_pump,
             on_failure=self._fail,
         )
-        self._driver.poke()
+        self._driver.wake()
 
     async def stop(self) -> None:
         """Stop gracefully: transfer leadership if another voter can take it, sync, close the journal."""
@@ -163,19 +167,19 @@ class Replica:
         for task in tuple(self._tasks):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
-        self._wake_all(Stopped("this server is stopping: try another one"))
+        self._fail_waiters(Stopped("this server is stopping: try another one"))
         await self._syncs.close(self._journal.close)
 
     def _fail(self, error: BaseException) -> None:
         self.failure = error
         log.critical("raft: this server is stopping: %s", error, exc_info=error)
-        self._wake_all(Stopped(f"this server has stopped: {error}"))
+        self._fail_waiters(Stopped(f"this server has stopped: {error}"))
         if self._on_failure is not None:
             self._on_failure(error)
 
     def _running_core(self) -> RaftCore:
         if self._core is None or self._driver is None or self.failure is not None:
-            reason = self.failure or self.waits_for or "try another server"
+            reason = self.failure or self.wait_reason or "try another server"
             raise Stopped(f"this server is not participating in raft: {reason}")
         return self._core
 
@@ -199,7 +203,7 @@ class Replica:
             raise TooBusy("leadership is being transferred: try again after a short wait")
         submission = Submission(self._writes.submissions, on_outcome)
         core.propose(envelope, submission.settle)
-        self._poke()
+        self._wake_driver()
         self._writes.add(submission, self._clock() + timeout_s, timeout_s)
 
     async def _propose(
@@ -221,7 +225,7 @@ class Replica:
                 result.set_result(value)
 
         propose(core, done)
-        self._poke()
+        self._wake_driver()
         self._writes.add(result, deadline, timeout_s)
         try:
             return await result
@@ -230,7 +234,7 @@ class Replica:
 
     def _apply(self, index: int, data: bytes) -> Any:
         applied = self.machine.apply(index, data)
-        self._snapshot_work.logged += len(data)
+        self._snapshot_manager.logged_bytes += len(data)
         if self.watches is not None:
             self.watches.notify(applied.touched)
         return applied
@@ -289,14 +293,14 @@ class Replica:
             first_index=core.first_index,
             last_index=core.last_index,
             durable_index=self._journal.durable_index,
-            snapshot_index=self._snapshot_work.index,
+            snapshot_index=self._snapshot_manager.index,
             last_contact_ms=contact_ms(core, self._clock()),
             members=core.members.all,
             cluster_id=core.cluster_id,
             lag=core.lag(),
             failure=str(self.failure) if self.failure else None,
-            silent_s=core.silent_s(),
-            cut_off=core.cut_off(),
+            last_contact_s=core.last_contact_s(),
+            disconnected=core.disconnected(),
         )
 
     # -- transport -------------------------------------------------------------------------------------------------
@@ -313,12 +317,12 @@ class Replica:
         except Exception as error:  # noqa: BLE001 - a core in an unknown state must not go on
             self._driver.fail(error)
             return
-        self._driver.heard()
+        self._driver.on_message()
 
     def delivered(self) -> None:
         """Reply to the messages delivered in this loop iteration, now that the connection has no more."""
         if self._driver is not None:
-            self._driver.pump_if_poked()
+            self._driver.pump_if_woken()
 
     def peer_lost(self, peer: str) -> None:
         """The connection to `peer` broke."""
@@ -332,21 +336,21 @@ class Replica:
 
     # -- after each pump -------------------------------------------------------------------------------------------
 
-    def _poke(self) -> None:
+    def _wake_driver(self) -> None:
         if self._driver is not None:
-            self._driver.poke()
+            self._driver.wake()
 
     def _after_pump(self) -> None:
         core = self._core
         assert core is not None
         self._writes.submissions.deliver()
-        self.announcements.make(core)
+        self.announcements.announce(core)
         self._conditions.check()
-        work = self._snapshot_work.due(core)
+        work = self._snapshot_manager.pending_work(core)
         if work is not None:
             self._spawn(work)
 
-    def _wake_all(self, error: RaftError) -> None:
+    def _fail_waiters(self, error: RaftError) -> None:
         self._conditions.fail(error)
         self._writes.fail_all("this server stopped while the write was in flight: retry with the same request id")
 
@@ -354,9 +358,9 @@ class Replica:
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(self._report)
+        task.add_done_callback(self._on_task_done)
 
-    def _report(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         error = None if task.cancelled() else task.exception()
         if error is not None and self._driver is not None:
             self._driver.fail(error)
@@ -372,12 +376,12 @@ class Replica:
         header = SnapshotHeader(
             core.applied, core.term_at(core.applied) or 0, members_dict(core.members), time.time(), core.cluster_id
         )
-        async for piece in backup.save(self.machine, header):
-            yield piece
+        async for chunk in backup.save(self.machine, header):
+            yield chunk
 
     async def restore_snapshot(
         self,
-        pieces: AsyncIterator[bytes],
+        chunks: AsyncIterator[bytes],
         *,
         admit: Callable[[Any], None] = lambda _restorer: None,
     ) -> None:
@@ -391,21 +395,21 @@ class Replica:
         async def propose(step: bytes) -> Any:
             return await self._propose(lambda core, done: core.propose_restore(step, done), RESTORE_TIMEOUT_S)
 
-        await backup.restore(pieces, propose, self.machine.restorer, admit, self._one_restore.turn)
+        await backup.restore(chunks, propose, self.machine.restorer, admit, self._restore_guard.exclusive)
 
     def _abandon_restore(self, step: bytes) -> None:
         try:
             self._running_core().propose_restore(step, lambda _value, _error: None)
         except RaftError:
             return  # losing leadership has already cancelled it
-        self._poke()
+        self._wake_driver()
 
     def _replaced_by_backup(self, replaced: Any) -> None:
-        self._snapshot_work.restored()
+        self._snapshot_manager.restored()
         self._state_replaced(replaced)
 
     def _state_replaced(self, replaced: Any) -> None:
         if self.watches is not None:
             self.watches.notify_all()
         self._spawn(free_state(replaced))
-        self._poke()
+        self._wake_driver()

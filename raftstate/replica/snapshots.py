@@ -11,9 +11,9 @@ from raftstate.errors import JournalDamaged
 from raftstate.freed_memory import release_freed_memory
 from raftstate.metrics import timing
 from raftstate.raft.core import RaftCore
-from raftstate.raft.install_snapshot import Install, members_dict
+from raftstate.raft.install_snapshot import PendingInstall, members_dict
 from raftstate.raft.interfaces import Snapshots
-from raftstate.raft.restore import Restoring
+from raftstate.raft.restore import StateRestorer
 from raftstate.state.machine import StateMachine
 from raftstate.state.retire import retire
 from raftstate.state.store import Store
@@ -29,7 +29,7 @@ _SNAPSHOTS = timing(
 )
 
 
-class SnapshotMaker:
+class SnapshotTask:
     """Writes one snapshot of the currently applied state.
 
     Call `step` until it returns False, then `commit` (blocks on the disk; any thread), then `finish` (on the loop).
@@ -72,10 +72,10 @@ class SnapshotMaker:
         self._writer.abort()
 
 
-class SnapshotWork:
+class SnapshotManager:
     """The snapshots of one replica. Only one is taken or installed at a time.
 
-    ``on_made()`` is called after a snapshot is written, so that the log can be compacted. ``on_replaced(old)`` is
+    ``on_written()`` is called after a snapshot is written, so that the log can be compacted. ``on_replaced(old)`` is
     called with the old state after another has replaced it.
     """
 
@@ -92,7 +92,7 @@ class SnapshotWork:
     ) -> None:
         self.index = 0
         """The index of the newest snapshot."""
-        self.logged = 0
+        self.logged_bytes = 0
         """Bytes of commands applied since then; the replica counts them."""
         self._machine, self._store, self._clock = machine, store, clock
         self._entries, self._bytes = entries, bytes_
@@ -100,7 +100,7 @@ class SnapshotWork:
         self._size = 0
         self._restored = False
         """Whether a backup was restored since the newest snapshot, so that the log contains all of it."""
-        self._making = self._installing = False
+        self._writing = self._installing = False
 
     async def load(self, first_entry: int) -> None:
         """Load the newest snapshot at startup. ``first_entry`` is the index of the journal's first entry, or 0.
@@ -118,58 +118,58 @@ class SnapshotWork:
                 "the journal", 0, f"it begins at index {first_entry}, and no snapshot covers the entries before it"
             )
 
-    def due(self, core: RaftCore) -> Coroutine[Any, Any, None] | None:
+    def pending_work(self, core: RaftCore) -> Coroutine[Any, Any, None] | None:
         """Return the work that is due, if any: installing the leader's snapshot, or making one."""
         if core.install is not None and not self._installing:
             self._installing = True
             return self._install(core, core.install)
-        if not self._making and not self._installing and self._grown(core):
-            self._making = True
-            return self._make(core)
+        if not self._writing and not self._installing and self._needs_snapshot(core):
+            self._writing = True
+            return self._take_snapshot(core)
         return None
 
     def restored(self) -> None:
         """Trigger a snapshot soon, because the log contains a whole backup."""
         self._restored = True
-        self.logged = self._bytes + self._size
+        self.logged_bytes = self._bytes + self._size
 
-    def _grown(self, core: RaftCore) -> bool:
+    def _needs_snapshot(self, core: RaftCore) -> bool:
         """Whether the log has grown enough for a snapshot. The threshold rises with the size of the state."""
         new = core.applied - self.index
-        grown = new >= self._entries or self.logged >= self._bytes
-        if not core.snapshot_wanted and not (grown and self.logged >= self._size // 4):
+        grown = new >= self._entries or self.logged_bytes >= self._bytes
+        if not core.snapshot_wanted and not (grown and self.logged_bytes >= self._size // 4):
             return False
         term = core.term_at(core.applied)
         # A follower may need a new snapshot even without new entries, if the last one is damaged.
         return (new > 0 or core.snapshot_wanted) and term is not None and not core.backup.in_progress(term)
 
-    async def _make(self, core: RaftCore) -> None:
+    async def _take_snapshot(self, core: RaftCore) -> None:
         with _SNAPSHOTS.labels("write").measure():
             await self._write(core)
 
     async def _write(self, core: RaftCore) -> None:
-        self.logged = 0
-        maker = SnapshotMaker(core, self._machine, self._store)
+        self.logged_bytes = 0
+        task = SnapshotTask(core, self._machine, self._store)
         try:
             slice_end = self._clock() + SLICE_S
-            while maker.step():
+            while task.step():
                 if self._clock() >= slice_end:
                     await asyncio.sleep(PAUSE_S)
                     slice_end = self._clock() + SLICE_S
-            await asyncio.to_thread(maker.commit)
+            await asyncio.to_thread(task.commit)
         except BaseException:
-            maker.abort()
+            task.abort()
             raise
         finally:
-            self._making = False
-        maker.finish()
-        self.index, self._size = max(self.index, maker.index), maker.bytes
+            self._writing = False
+        task.finish()
+        self.index, self._size = max(self.index, task.index), task.bytes
         self._on_written()
         if self._restored:
             self._restored = False
             await asyncio.to_thread(release_freed_memory)
 
-    async def _install(self, core: RaftCore, install: Install) -> None:
+    async def _install(self, core: RaftCore, install: PendingInstall) -> None:
         try:
             with _SNAPSHOTS.labels("install").measure():
                 await asyncio.to_thread(install.writer.commit)
@@ -185,7 +185,7 @@ class SnapshotWork:
         self._on_replaced(replaced)
 
 
-def _feed(restorer: Restoring, chunks: Iterable[bytes]) -> None:
+def _feed(restorer: StateRestorer, chunks: Iterable[bytes]) -> None:
     """Read a snapshot into a new state, in a thread. The GC is paused, or it would traverse the state repeatedly."""
     was_enabled = gc.isenabled()
     gc.disable()

@@ -12,7 +12,7 @@ from raftstate.raft.install_snapshot import base_of, members_dict
 from raftstate.raft.interfaces import Base
 from raftstate.raft.membership import Members, decode_members
 from raftstate.raft.pysyncobj_adapter import CLUSTER_ID, MEMBERS, REGULAR, RESTORE
-from raftstate.raft.restore import RestoreInLog
+from raftstate.raft.restore import LogRestore
 from raftstate.state.machine import StateMachine
 from raftstate.storage.disk import Disk
 from raftstate.storage.journal_recovery import recover
@@ -65,12 +65,14 @@ def read_stored_state(disk: Disk, directory: str) -> StoredState:
         base = base_of(newest)
     elif entries and entries[0][1]:
         first = entries[0][1]
-        raise JournalDamaged(journal_directory, 0, f"it begins at index {first}, and no snapshot reaches that far")
+        raise JournalDamaged(
+            journal_directory, 0, f"it begins at index {first}, but no snapshot covers the earlier entries"
+        )
     elif len(entries) <= 1:
         raise StateMissing(f"the raft data in {directory} is empty: this server never had a cluster's state")
 
     members, cluster_id, last_term = base.members, base.cluster_id, base.term
-    restore = RestoreInLog(machine.restorer, lambda _replaced: None)
+    restore = LogRestore(machine.restorer, lambda _replaced: None)
     for command, index, term in entries:
         if index <= base.index:
             continue

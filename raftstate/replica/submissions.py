@@ -18,10 +18,10 @@ OnOutcome = Callable[[Any, RaftError | None], None]
 class Submission:
     """A pending write with a callback, which `Replica` uses in place of a future."""
 
-    __slots__ = ("_all", "_settled", "on_outcome")
+    __slots__ = ("_queue", "_settled", "on_outcome")
 
-    def __init__(self, all_of_them: Submissions, on_outcome: OnOutcome) -> None:
-        self._all, self.on_outcome = all_of_them, on_outcome
+    def __init__(self, queue: Submissions, on_outcome: OnOutcome) -> None:
+        self._queue, self.on_outcome = queue, on_outcome
         self._settled = False
 
     def done(self) -> bool:
@@ -32,7 +32,7 @@ class Submission:
         """Record the outcome. Later calls are ignored."""
         if not self._settled:
             self._settled = True
-            self._all.add(self, applied, error)
+            self._queue.add(self, applied, error)
 
     def set_exception(self, error: RaftError) -> None:
         """Fail the write, because its outcome is unknown."""
@@ -46,9 +46,9 @@ class Submissions:
     must not run during that: `deliver` runs them afterwards. The event loop delivers outcomes from other sources.
     """
 
-    def __init__(self, forget: Callable[[Submission], object]) -> None:
-        """``forget`` is called with each submission that is settled."""
-        self._forget = forget
+    def __init__(self, on_settled: Callable[[Submission], object]) -> None:
+        """``on_settled`` is called with each submission that is settled."""
+        self._on_settled = on_settled
         self._due: list[tuple[Submission, Any, RaftError | None]] = []
 
     def add(self, submission: Submission, applied: Any, error: RaftError | None) -> None:
@@ -63,7 +63,7 @@ class Submissions:
             return
         due, self._due = self._due, []
         for submission, applied, error in due:
-            self._forget(submission)
+            self._on_settled(submission)
             try:
                 submission.on_outcome(applied, error)
             except Exception:

@@ -53,7 +53,7 @@ class RaftStatus:
     failure: str | None = None
     cluster_id: str = ""
     """Empty until the cluster has one."""
-    silent_s: dict[str, float] = field(default_factory=dict)
+    last_contact_s: dict[str, float] = field(default_factory=dict)
     """On the leader: seconds since each other member last responded, or since the election if it has not."""
-    cut_off: frozenset[str] = frozenset()
+    disconnected: frozenset[str] = frozenset()
     """On the leader: members whose connection broke and that have not responded since."""

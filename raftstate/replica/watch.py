@@ -64,9 +64,9 @@ class Watches:
                 self._listeners[key] = set()
                 self._count_prefix(key, 1)
             self._listeners[key].add(callback)
-        return partial(self._stop, keys, callback)
+        return partial(self._unsubscribe, keys, callback)
 
-    def _stop(self, keys: tuple[WatchKey, ...], callback: Callable[[], None]) -> None:
+    def _unsubscribe(self, keys: tuple[WatchKey, ...], callback: Callable[[], None]) -> None:
         for key in keys:
             if (callbacks := self._listeners.get(key)) is not None:
                 callbacks.discard(callback)
@@ -80,8 +80,8 @@ class Watches:
             return False
         loop = asyncio.get_running_loop()
         waiter: Waiter = loop.create_future()
-        stop = self.listen(keys, partial(_settle, waiter, True))
-        timer = None if timeout_s is None else loop.call_later(timeout_s, _settle, waiter, False)
+        stop = self.listen(keys, partial(_resolve, waiter, True))
+        timer = None if timeout_s is None else loop.call_later(timeout_s, _resolve, waiter, False)
         try:
             return await waiter
         finally:
@@ -123,6 +123,6 @@ class Watches:
             del self._prefix_lengths[length]
 
 
-def _settle(waiter: Waiter, woken: bool) -> None:
+def _resolve(waiter: Waiter, woken: bool) -> None:
     if not waiter.done():
         waiter.set_result(woken)

@@ -21,7 +21,6 @@ from raftstate.model.acl import (
     TemplatedPolicy,
     Token,
 )
-from raftstate.state.answer import Answer
 from raftstate.state.commands import (
     BootstrapACL,
     DeletePolicy,
@@ -33,7 +32,8 @@ from raftstate.state.commands import (
 )
 from raftstate.state.names import require_description, require_name, require_service_name
 from raftstate.state.refusal import CONFLICT, INVALID, Refused
-from raftstate.state.step import Step, as_expected
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
 from raftstate.state.table import in_order
 
@@ -55,8 +55,8 @@ BUILTIN_POLICIES = {
 }
 ANONYMOUS = Token(ANONYMOUS_ID, "", description="Anonymous Token", create_index=1, modify_index=1)
 ACL = ("acl",)
-"""Touched by every ACL change. A watcher of one token watches only that token's rows (`_rows_of`), so that an agent
-with many cached tokens does not refetch them all whenever one is created.
+"""Touched by every ACL change. A watcher of one token watches only that token's rows (`_linked_watch_keys`), so that
+an agent with many cached tokens does not refetch them all whenever one is created.
 """
 
 
@@ -66,7 +66,7 @@ def upsert(step: Step, command: UpsertToken) -> bool:
     if command.only_first and tokens.rows:
         return False
     old = tokens.rows.get(token.accessor_id)
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     _check_token(step.store, token)
     _store_token(step, token)
@@ -84,13 +84,13 @@ def _check_token(store: Store, token: Token) -> None:
         raise Refused(INVALID, f"the sealed secret is longer than {SEALED_BYTES_MAX} bytes")
     require_description(token.description, "Description", DESCRIPTION_MAX)
     _check_links(store, token)
-    _bounded("Roles", token.roles)
+    _check_count("Roles", token.roles)
     for role_id in token.roles:
         if role_id not in store.acl_roles.rows:
             raise Refused(INVALID, f"Roles: no such ACL role with ID {role_id[:80]!r}")
-    holder = store.tokens.by_secret_hash.get(token.secret_hash)
-    if holder is not None and holder.accessor_id != token.accessor_id:
-        raise Refused(CONFLICT, f"the secret belongs to token {holder.accessor_id} already: make a new one")
+    owner = store.tokens.by_secret_hash.get(token.secret_hash)
+    if owner is not None and owner.accessor_id != token.accessor_id:
+        raise Refused(CONFLICT, f"the secret belongs to token {owner.accessor_id} already: make a new one")
 
 
 def _store_token(step: Step, token: Token) -> None:
@@ -144,7 +144,7 @@ def upsert_policy(step: Step, command: UpsertPolicy) -> bool:
     """Write a policy. Its rules are stored as text, and parsed where they are enforced."""
     policy, policies = command.policy, step.store.acl_policies
     old = policies.rows.get(policy.id)
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     require_name(policy.id, "policy id")
     if policy.id in BUILTIN_POLICIES:
@@ -156,9 +156,9 @@ def upsert_policy(step: Step, command: UpsertPolicy) -> bool:
     require_description(policy.description, "Description", DESCRIPTION_MAX)
     if len(policy.rules.encode()) > RULES_BYTES_MAX:
         raise Refused(INVALID, f"Rules are longer than {RULES_BYTES_MAX} bytes: use several policies")
-    _bounded("Datacenters", policy.datacenters)
-    holder = _policy_named(step.store, policy.name)
-    if holder is not None and holder.id != policy.id:
+    _check_count("Datacenters", policy.datacenters)
+    owner = _policy_by_name(step.store, policy.name)
+    if owner is not None and owner.id != policy.id:
         raise Refused(CONFLICT, f"Invalid Policy: A Policy with Name {policy.name!r} already exists")
     step.put(policies, policy, ACL, ("acl-policy", policy.id))
     return True
@@ -170,14 +170,14 @@ def delete_policy(step: Step, command: DeletePolicy) -> bool:
         raise Refused(
             INVALID, f"Delete operation not permitted on the builtin {BUILTIN_POLICIES[command.id].name} policy"
         )
-    return step.remove(step.store.acl_policies, command.id, ACL, buried=("acl-policy", command.id))
+    return step.remove(step.store.acl_policies, command.id, ACL, deleted=("acl-policy", command.id))
 
 
 def upsert_role(step: Step, command: UpsertRole) -> bool:
     """Write a role."""
     role, roles = command.role, step.store.acl_roles
     old = roles.rows.get(role.id)
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     require_name(role.id, "role id")
     if not _ROLE_NAME.fullmatch(role.name):
@@ -186,8 +186,8 @@ def upsert_role(step: Step, command: UpsertRole) -> bool:
         )
     require_description(role.description, "Description", DESCRIPTION_MAX)
     _check_links(step.store, role)
-    holder = roles.by_name.get(role.name)
-    if holder is not None and holder.id != role.id:
+    owner = roles.by_name.get(role.name)
+    if owner is not None and owner.id != role.id:
         raise Refused(CONFLICT, f"Invalid Role: A Role with Name {role.name!r} already exists")
     step.put(roles, role, ACL, ("acl-role", role.id))
     return True
@@ -195,7 +195,7 @@ def upsert_role(step: Step, command: UpsertRole) -> bool:
 
 def delete_role(step: Step, command: DeleteRole) -> bool:
     """Delete a role; tokens that have it lose what it granted."""
-    return step.remove(step.store.acl_roles, command.id, ACL, buried=("acl-role", command.id))
+    return step.remove(step.store.acl_roles, command.id, ACL, deleted=("acl-role", command.id))
 
 
 def template_rules(row: TemplatedPolicy) -> str:
@@ -204,9 +204,9 @@ def template_rules(row: TemplatedPolicy) -> str:
 
 
 def _check_links(store: Store, row: Token | Role) -> None:
-    _bounded("Policies", row.policies)
-    _bounded("ServiceIdentities", row.service_identities)
-    _bounded("NodeIdentities", row.node_identities)
+    _check_count("Policies", row.policies)
+    _check_count("ServiceIdentities", row.service_identities)
+    _check_count("NodeIdentities", row.node_identities)
     for policy_id in row.policies:
         if policy_of(store, policy_id) is None:
             raise Refused(INVALID, f"Policies: no such ACL policy with ID {policy_id[:80]!r}")
@@ -214,7 +214,7 @@ def _check_links(store: Store, row: Token | Role) -> None:
         require_service_name(service.service_name, "ServiceIdentities.ServiceName")
     for node in row.node_identities:
         require_name(node.node_name, "NodeIdentities.NodeName")
-    _bounded("TemplatedPolicies", row.templated_policies)
+    _check_count("TemplatedPolicies", row.templated_policies)
     for templated in row.templated_policies:
         try:
             template_rules(templated)
@@ -224,7 +224,7 @@ def _check_links(store: Store, row: Token | Role) -> None:
             require_service_name(templated.template_variables.name, "TemplatedPolicies.TemplateVariables.name")
 
 
-def _bounded(what: str, links: tuple[object, ...]) -> None:
+def _check_count(what: str, links: tuple[object, ...]) -> None:
     if len(links) > LINKS_MAX:
         raise Refused(INVALID, f"{what} has {len(links)} entries; the most is {LINKS_MAX}")
 
@@ -234,58 +234,58 @@ def policy_of(store: Store, policy_id: str) -> Policy | None:
     return BUILTIN_POLICIES.get(policy_id) or store.acl_policies.rows.get(policy_id)
 
 
-def _policy_named(store: Store, name: str) -> Policy | None:
+def _policy_by_name(store: Store, name: str) -> Policy | None:
     for policy in BUILTIN_POLICIES.values():
         if policy.name == name:
             return policy
     return store.acl_policies.by_name.get(name)
 
 
-def token(store: Store, accessor_id: str = "", secret_hash: str = "") -> Answer:
+def token(store: Store, accessor_id: str = "", secret_hash: str = "") -> ReadResult:
     """A token by accessor id, in any case, or by the hash of its secret; or None."""
     if accessor_id:
         default = ANONYMOUS if accessor_id == ANONYMOUS_ID else None
         row = store.tokens.rows.get(accessor_id, default)
         if row is None:
-            wanted = accessor_id.lower()
-            row = next((row for id, row in store.tokens.rows.items() if id.lower() == wanted), None)
-        return store.answer(row, ("token", row.accessor_id if row is not None else accessor_id))
-    return store.answer(store.tokens.by_secret_hash.get(secret_hash), ("token-secret", secret_hash))
+            lowered = accessor_id.lower()
+            row = next((row for id, row in store.tokens.rows.items() if id.lower() == lowered), None)
+        return store.result(row, ("token", row.accessor_id if row is not None else accessor_id))
+    return store.result(store.tokens.by_secret_hash.get(secret_hash), ("token-secret", secret_hash))
 
 
-def tokens(store: Store) -> Answer:
+def tokens(store: Store) -> ReadResult:
     """All tokens that are stored, by accessor id."""
-    return store.answer(in_order(store.tokens.rows), ("tokens",))
+    return store.result(in_order(store.tokens.rows), ("tokens",))
 
 
-def listed(store: Store) -> Answer:
+def list_redacted(store: Store) -> ReadResult:
     """All tokens, including the anonymous one, without the hashes of their secrets."""
     rows = in_order({ANONYMOUS_ID: ANONYMOUS} | store.tokens.rows)
     redacted = [msgspec.structs.replace(row, secret_hash="") for row in rows]
-    return store.answer(redacted, ("tokens",))
+    return store.result(redacted, ("tokens",))
 
 
-def policy(store: Store, id: str = "", name: str = "") -> Answer:
+def policy(store: Store, id: str = "", name: str = "") -> ReadResult:
     """A policy by id or name, or None."""
-    return store.answer(policy_of(store, id) if id else _policy_named(store, name), ACL)
+    return store.result(policy_of(store, id) if id else _policy_by_name(store, name), ACL)
 
 
-def policies(store: Store) -> Answer:
+def policies(store: Store) -> ReadResult:
     """All policies by name, including the built-in ones."""
     rows = [*BUILTIN_POLICIES.values(), *store.acl_policies.rows.values()]
-    return store.answer(sorted(rows, key=lambda row: row.name), ACL)
+    return store.result(sorted(rows, key=lambda row: row.name), ACL)
 
 
-def role(store: Store, id: str = "", name: str = "") -> Answer:
+def role(store: Store, id: str = "", name: str = "") -> ReadResult:
     """A role by id or name, or None."""
-    return store.answer(store.acl_roles.rows.get(id) if id else store.acl_roles.by_name.get(name), ACL)
+    return store.result(store.acl_roles.rows.get(id) if id else store.acl_roles.by_name.get(name), ACL)
 
 
-def roles(store: Store) -> Answer:
+def roles(store: Store) -> ReadResult:
     """All roles by name."""
-    return store.answer(sorted(store.acl_roles.rows.values(), key=lambda row: row.name), ACL)
+    return store.result(sorted(store.acl_roles.rows.values(), key=lambda row: row.name), ACL)
 
 
-def bootstrapped(store: Store) -> Answer:
+def bootstrapped(store: Store) -> ReadResult:
     """The record of the ACL bootstrap, or None."""
-    return store.answer(store.acl_bootstrap.rows.get(""), ACL)
+    return store.result(store.acl_bootstrap.rows.get(""), ACL)

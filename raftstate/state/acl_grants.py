@@ -6,32 +6,32 @@ from collections.abc import Iterable
 
 from raftstate.model.acl import ANONYMOUS_ID, Grants, NodeIdentity, ServiceIdentity, Token
 from raftstate.state.acl import ACL, ANONYMOUS, policy_of, template_rules
-from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
+from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
 
 
-def resolve(store: Store, secret_hash: str = "", datacenter: str = "") -> Answer:
+def resolve(store: Store, secret_hash: str = "", datacenter: str = "") -> ReadResult:
     """The grants of a token in a datacenter, or None. Without a secret, those of the anonymous token."""
     changed = store.index_of((ACL,))
     key = f"{datacenter}/{secret_hash}"
-    known = store.tokens.resolved.get(key)
-    if known is not None and known[0] == changed:
-        return known[1]
+    cached = store.tokens.resolved.get(key)
+    if cached is not None and cached[0] == changed:
+        return cached[1]
     if secret_hash:
         row, watch = store.tokens.by_secret_hash.get(secret_hash), ("token-secret", secret_hash)
     else:
         row, watch = store.tokens.rows.get(ANONYMOUS_ID, ANONYMOUS), ("token", ANONYMOUS_ID)
-    found = store.answer(None, watch)
+    found = store.result(None, watch)
     if row is not None:
-        found = store.answer(grants_of(store, row, datacenter), watch, *_rows_of(store, row))
-    if known is not None and known[1].index == found.index:
-        found = known[1]  # none of its rows changed: return the same object, so that callers can tell
-    store.tokens.remember(key, changed, found)
+        found = store.result(grants_of(store, row, datacenter), watch, *_linked_watch_keys(store, row))
+    if cached is not None and cached[1].index == found.index:
+        found = cached[1]  # none of its rows changed: return the same object, so that callers can tell
+    store.tokens.cache(key, changed, found)
     return found
 
 
-def _rows_of(store: Store, row: Token) -> list[WatchKey]:
+def _linked_watch_keys(store: Store, row: Token) -> list[WatchKey]:
     """Return the watch keys of the roles and policies that a token links to, including deleted ones."""
     keys = [("acl-policy", policy_id) for policy_id in row.policies]
     for role_id in row.roles:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TypeVar
 
 from raftstate.model.acl import Bootstrap, Policy, Role, Token
-from raftstate.state.answer import Answer
-from raftstate.state.table import Journal, Table
+from raftstate.state.result import ReadResult
+from raftstate.state.table import Table, UndoLog
 
 RESOLVED_MAX = 4096
 Named = TypeVar("Named", Policy, Role)
@@ -17,10 +17,10 @@ class Tokens(Table[str, Token]):
 
     name, form, keyed_by = "tokens", Token, "accessor_id"
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.by_secret_hash: dict[str, Token] = {}
-        self.resolved: dict[str, tuple[int, Answer]] = {}
+        self.resolved: dict[str, tuple[int, ReadResult]] = {}
         """Cache of resolved secrets, each with the index of the last ACL change at the time. Not replicated."""
 
     def reindex(self, key: str, old: Token | None, new: Token | None) -> None:
@@ -29,7 +29,7 @@ class Tokens(Table[str, Token]):
         if new is not None and new.secret_hash:
             self.by_secret_hash[new.secret_hash] = new
 
-    def remember(self, secret_hash: str, index: int, found: Answer) -> None:
+    def cache(self, secret_hash: str, index: int, found: ReadResult) -> None:
         """Cache the result for a secret, evicting the oldest if the cache is full."""
         self.resolved.pop(secret_hash, None)
         if len(self.resolved) >= RESOLVED_MAX:
@@ -40,8 +40,8 @@ class Tokens(Table[str, Token]):
 class NamedRows(Table[str, Named]):
     """Rows by id, and by name."""
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.by_name: dict[str, Named] = {}
 
     def reindex(self, key: str, old: Named | None, new: Named | None) -> None:

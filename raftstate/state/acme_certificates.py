@@ -5,9 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from raftstate.model.acme import AcmeAccount, AcmeCertificate
-from raftstate.state.answer import Answer
 from raftstate.state.commands import DeleteAcmeCertificate, SetAcmeAccount, SetAcmeCertificate
 from raftstate.state.names import require_name
+from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 from raftstate.state.table import Table, in_order
@@ -52,19 +52,19 @@ def _without_key(row: AcmeCertificate) -> AcmeCertificate:
     return replace(row, sealed_key=b"")
 
 
-def get(store: Store, name: str) -> Answer:
+def get(store: Store, name: str) -> ReadResult:
     """A certificate without its key, or None."""
     row = store.of(AcmeCertificates).rows.get(name)
-    return store.answer(_without_key(row) if row is not None else None, CERTIFICATES)
+    return store.result(_without_key(row) if row is not None else None, CERTIFICATES)
 
 
-def list_all(store: Store) -> Answer:
+def list_all(store: Store) -> ReadResult:
     """All certificates without their keys, by name."""
-    return store.answer([*map(_without_key, in_order(store.of(AcmeCertificates).rows))], CERTIFICATES)
+    return store.result([*map(_without_key, in_order(store.of(AcmeCertificates).rows))], CERTIFICATES)
 
 
-def challenges(store: Store) -> Answer:
+def challenges(store: Store) -> ReadResult:
     """The pending challenges that gateways must serve, ordered by host."""
     rows = store.of(AcmeCertificates).rows.values()
     found = [challenge for row in rows for challenge in row.challenges]
-    return store.answer(sorted(found, key=lambda item: (item.host, item.token)), CERTIFICATES)
+    return store.result(sorted(found, key=lambda item: (item.host, item.token)), CERTIFICATES)

@@ -6,7 +6,6 @@ import re
 
 from raftstate.model.auth_method import BIND_TYPES, AuthMethod, BindingRule
 from raftstate.state import acl
-from raftstate.state.answer import Answer
 from raftstate.state.commands import (
     DeleteAuthMethod,
     DeleteBindingRule,
@@ -16,7 +15,8 @@ from raftstate.state.commands import (
 )
 from raftstate.state.names import require_description, require_name, require_text
 from raftstate.state.refusal import INVALID, Refused
-from raftstate.state.step import Step, as_expected
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
 from raftstate.state.table import Table, in_order
 
@@ -42,7 +42,7 @@ def upsert_method(step: Step, command: UpsertAuthMethod) -> bool:
     """Write an auth method."""
     method, methods = command.method, step.store.of(AuthMethods)
     old = methods.rows.get(method.name)
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     if not _NAME.fullmatch(method.name):
         raise Refused(
@@ -75,7 +75,7 @@ def upsert_rule(step: Step, command: UpsertBindingRule) -> bool:
     """Write a binding rule."""
     rule, rules = command.rule, step.store.of(BindingRules)
     old = rules.rows.get(rule.id)
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     require_name(rule.id, "binding rule id")
     if rule.auth_method not in step.store.of(AuthMethods).rows:
@@ -99,22 +99,22 @@ def delete_rule(step: Step, command: DeleteBindingRule) -> bool:
     return step.remove(step.store.of(BindingRules), command.id, METHODS)
 
 
-def method(store: Store, name: str) -> Answer:
+def method(store: Store, name: str) -> ReadResult:
     """An auth method by name, or None."""
-    return store.answer(store.of(AuthMethods).rows.get(name), METHODS)
+    return store.result(store.of(AuthMethods).rows.get(name), METHODS)
 
 
-def methods(store: Store) -> Answer:
+def methods(store: Store) -> ReadResult:
     """All auth methods by name."""
-    return store.answer(in_order(store.of(AuthMethods).rows), METHODS)
+    return store.result(in_order(store.of(AuthMethods).rows), METHODS)
 
 
-def rule(store: Store, id: str) -> Answer:
+def rule(store: Store, id: str) -> ReadResult:
     """A binding rule by id, or None."""
-    return store.answer(store.of(BindingRules).rows.get(id), METHODS)
+    return store.result(store.of(BindingRules).rows.get(id), METHODS)
 
 
-def rules(store: Store, auth_method: str = "") -> Answer:
+def rules(store: Store, auth_method: str = "") -> ReadResult:
     """All binding rules by id, or those of one auth method."""
     rows = in_order(store.of(BindingRules).rows)
-    return store.answer([row for row in rows if auth_method in ("", row.auth_method)], METHODS)
+    return store.result([row for row in rows if auth_method in ("", row.auth_method)], METHODS)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from raftstate.model.autopilot import AutopilotConfig
-from raftstate.state.answer import Answer
 from raftstate.state.commands import SetAutopilot
 from raftstate.state.refusal import INVALID, Refused
-from raftstate.state.step import Step, as_expected
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
 
 TRAILING_LOGS_MAX = 1_000_000_000
@@ -16,7 +16,7 @@ SERVERS_MAX = 99
 def put(step: Step, command: SetAutopilot) -> bool:
     """Store the settings, subject to ``cas_index``."""
     old = step.store.autopilot.rows.get("")
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     config = command.config
     if not 1 <= config.max_trailing_logs <= TRAILING_LOGS_MAX:
@@ -27,6 +27,6 @@ def put(step: Step, command: SetAutopilot) -> bool:
     return True
 
 
-def get(store: Store) -> Answer:
+def get(store: Store) -> ReadResult:
     """The current settings."""
-    return store.answer(store.autopilot.rows.get("", AutopilotConfig()), ("autopilot",))
+    return store.result(store.autopilot.rows.get("", AutopilotConfig()), ("autopilot",))

@@ -25,15 +25,15 @@ def batch(step: Step, command: c.Batch) -> bool:
                 raise Refused(CONFLICT, "it has changed since it was read, so nothing was written")
             if isinstance(item, c.SetConfigEntry | c.DeleteConfigEntry):
                 changed.add((item.kind, item.name))
-            if _RUN[type(item)](step, item) is False and not isinstance(item, _DELETIONS):
+            if _HANDLERS[type(item)](step, item) is False and not isinstance(item, _DELETIONS):
                 raise Refused(CONFLICT, "its own condition does not hold, so nothing was written")
         except Refused as refused:
             raise Refused(refused.refusal.code, f"{name_of(item)}: {refused.refusal.message}") from None
-    entry_jwt.forget_emptied(step)
+    entry_jwt.remove_unused(step)
     if changed:
         after = config_entries.all_entries(step.store)
         require_unused(step.store, before.keys() - after.keys())
-        config_entries.require_together(step, {key: after.get(key) for key in changed}, before)
+        config_entries.require_valid_chains(step, {key: after.get(key) for key in changed}, before)
     return True
 
 
@@ -41,7 +41,7 @@ def name_of(command: Any) -> str:
     """Return the user-facing name of the object that a change applies to."""
     match command:
         case c.UpsertIntention():
-            return f"intention {intentions.described(command.intention)}"
+            return f"intention {intentions.describe(command.intention)}"
         case c.DeleteIntention():
             return f"intention {command.id or f'{command.source} => {command.destination}'}"
         case c.SetConfigEntry() | c.DeleteConfigEntry():
@@ -80,7 +80,7 @@ def _modify_index(store: Store, command: Any) -> int:
 
 _DELETIONS = (c.DeleteIntention, c.DeleteConfigEntry, c.KVDelete, c.DeletePolicy, c.DeleteRole)
 """Commands that may return False just because there was nothing to delete."""
-_RUN: dict[type, Callable[[Step, Any], Any]] = {
+_HANDLERS: dict[type, Callable[[Step, Any], Any]] = {
     c.UpsertIntention: lambda step, command: intentions.upsert(step, command, within_batch=True),
     c.DeleteIntention: lambda step, command: intentions.delete(step, command, within_batch=True),
     c.SetEntryJwt: entry_jwt.put,

@@ -35,12 +35,12 @@ from raftstate.state.commands import (
 from raftstate.state.levels import level_of
 from raftstate.state.names import is_text, require_meta, require_name, require_service_name, require_text
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_NODE, UNKNOWN_SERVICE, Refused
-from raftstate.state.step import Step, equal_but_for_indexes
+from raftstate.state.step import Step, equal_except_indexes
 from raftstate.state.table import in_order
 
 HIDDEN_VERSION_LEVEL = 2
-"""From this feature level on, an agent's new version leaves its node's ``ModifyIndex`` alone, because the catalog API
-shows no change. Older servers would raise the index, so below this level all servers do.
+"""From this feature level on, an agent's new version does not change its node's ``ModifyIndex``, because the catalog
+API shows no change. Older servers would raise the index, so below this level all servers do.
 """
 
 OUTPUT_MAX = 64 * 1024
@@ -74,7 +74,7 @@ def catalog_register(step: Step, command: CatalogRegister) -> bool:
     node = command.node
     if not (command.skip_node_update and node.node in step.store.nodes.rows):
         if command.external:
-            _free_id(step, node)
+            _release_node_id(step, node)
         put_node(step, node, needs_address=not (command.external and command.skip_node_update))
     if command.service is not None:
         service = command.service
@@ -92,10 +92,10 @@ def catalog_register(step: Step, command: CatalogRegister) -> bool:
 
 def deregister_node(step: Step, command: DeregisterNode) -> bool:
     """Remove a node, its instances and checks; its sessions end."""
-    known = command.node in step.store.nodes.rows
-    if known:
+    exists = command.node in step.store.nodes.rows
+    if exists:
         remove_node(step, command.node)
-    return known
+    return exists
 
 
 def deregister_service(step: Step, command: DeregisterService) -> bool:
@@ -114,29 +114,29 @@ def deregister_check(step: Step, command: DeregisterCheck) -> bool:
     return check is not None
 
 
-def _free_id(step: Step, node: Node) -> None:
+def _release_node_id(step: Step, node: Node) -> None:
     """Remove an external node that has this ID under another name, which in effect renames it."""
-    holder = step.store.nodes.name_by_id.get(node.id) if node.id else None
-    if holder is not None and holder != node.node and (holder, SERF_HEALTH) not in step.store.checks.rows:
-        remove_node(step, holder)
+    owner = step.store.nodes.name_by_id.get(node.id) if node.id else None
+    if owner is not None and owner != node.node and (owner, SERF_HEALTH) not in step.store.checks.rows:
+        remove_node(step, owner)
 
 
 def put_node(step: Step, node: Node, *, needs_address: bool = True) -> None:
     """Store a node; its name and its id must not belong to another."""
     nodes = step.store.nodes
     old = nodes.rows.get(node.node)
-    if old is not None and equal_but_for_indexes(node, old):
+    if old is not None and equal_except_indexes(node, old):
         return  # already validated; most instance registrations repeat their node unchanged
     require_name(node.node, "node name")
     if node.address or needs_address:
         require_name(node.address, f"address of node {node.node!r}")
     require_text(node.id, "node id")
     require_meta(node.meta, "node")
-    if node.id and (holder := nodes.name_by_id.get(node.id, node.node)) != node.node:
+    if node.id and (owner := nodes.name_by_id.get(node.id, node.node)) != node.node:
         raise Refused(
             CONFLICT,
-            f"Node ID {node.id!r} is in use by node {holder!r} and cannot be taken by {node.node!r}: "
-            f"deregister {holder!r} first, or give this node an id of its own",
+            f"Node ID {node.id!r} is in use by node {owner!r} and cannot be taken by {node.node!r}: "
+            f"deregister {owner!r} first, or give this node an id of its own",
         )
     if old is not None and old.id and node.id != old.id:
         if not node.id:
@@ -169,7 +169,7 @@ def _is_down(step: Step, node: str) -> bool:
 def put_service(step: Step, service: ServiceInstance) -> None:
     """Store an instance on a node that is registered."""
     store = step.store
-    service = _valid_service(service)
+    service = _validated_service(service)
     if service.node not in store.nodes.rows:
         raise Refused(UNKNOWN_NODE, f"Missing node registration of {service.node!r}: register the node first")
     key = (service.node, service.id)
@@ -178,17 +178,17 @@ def put_service(step: Step, service: ServiceInstance) -> None:
     if row is None:
         return
     if old is None:
-        listed = _lists(step, row)
+        listing_unchanged = _is_listed(step, row)
         store.services.put(key, row)
     else:
         names = (row.service, old.service)
-        before = _listed(step, names)
+        before = _listed_tags(step, names)
         store.services.put(key, row)
-        listed = _listed(step, names) == before
+        listing_unchanged = _listed_tags(step, names) == before
         touch_service(step, old)
     touch_service(step, row)
     step.touch("node", row.node)
-    if not listed:
+    if not listing_unchanged:
         step.touch("services")
     if old is None or (old.service, old.tags) != (row.service, row.tags):
         step.touch("service-places")
@@ -197,7 +197,7 @@ def put_service(step: Step, service: ServiceInstance) -> None:
                 put_check(step, check)
 
 
-def _valid_service(service: ServiceInstance) -> ServiceInstance:
+def _validated_service(service: ServiceInstance) -> ServiceInstance:
     require_service_name(service.service)
     if not service.id:
         service = msgspec.structs.replace(service, id=service.service)
@@ -228,17 +228,17 @@ def _valid_service(service: ServiceInstance) -> ServiceInstance:
     return service
 
 
-def _listed(step: Step, names: Iterable[str]) -> list[frozenset[str] | None]:
+def _listed_tags(step: Step, names: Iterable[str]) -> list[frozenset[str] | None]:
     """Return what `catalog.services` lists for these services: their tags, or None for one without instances."""
     services = step.store.services
     return [frozenset(services.tags.get(name, ())) if name in services.by_name else None for name in names]
 
 
-def _lists(step: Step, row: ServiceInstance) -> bool:
+def _is_listed(step: Step, row: ServiceInstance) -> bool:
     """Whether `catalog.services` already lists this instance's service name and tags."""
     services = step.store.services
-    known = row.service in services.by_name
-    return known and (not row.tags or services.tags.get(row.service, {}).keys() >= set(row.tags))
+    exists = row.service in services.by_name
+    return exists and (not row.tags or services.tags.get(row.service, {}).keys() >= set(row.tags))
 
 
 def touch_service(step: Step, row: ServiceInstance) -> None:
@@ -292,7 +292,7 @@ def put_check(step: Step, check: Check) -> None:
             touch_check(step, old)
         touch_check(step, row)
     if check.status == CRITICAL:
-        sessions.end_by_check(step, check.node, check.check_id)
+        sessions.invalidate_by_check(step, check.node, check.check_id)
 
 
 def touch_check(step: Step, row: Check) -> None:
@@ -320,7 +320,7 @@ def remove_check(step: Step, check: Check) -> None:
     """Remove a check that is stored; sessions that depend on it end."""
     step.store.checks.remove((check.node, check.check_id))
     touch_check(step, check)
-    sessions.end_by_check(step, check.node, check.check_id)
+    sessions.invalidate_by_check(step, check.node, check.check_id)
 
 
 def remove_service(step: Step, service: ServiceInstance) -> None:
@@ -328,19 +328,19 @@ def remove_service(step: Step, service: ServiceInstance) -> None:
     store, key = step.store, (service.node, service.id)
     for check in in_order(store.checks.by_instance.get(key, {})):
         remove_check(step, check)
-    before = _listed(step, (service.service,))
+    before = _listed_tags(step, (service.service,))
     store.services.remove(key)
     touch_service(step, service)
     step.touch("node", service.node)
     step.touch("service-places")
-    if _listed(step, (service.service,)) != before:
+    if _listed_tags(step, (service.service,)) != before:
         step.touch("services")
 
 
 def remove_node(step: Step, name: str) -> None:
     """Remove a stored node with its instances, checks and sessions."""
     store = step.store
-    sessions.end_by_node(step, name)
+    sessions.invalidate_by_node(step, name)
     for service in in_order(store.services.by_node.get(name, {})):
         remove_service(step, service)
     for check in in_order(store.checks.by_node.get(name, {})):

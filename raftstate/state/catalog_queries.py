@@ -17,68 +17,68 @@ from raftstate.model.catalog import (
     ServiceInstance,
     to_catalog_service,
 )
-from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
 from raftstate.state.external import gateways_to
 from raftstate.state.recent import InstanceKey, Mark
+from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
 
 
-def datacenters(store: Store) -> Answer:
+def datacenters(store: Store) -> ReadResult:
     """The name of the only datacenter, taken from its nodes."""
     names = sorted({node.datacenter for node in store.nodes.rows.values()})
-    return store.answer(names or ["dc1"], ("nodes",))
+    return store.result(names or ["dc1"], ("nodes",))
 
 
-def nodes(store: Store, node_meta: Mapping[str, str] | None = None) -> Answer:
+def nodes(store: Store, node_meta: Mapping[str, str] | None = None) -> ReadResult:
     """Nodes by name, with all of ``node_meta`` in their metadata."""
     rows = store.nodes.rows
-    return store.answer([rows[name] for name in sorted(rows) if _has_meta(rows[name], node_meta)], ("nodes",))
+    return store.result([rows[name] for name in sorted(rows) if _has_meta(rows[name], node_meta)], ("nodes",))
 
 
-def _has_meta(node: Node, wanted: Mapping[str, str] | None) -> bool:
-    return not wanted or all(node.meta.get(key) == value for key, value in wanted.items())
+def _has_meta(node: Node, required: Mapping[str, str] | None) -> bool:
+    return not required or all(node.meta.get(key) == value for key, value in required.items())
 
 
-def services(store: Store, node_meta: Mapping[str, str] | None = None) -> Answer:
+def services(store: Store, node_meta: Mapping[str, str] | None = None) -> ReadResult:
     """Service names, each with the tags its instances have."""
     if not node_meta:
-        index, known = store.services.listing
-        found_at = store.changed_at(("services",))
-        if index != found_at:
+        index, listing = store.services.listing
+        changed_at = store.changed_at(("services",))
+        if index != changed_at:
             tags = store.services.tags
-            known = {name: sorted(tags.get(name, ())) for name in sorted(store.services.by_name)}
+            listing = {name: sorted(tags.get(name, ())) for name in sorted(store.services.by_name)}
             # Cached: listing thousands of names takes milliseconds, and most writes do not affect the list.
-            store.services.listing = found_at, known
-        return Answer(max(found_at, 1), known, (("services",),))
+            store.services.listing = changed_at, listing
+        return ReadResult(max(changed_at, 1), listing, (("services",),))
     found: dict[str, set[str]] = {}
     for name, node in store.nodes.rows.items():
         if _has_meta(node, node_meta):
             for row in store.services.by_node.get(name, {}).values():
                 found.setdefault(row.service, set()).update(row.tags)
     value = {name: sorted(found[name]) for name in sorted(found)}
-    return store.answer(value, ("service-places",), ("nodes",))
+    return store.result(value, ("service-places",), ("nodes",))
 
 
-def service(store: Store, service: str, tags: Iterable[str] = ()) -> Answer:
+def service(store: Store, service: str, tags: Iterable[str] = ()) -> ReadResult:
     """Instances of a service with all of ``tags``, each with its node."""
     names = store.services.spellings.of(service)
-    rows = _tagged(_named(store.services.by_name, names), tags)
-    return store.answer(
+    rows = _tagged(_instances_named(store.services.by_name, names), tags)
+    return store.result(
         [to_catalog_service(store.nodes.rows[row.node], row) for row in rows], *_keys(("service",), names)
     )
 
 
-def connect(store: Store, service: str) -> Answer:
+def connect(store: Store, service: str) -> ReadResult:
     """The mesh endpoints of a service: its proxies and native instances."""
     names = store.services.destination_spellings.of(service)
-    rows = _named(store.services.by_destination, names)
-    return store.answer(
+    rows = _instances_named(store.services.by_destination, names)
+    return store.result(
         [to_catalog_service(store.nodes.rows[row.node], row) for row in rows], *_keys(("connect",), names)
     )
 
 
-def node(store: Store, node: str) -> Answer:
+def node(store: Store, node: str) -> ReadResult:
     """A node with its instances by id, or None."""
     node = _node_name(store, node)
     row = store.nodes.rows.get(node)
@@ -86,46 +86,46 @@ def node(store: Store, node: str) -> Answer:
     if row is not None:
         found = _in_order(store.services.by_node.get(node))
         value = CatalogNode(row, {instance.id: instance for instance in found})
-    return store.answer(value, ("node", node))
+    return store.result(value, ("node", node))
 
 
-def node_name(store: Store, id: str) -> Answer:
+def node_name(store: Store, id: str) -> ReadResult:
     """The name of the node with an id; empty if there is none."""
-    return store.answer(store.nodes.name_by_id.get(id, ""), ("nodes",))
+    return store.result(store.nodes.name_by_id.get(id, ""), ("nodes",))
 
 
-def node_rows(store: Store, node: str) -> Answer:
+def node_rows(store: Store, node: str) -> ReadResult:
     """Like `node`, for watchers: the node and each instance are separate rows, so changes can be sent as deltas."""
     row = store.nodes.rows.get(node)
     value = [] if row is None else [row, *_in_order(store.services.by_node.get(node))]
-    return store.answer(value, ("node", node))
+    return store.result(value, ("node", node))
 
 
-def services_by_port(store: Store, port: int) -> Answer:
+def services_by_port(store: Store, port: int) -> ReadResult:
     """Typical instances registered on a port."""
-    return store.answer(_in_order(store.services.by_port.get(port)), ("port", str(port)))
+    return store.result(_in_order(store.services.by_port.get(port)), ("port", str(port)))
 
 
-def services_by_address(store: Store, address: str) -> Answer:
+def services_by_address(store: Store, address: str) -> ReadResult:
     """Instances registered with an address of their own."""
-    return store.answer(_in_order(store.services.by_address.get(address)), ("service-places",))
+    return store.result(_in_order(store.services.by_address.get(address)), ("service-places",))
 
 
-def health_service(store: Store, service: str, tags: Iterable[str] = (), passing: bool = False) -> Answer:
+def health_service(store: Store, service: str, tags: Iterable[str] = (), passing: bool = False) -> ReadResult:
     """Instances of a service with their nodes and checks; ``passing`` keeps only the healthy ones."""
     names = store.services.spellings.of(service)
-    rows = _tagged(_named(store.services.by_name, names), tags)
+    rows = _tagged(_instances_named(store.services.by_name, names), tags)
     return _health(store, rows, passing, *_keys(("service", "health"), names))
 
 
-def health_services(store: Store, services: Iterable[str]) -> Answer:
+def health_services(store: Store, services: Iterable[str]) -> ReadResult:
     """Like `health_service`, for several services at once."""
     by_name = store.services.by_name
     rows = [row for service in services for row in _in_order(by_name.get(service))]
     return _health(store, rows, False, ("service-places",), ("checks",))
 
 
-def health_connect(store: Store, service: str, passing: bool = False) -> Answer:
+def health_connect(store: Store, service: str, passing: bool = False) -> ReadResult:
     """Like `health_service`, for the service's mesh endpoints.
 
     For an external service, these are the proxies of its terminating gateways.
@@ -134,7 +134,7 @@ def health_connect(store: Store, service: str, passing: bool = False) -> Answer:
     gateways, watch = gateways_to(store, service)
     if gateways:
         names = (*names, *gateways)
-    rows = _named(store.services.by_destination, names)
+    rows = _instances_named(store.services.by_destination, names)
     return _health(store, rows, passing, *_keys(("connect", "connect-health"), names), *watch)
 
 
@@ -156,13 +156,13 @@ def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: 
     if params.keys() != {"service"}:
         return None
     services, service = store.services, params["service"]
-    more: list[WatchKey] = []
+    extra_watch: list[WatchKey] = []
     if name == "health.service":
         names, groups, families = services.spellings.of(service), services.by_name, ("service", "health")
     elif name == "health.connect":
         names, groups = services.destination_spellings.of(service), services.by_destination
         families = "connect", "connect-health"
-        gateways, more = gateways_to(store, service)
+        gateways, extra_watch = gateways_to(store, service)
         if gateways:
             return None
     else:
@@ -178,15 +178,15 @@ def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: 
     for group in (groups[name] for name in names if name in groups):
         keys = touched & group.keys()
         rows.update(zip(keys, _with_health(store, [group[key] for key in keys]), strict=True))
-    watch = (*_keys(families, names), *more)
+    watch = (*_keys(families, names), *extra_watch)
     return ChangedInstances(store.index_of(watch), watch, rows)
 
 
-def _health(store: Store, rows: list[ServiceInstance], passing: bool, *watch: WatchKey) -> Answer:
+def _health(store: Store, rows: list[ServiceInstance], passing: bool, *watch: WatchKey) -> ReadResult:
     found = _with_health(store, rows)
     if passing:
         found = [item for item in found if all(check.status == PASSING for check in item.checks)]
-    return store.answer(found, *watch)
+    return store.result(found, *watch)
 
 
 def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHealth]:
@@ -213,24 +213,24 @@ def _checks(rows: dict[tuple[str, str], Check] | None) -> tuple[Check, ...]:
     return tuple(rows[key] for key in sorted(rows))
 
 
-def health_node(store: Store, node: str) -> Answer:
+def health_node(store: Store, node: str) -> ReadResult:
     """All checks on a node."""
     node = _node_name(store, node)
-    return store.answer(list(_checks(store.checks.by_node.get(node))), ("node-checks", node))
+    return store.result(list(_checks(store.checks.by_node.get(node))), ("node-checks", node))
 
 
-def health_checks(store: Store, service: str) -> Answer:
+def health_checks(store: Store, service: str) -> ReadResult:
     """The checks of a service's instances."""
     names = store.services.spellings.of(service)
     rows = [check for name in names for check in _checks(store.checks.by_service.get(name))]
-    return store.answer(rows, *_keys(("service-checks",), names))
+    return store.result(rows, *_keys(("service-checks",), names))
 
 
-def health_state(store: Store, state: str = "any") -> Answer:
+def health_state(store: Store, state: str = "any") -> ReadResult:
     """All checks in a state, or in ``any``."""
     if state == "any":
-        return store.answer(list(_checks(store.checks.rows)), ("checks",))
-    return store.answer(list(_checks(store.checks.by_status.get(state))), ("check-state", state))
+        return store.result(list(_checks(store.checks.rows)), ("checks",))
+    return store.result(list(_checks(store.checks.by_status.get(state))), ("check-state", state))
 
 
 def _node_name(store: Store, name: str) -> str:
@@ -242,18 +242,20 @@ def _keys(families: tuple[str, ...], names: tuple[str, ...]) -> list[WatchKey]:
     return [(family, name) for name in names for family in families]
 
 
-def _named(groups: dict[str, dict[InstanceKey, ServiceInstance]], names: tuple[str, ...]) -> list[ServiceInstance]:
+def _instances_named(
+    groups: dict[str, dict[InstanceKey, ServiceInstance]], names: tuple[str, ...]
+) -> list[ServiceInstance]:
     """Return the instances registered under these spellings of a name."""
     if len(names) == 1:
         return _in_order(groups.get(names[0]))
     return _in_order({key: row for name in names for key, row in groups.get(name, {}).items()})
 
 
-def health_agents(store: Store) -> Answer:
+def health_agents(store: Store) -> ReadResult:
     """The ``serfHealth`` check of each node that runs an agent. Other nodes have none."""
     rows = store.checks.rows
     found = [rows[key] for node in sorted(store.nodes.rows) if (key := (node, SERF_HEALTH)) in rows]
-    return store.answer(found, ("checks",), ("nodes",))
+    return store.result(found, ("checks",), ("nodes",))
 
 
 def _in_order(rows: dict[InstanceKey, ServiceInstance] | None) -> list[ServiceInstance]:
@@ -269,7 +271,7 @@ def _id_first(key: InstanceKey) -> InstanceKey:
 
 
 def _tagged(rows: list[ServiceInstance], tags: Iterable[str]) -> list[ServiceInstance]:
-    wanted = {tag.lower() for tag in tags}
-    if not wanted:
+    required = {tag.lower() for tag in tags}
+    if not required:
         return rows
-    return [row for row in rows if wanted <= {tag.lower() for tag in row.tags}]
+    return [row for row in rows if required <= {tag.lower() for tag in row.tags}]

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from raftstate.model.catalog import KIND_CONNECT_PROXY, KIND_TYPICAL, Check, Node, ServiceInstance
 from raftstate.state.recent import InstanceKey, RecentInstances
-from raftstate.state.table import Group, Journal, Table
+from raftstate.state.table import Group, Table, UndoLog
 
 CheckKey = tuple[str, str]
 """(node, check id)"""
@@ -58,14 +58,14 @@ class Nodes(Table[str, Node]):
 
     name, form, keyed_by = "nodes", Node, "node"
 
-    def __init__(self, journal: Journal, recent: RecentInstances | None = None) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
+        super().__init__(undo_log)
         self._recent = recent or RecentInstances()
         self.name_by_id: dict[str, str] = {}
         self.spellings = Spellings()
 
     def reindex(self, key: str, old: Node | None, new: Node | None) -> None:
-        self._recent.note((key, ""))
+        self._recent.record((key, ""))
         if old is not None and old.id:
             self.name_by_id.pop(old.id, None)
         if new is not None and new.id:
@@ -81,8 +81,8 @@ class Services(Table[InstanceKey, ServiceInstance]):
 
     name, form, keyed_by = "services", ServiceInstance, "node id"
 
-    def __init__(self, journal: Journal, recent: RecentInstances | None = None) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
+        super().__init__(undo_log)
         self._recent = recent or RecentInstances()
         self.by_node: dict[str, dict[InstanceKey, ServiceInstance]] = {}
         self.by_name = ByName()
@@ -112,7 +112,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
         )
 
     def reindex(self, key: InstanceKey, old: ServiceInstance | None, new: ServiceInstance | None) -> None:
-        self._recent.note(key)
+        self._recent.record(key)
         super().reindex(key, old, new)
         if old is not None and old.tags:
             self._count_tags(old, -1)
@@ -134,8 +134,8 @@ class Checks(Table[CheckKey, Check]):
 
     name, form, keyed_by = "checks", Check, "node check_id"
 
-    def __init__(self, journal: Journal, recent: RecentInstances | None = None) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
+        super().__init__(undo_log)
         self._recent = recent or RecentInstances()
         self.by_node: dict[str, dict[CheckKey, Check]] = {}
         self.node_level: dict[str, dict[CheckKey, Check]] = {}
@@ -156,7 +156,7 @@ class Checks(Table[CheckKey, Check]):
     def reindex(self, key: CheckKey, old: Check | None, new: Check | None) -> None:
         for row in (old, new):
             if row is not None:
-                self._recent.note((row.node, row.service_id))
+                self._recent.record((row.node, row.service_id))
         super().reindex(key, old, new)
 
 

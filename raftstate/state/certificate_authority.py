@@ -5,11 +5,11 @@ from __future__ import annotations
 import msgspec
 
 from raftstate.model.certificates import CAConfig, CARoot, CARoots, Revocation, SigningMaterial
-from raftstate.state.answer import Answer
-from raftstate.state.commands import AddCARoot, Restore, RetireCARoot, Revoke, SetCAConfig
+from raftstate.state.commands import AddCARoot, RetireCARoot, Revoke, SetCAConfig, Unrevoke
 from raftstate.state.names import require_name, require_text
 from raftstate.state.refusal import CONFLICT, INVALID, Refused
-from raftstate.state.step import Step, as_expected
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
 from raftstate.state.table import in_order
 
@@ -21,7 +21,7 @@ ROOTS_MAX = 16
 def set_ca_config(step: Step, command: SetCAConfig) -> bool:
     """Set the CA configuration. The trust domain never changes once it is set."""
     old = step.store.ca_config.rows.get("")
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     trust_domain = command.trust_domain
     require_text(trust_domain, "trust domain")
@@ -99,7 +99,7 @@ def revoke(step: Step, command: Revoke) -> bool:
     return True
 
 
-def restore(step: Step, command: Restore) -> bool:
+def unrevoke(step: Step, command: Unrevoke) -> bool:
     """Lift a revocation."""
     return step.remove(step.store.revocations, (command.kind, command.service, command.value), ("revocations",))
 
@@ -109,29 +109,29 @@ def active_root(store: Store) -> CARoot | None:
     return next((root for root in store.ca_roots.rows.values() if root.active), None)
 
 
-def roots(store: Store) -> Answer:
+def roots(store: Store) -> ReadResult:
     """The trust bundle, active root first, then the newest."""
     rows = sorted(store.ca_roots.rows.values(), key=lambda root: (not root.active, -root.create_index, root.id))
     config = store.ca_config.rows.get("")
     active = rows[0].id if rows and rows[0].active else ""
     value = CARoots(active, config.trust_domain if config else "", tuple(rows))
-    return store.answer(value, ("ca-roots",))
+    return store.result(value, ("ca-roots",))
 
 
-def ca_config(store: Store) -> Answer:
+def ca_config(store: Store) -> ReadResult:
     """The CA configuration, or None if none has been set."""
-    return store.answer(store.ca_config.rows.get(""), ("ca-config",))
+    return store.result(store.ca_config.rows.get(""), ("ca-config",))
 
 
-def signing_material(store: Store) -> Answer:
+def signing_material(store: Store) -> ReadResult:
     """The active root and its encrypted key, or None. Only the CA on a server runs this; the API must not."""
     root = active_root(store)
     value = None
     if root is not None and (key := store.sealed_keys.rows.get(root.id)) is not None:
         value = SigningMaterial(root, key)
-    return store.answer(value, ("ca-roots",), ("ca-keys",))
+    return store.result(value, ("ca-roots",), ("ca-keys",))
 
 
-def revocations(store: Store) -> Answer:
+def revocations(store: Store) -> ReadResult:
     """All revocations, in key order."""
-    return store.answer(in_order(store.revocations.rows), ("revocations",))
+    return store.result(in_order(store.revocations.rows), ("revocations",))

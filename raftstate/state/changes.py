@@ -1,6 +1,6 @@
 """The change index: the log index of each watch key's last change, which never decreases.
 
-A key whose rows are all deleted is *buried*: its index remains as a tombstone. The oldest tombstones are reaped,
+When all rows of a key are deleted, its index remains as a *tombstone*. The oldest tombstones are reaped,
 after which such keys report their family's *floor*. An index may therefore be higher than necessary, but never goes
 backwards.
 """
@@ -9,38 +9,38 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from raftstate.state.table import Journal, ValueTable
+from raftstate.state.table import UndoLog, ValueTable
 
 WatchKey = tuple[str, ...]
 """A family and a key within it, such as ``("service", "web")``. ``("kv", key)`` also matches every prefix of the key.
 """
 
-BURIED_MAX = 8192
+TOMBSTONES_MAX = 8192
 
 
 class Changes(ValueTable[WatchKey, int]):
-    """The index of each watch key's last change; negative once buried."""
+    """The index of each watch key's last change; negative for a tombstone."""
 
     name, form = "changes", tuple[WatchKey, int]
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
-        self.buried: dict[WatchKey, None] = {}
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
+        self.tombstones: dict[WatchKey, None] = {}
 
     def record(self, marks: Mapping[WatchKey, int]) -> None:
         """Record the keys that a command touched. Keys without tombstones, the common case, take a fast path."""
-        rows, buried = self.rows, self.buried
+        rows, tombstones = self.rows, self.tombstones
         for key, index in marks.items():
-            if index < 0 or key in buried or self._cursors:
+            if index < 0 or key in tombstones or self._cursors:
                 self.put(key, index)
             else:
                 rows[key] = index
 
     def reindex(self, key: WatchKey, old: int | None, new: int | None) -> None:
         if new is not None and new < 0:
-            self.buried[key] = None
+            self.tombstones[key] = None
         elif old is not None and old < 0:
-            del self.buried[key]
+            del self.tombstones[key]
 
 
 class Floors(ValueTable[str, int]):
@@ -56,8 +56,8 @@ class Floors(ValueTable[str, int]):
 
 def reap(changes: Changes, floors: Floors) -> None:
     """Drop the older half of the tombstones if there are too many. Deterministic, so that replicas agree."""
-    if len(changes.buried) <= BURIED_MAX:
+    if len(changes.tombstones) <= TOMBSTONES_MAX:
         return
-    oldest = sorted(changes.buried, key=lambda key: (-changes.rows[key], key))[: BURIED_MAX // 2]
+    oldest = sorted(changes.tombstones, key=lambda key: (-changes.rows[key], key))[: TOMBSTONES_MAX // 2]
     for key in oldest:
         floors.raise_to(key[0], -(changes.remove(key) or 0))

@@ -172,7 +172,7 @@ class Revoke(Command, frozen=True):
     reason: str = ""
 
 
-class Restore(Command, frozen=True):
+class Unrevoke(Command, frozen=True, tag="Restore"):
     """Lift a revocation. Value: whether there was one."""
 
     kind: str
@@ -287,7 +287,7 @@ class TxnCheck(Command, frozen=True):
 TxnOp = TxnKV | TxnNode | TxnService | TxnCheck
 
 
-def named_row(op: TxnNode | TxnService | TxnCheck) -> str:
+def describe_row(op: TxnNode | TxnService | TxnCheck) -> str:
     """Return the name of an operation's catalog row, for error messages."""
     match op:
         case TxnNode():

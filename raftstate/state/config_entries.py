@@ -18,27 +18,27 @@ from raftstate.model.catalog import KIND_TYPICAL
 from raftstate.model.levels import LEVEL
 from raftstate.model.plan import Plan
 from raftstate.state import service_intentions
-from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteConfigEntry, SetConfigEntry
 from raftstate.state.in_use import require_unused
 from raftstate.state.levels import level_of
 from raftstate.state.names import require_name
 from raftstate.state.refusal import INVALID, Refused
+from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import ConfigEntry
-from raftstate.state.step import Step, as_expected
+from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
 from raftstate.state.table import in_order
 
 
 def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> bool:
     """Write an entry. ``within_batch`` defers the check against other entries to the end of the batch."""
-    require_named(command.kind, command.name, level_of(step.store))
+    require_valid_name(command.kind, command.name, level_of(step.store))
     if command.kind == service_intentions.KIND:
         return service_intentions.put(step, command.name, command.entry, command.cas_index)
     key = (command.kind, command.name)
     old = step.store.config_entries.rows.get(key)
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     entry = body_fields(command.entry)
     try:
@@ -46,13 +46,13 @@ def put(step: Step, command: SetConfigEntry, *, within_batch: bool = False) -> b
     except BadEntry as error:
         raise Refused(INVALID, str(error)) from error
     if not within_batch:
-        require_together(step, {key: entry}, all_entries(step.store))
+        require_valid_chains(step, {key: entry}, all_entries(step.store))
     row = ConfigEntry(command.kind, command.name, entry)
     step.put(step.store.config_entries, row, ("config", *key), ("config-kind", command.kind), ("config-all",))
     return True
 
 
-def require_named(kind: str, name: str, level: int = LEVEL) -> None:
+def require_valid_name(kind: str, name: str, level: int = LEVEL) -> None:
     """Reject an unknown kind, or a name that is invalid for the kind.
 
     Older servers let an unknown kind through to the log, where all replicas must reject it identically, so only the
@@ -62,8 +62,8 @@ def require_named(kind: str, name: str, level: int = LEVEL) -> None:
     if kind not in known:
         raise Refused(INVALID, f"invalid config entry kind: {kind} (known: {', '.join(known)})")
     require_name(name, "config entry name")
-    if (only := KINDS[kind].only_name) and name != only:
-        raise Refused(INVALID, f"invalid name ({name!r}), only {only!r} is supported for {kind}")
+    if (only_name := KINDS[kind].only_name) and name != only_name:
+        raise Refused(INVALID, f"invalid name ({name!r}), only {only_name!r} is supported for {kind}")
 
 
 def delete(step: Step, command: DeleteConfigEntry, *, within_batch: bool = False) -> bool:
@@ -72,14 +72,14 @@ def delete(step: Step, command: DeleteConfigEntry, *, within_batch: bool = False
         return service_intentions.delete(step, command.name, command.cas_index)
     key = (command.kind, command.name)
     old = step.store.config_entries.rows.get(key)
-    if not as_expected(command.cas_index, old):
+    if not cas_matches(command.cas_index, old):
         return False
     if old is not None:
         if not within_batch:
             require_unused(step.store, [key])
-            require_together(step, {key: None}, all_entries(step.store))
+            require_valid_chains(step, {key: None}, all_entries(step.store))
         watch = (("config-kind", command.kind), ("config-all",))
-        step.remove(step.store.config_entries, key, *watch, buried=("config", *key))
+        step.remove(step.store.config_entries, key, *watch, deleted=("config", *key))
     return True
 
 
@@ -88,7 +88,7 @@ def all_entries(store: Store) -> dict[tuple[str, str], dict[str, Any]]:
     return {key: row.entry for key, row in store.config_entries.rows.items()}
 
 
-def require_together(step: Step, changes: Changes, entries: Entries) -> None:
+def require_valid_chains(step: Step, changes: Changes, entries: Entries) -> None:
     """Reject changes that would break a discovery chain that is valid under the current ``entries``."""
     if problem := combined_problem(changes, entries, datacenter_of(step.store)):
         raise Refused(INVALID, problem)
@@ -127,34 +127,34 @@ class StoredEntries:
                 yield name
 
 
-def chain(store: Store, service: str, datacenter: str = "") -> Answer:
+def chain(store: Store, service: str, datacenter: str = "") -> ReadResult:
     """The discovery chain of a service. It watches exactly the entries that it was compiled from.
 
     A listener's plan is in the form that release 0.3.0 reads; `gateway_plan` has the compact one.
     """
     if is_listener(service):
         answer = gateway_plan(store, service, datacenter)
-        return Answer(answer.index, flat_plan(answer.value), answer.watch)
+        return ReadResult(answer.index, flat_plan(answer.value), answer.watch)
     source = StoredEntries(store)
     try:
         plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store))
     except BadEntry as error:
         plan = Plan(service, default=False, error=str(error))
-    return store.answer(plan, *source.watch)
+    return store.result(plan, *source.watch)
 
 
-def gateway_plan(store: Store, service: str, datacenter: str = "") -> Answer:
+def gateway_plan(store: Store, service: str, datacenter: str = "") -> ReadResult:
     """The plan of a gateway's listener. Routes and nodes that have not changed are the same objects as before."""
     source = StoredEntries(store)
     plan = store.config_entries.listeners.plan(service, source, datacenter or datacenter_of(store))
-    return store.answer(plan, *source.watch)
+    return store.result(plan, *source.watch)
 
 
-def gateway_trust(store: Store, datacenter: str = "") -> Answer:
+def gateway_trust(store: Store, datacenter: str = "") -> ReadResult:
     """The ingress gateways, and the services whose trusted headers depend on how those gateways reach them."""
     source = StoredEntries(store)
     rows = store.config_entries.trust.rows(source, datacenter or datacenter_of(store))
-    return store.answer(rows, *source.watch)
+    return store.result(rows, *source.watch)
 
 
 def _entry_response(store: Store, row: ConfigEntry) -> dict[str, Any]:
@@ -162,18 +162,18 @@ def _entry_response(store: Store, row: ConfigEntry) -> dict[str, Any]:
     return {"Kind": row.kind, "Name": row.name, **store.config_entries.readable(row), **indexes}
 
 
-def get(store: Store, kind: str, name: str) -> Answer:
+def get(store: Store, kind: str, name: str) -> ReadResult:
     """An entry in Consul's form, or None."""
     if kind == service_intentions.KIND:
         return service_intentions.get(store, name)
     row = store.config_entries.rows.get((kind, name))
-    return store.answer(None if row is None else _entry_response(store, row), ("config", kind, name))
+    return store.result(None if row is None else _entry_response(store, row), ("config", kind, name))
 
 
-def list_kind(store: Store, kind: str = "") -> Answer:
+def list_kind(store: Store, kind: str = "") -> ReadResult:
     """All entries of a kind, by name. Without a kind, all stored entries, which excludes service-intentions."""
     if kind == service_intentions.KIND:
         return service_intentions.list_all(store)
     rows = store.config_entries.by_kind.get(kind, {}) if kind else store.config_entries.rows
     watch = ("config-kind", kind) if kind else ("config-all",)
-    return store.answer([_entry_response(store, row) for row in in_order(rows)], watch)
+    return store.result([_entry_response(store, row) for row in in_order(rows)], watch)

@@ -42,7 +42,7 @@ def is_recorded(store: Store) -> bool:
     return level_of(store) >= SINCE_LEVEL
 
 
-def written(store: Store, service: str) -> JwtRequirement | None:
+def stored_jwt(store: Store, service: str) -> JwtRequirement | None:
     """Return the top-level JWT that a service's entry was written with."""
     if (row := store.of(EntryJwts).rows.get(service)) is not None:
         return row.jwt
@@ -51,12 +51,12 @@ def written(store: Store, service: str) -> JwtRequirement | None:
     return shared if shared is not None and all(source.jwt == shared for source in sources) else None
 
 
-def shown(store: Store, service: str) -> JwtRequirement | None:
+def displayed_jwt(store: Store, service: str) -> JwtRequirement | None:
     """Return the top-level JWT to show when the entry is read.
 
     An entry cannot express that a source is exempt. If one is, the requirement is shown on each other source instead.
     """
-    jwt = written(store, service)
+    jwt = stored_jwt(store, service)
     if jwt is None or any(source.jwt is None and source.action != DENY for source in _sources(store, service)):
         return None
     return jwt
@@ -67,9 +67,9 @@ def record(step: Step, service: str, jwt: JwtRequirement | None) -> None:
     table, row = step.store.of(EntryJwts), EntryJwt(service, jwt)
     if not is_recorded(step.store) or table.rows.get(service) == row:
         return
-    before = shown(step.store, service)
+    before = displayed_jwt(step.store, service)
     table.put(service, row)
-    if shown(step.store, service) != before:
+    if displayed_jwt(step.store, service) != before:
         step.touch("intentions")
         step.touch("intention-destination", service)
 
@@ -77,7 +77,7 @@ def record(step: Step, service: str, jwt: JwtRequirement | None) -> None:
 def preserve(step: Step, changed: Intention) -> None:
     """Record the top-level JWT before one source is written or removed, so that the change cannot alter it."""
     if not changed.destination_service:
-        jwt = written(step.store, changed.destination_name)
+        jwt = stored_jwt(step.store, changed.destination_name)
         if jwt is not None or changed.jwt is not None:
             record(step, changed.destination_name, jwt)
 
@@ -89,19 +89,19 @@ def put(step: Step, command: SetEntryJwt) -> bool:
     return True
 
 
-def forget(step: Step, service: str) -> None:
+def remove(step: Step, service: str) -> None:
     """Remove what is recorded for a service."""
     step.store.of(EntryJwts).remove(service)
 
 
-def forget_emptied(step: Step) -> None:
+def remove_unused(step: Step) -> None:
     """Remove the JWT of each entry whose sources are all exempt or have all been deleted. As in Consul, deleting the
     last source deletes the entry."""
     for service in list(step.store.of(EntryJwts).rows):
         sources = _sources(step.store, service)
         only_denials = bool(sources) and all(source.action == DENY for source in sources)
         if not only_denials and not any(source.jwt for source in sources):
-            forget(step, service)
+            remove(step, service)
 
 
 def _sources(store: Store, service: str) -> Collection[Intention]:

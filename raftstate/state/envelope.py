@@ -71,11 +71,11 @@ def command_fingerprint(data: bytes, envelope: Envelope[Any]) -> bytes:
     """Return the fingerprint of an encoded envelope's command, without its request id and time."""
     start = 1 + _text_bytes(envelope.request_id) + _text_bytes(envelope.at)
     # Copying a short slice is cheaper than creating a view.
-    command = data[start:] if len(data) < _COPIED_BYTES else memoryview(data)[start:]
+    command = data[start:] if len(data) < _COPY_BYTES_MAX else memoryview(data)[start:]
     return blake2b(command, digest_size=8).digest()
 
 
-_COPIED_BYTES = 4096
+_COPY_BYTES_MAX = 4096
 
 
 def _text_bytes(text: str) -> int:

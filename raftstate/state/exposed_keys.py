@@ -10,19 +10,19 @@ import msgspec
 
 from raftstate.model.exposed_key import INTENTION, ExposedKey
 from raftstate.model.kv import INTERNAL_PREFIX
-from raftstate.state.answer import Answer
 from raftstate.state.commands import KVSet
+from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
 
 PREFIX = INTERNAL_PREFIX + "exposed-keys/"
 
 
-def recorded(exposed: ExposedKey, index: int) -> KVSet:
+def record_command(exposed: ExposedKey, index: int) -> KVSet:
     """Return the command that records a key. ``index``: the ModifyIndex of the row that held it."""
     return KVSet(f"{PREFIX}{index}/{exposed.kind}/{exposed.name}", msgspec.json.encode(exposed))
 
 
-def list_all(store: Store) -> Answer:
+def list_all(store: Store) -> ReadResult:
     """List the exposed keys that may still be in use: all certificate keys, and others whose entry is unchanged."""
     found = []
     for key in store.kv.order.with_prefix(PREFIX):
@@ -30,7 +30,7 @@ def list_all(store: Store) -> Answer:
         exposed = msgspec.json.decode(record.value or b"", type=ExposedKey)
         if exposed.public_keys or _modify_index(store, exposed) == record.modify_index:
             found.append(exposed)
-    return store.answer(found, ("config-all",), ("intentions",))
+    return store.result(found, ("config-all",), ("intentions",))
 
 
 def _modify_index(store: Store, exposed: ExposedKey) -> int:

@@ -13,8 +13,8 @@ from raftstate.chain.kinds.terminating_gateway import ALL, TERMINATING_GATEWAY, 
 from raftstate.model.catalog import KIND_TYPICAL
 from raftstate.model.external import GatewayLink
 from raftstate.model.wire import from_fields_of
-from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
+from raftstate.state.result import ReadResult
 from raftstate.state.store import Store
 
 KIND = TERMINATING_GATEWAY.name
@@ -26,12 +26,12 @@ def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
     An entry links a service by name, or through ``*`` if the service has no sidecar.
     """
     watch: list[WatchKey] = [("config-kind", KIND)]
-    wanted, entries = service.lower(), store.config_entries.by_external
-    found = {gateway for _, gateway in entries.get(wanted, ())}
-    if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != wanted]:
+    lowered, entries = service.lower(), store.config_entries.by_external
+    found = {gateway for _, gateway in entries.get(lowered, ())}
+    if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != lowered]:
         watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
         found.update(wildcard_gateways if _is_external(store, service) else ())
-    return sorted(gateway for gateway in found if gateway.lower() != wanted), watch  # a gateway never links itself
+    return sorted(gateway for gateway in found if gateway.lower() != lowered), watch  # a gateway never links itself
 
 
 def _is_external(store: Store, service: str) -> bool:
@@ -50,19 +50,19 @@ def _has_destination(store: Store, service: str) -> bool:
     return row is not None and stored_destination(row.entry) is not None
 
 
-def services_of(store: Store, gateway: str) -> Answer:
+def services_of(store: Store, gateway: str) -> ReadResult:
     """The services that a gateway's entry links, with ``*`` expanded to every service without a sidecar."""
     row = store.config_entries.rows.get((KIND, gateway))
     form = msgspec.convert(store.config_entries.readable(row) if row is not None else {}, TerminatingEntry)
-    named = {service.name.lower(): service for service in form.services or () if service.name != ALL}
-    links = [from_fields_of(GatewayLink, item, service=item.name) for item in named.values()]
+    explicit = {service.name.lower(): service for service in form.services or () if service.name != ALL}
+    links = [from_fields_of(GatewayLink, item, service=item.name) for item in explicit.values()]
     watch: list[WatchKey] = [("config", KIND, gateway)]
     if (wildcard := next((service for service in form.services or () if service.name == ALL), None)) is not None:
         watch += [("services",), ("service-places",), ("config-kind", SERVICE_DEFAULTS.name)]
         link = from_fields_of(GatewayLink, wildcard, service=ALL, from_wildcard=True)
-        taken = {*named, gateway.lower()}
-        links += [replace(link, service=name) for name in _all_external(store) if name.lower() not in taken]
-    return store.answer(sorted(links, key=attrgetter("service")), *watch)
+        excluded = {*explicit, gateway.lower()}
+        links += [replace(link, service=name) for name in _all_external(store) if name.lower() not in excluded]
+    return store.result(sorted(links, key=attrgetter("service")), *watch)
 
 
 def _all_external(store: Store) -> set[str]:

@@ -20,6 +20,7 @@ from raftstate.state import (
     autopilot,
     batch,
     catalog,
+    catalog_queries,
     config_entries,
     digest,
     entry_jwt,
@@ -33,17 +34,16 @@ from raftstate.state import (
     sessions,
     txn,
 )
-from raftstate.state import catalog_queries as found
 from raftstate.state import certificate_authority as ca
 from raftstate.state import commands as c
-from raftstate.state.answer import Answer
+from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 from raftstate.state.table import Table
 
 Apply = Callable[[Step, Any], Any]
 """Applies a command. Returns its value as built-in types; raises Refused."""
-Query = Callable[..., Answer]
+Query = Callable[..., ReadResult]
 """Runs a query, given the store and the query's parameters."""
 
 
@@ -73,14 +73,23 @@ FAMILIES: dict[str, Family] = {
             c.DeregisterService: catalog.deregister_service, c.DeregisterCheck: catalog.deregister_check,
         },
         queries={
-            "catalog.datacenters": found.datacenters, "catalog.nodes": found.nodes,
-            "catalog.services": found.services, "catalog.service": found.service, "catalog.connect": found.connect,
-            "catalog.node": found.node, "catalog.node_name": found.node_name, "catalog.node_rows": found.node_rows,
-            "catalog.services_by_port": found.services_by_port,
-            "catalog.services_by_address": found.services_by_address, "health.service": found.health_service,
-            "health.services": found.health_services, "health.connect": found.health_connect,
-            "health.node": found.health_node, "health.checks": found.health_checks,
-            "health.state": found.health_state, "health.agents": found.health_agents,
+            "catalog.datacenters": catalog_queries.datacenters,
+            "catalog.nodes": catalog_queries.nodes,
+            "catalog.services": catalog_queries.services,
+            "catalog.service": catalog_queries.service,
+            "catalog.connect": catalog_queries.connect,
+            "catalog.node": catalog_queries.node,
+            "catalog.node_name": catalog_queries.node_name,
+            "catalog.node_rows": catalog_queries.node_rows,
+            "catalog.services_by_port": catalog_queries.services_by_port,
+            "catalog.services_by_address": catalog_queries.services_by_address,
+            "health.service": catalog_queries.health_service,
+            "health.services": catalog_queries.health_services,
+            "health.connect": catalog_queries.health_connect,
+            "health.node": catalog_queries.health_node,
+            "health.checks": catalog_queries.health_checks,
+            "health.state": catalog_queries.health_state,
+            "health.agents": catalog_queries.health_agents,
         },
     ),
     "intentions": Family(
@@ -97,7 +106,7 @@ FAMILIES: dict[str, Family] = {
     "certificate authority": Family(
         commands={
             c.SetCAConfig: ca.set_ca_config, c.AddCARoot: ca.add_ca_root, c.RetireCARoot: ca.retire_ca_root,
-            c.Revoke: ca.revoke, c.Restore: ca.restore,
+            c.Revoke: ca.revoke, c.Unrevoke: ca.unrevoke,
         },
         queries={
             "connect.roots": ca.roots, "connect.ca_config": ca.ca_config, "connect.revocations": ca.revocations,
@@ -144,7 +153,7 @@ FAMILIES: dict[str, Family] = {
             c.DeleteRole: acl.delete_role,
         },
         queries={
-            "acl.token": acl.token, "acl.tokens": acl.tokens, "acl.list": acl.listed,
+            "acl.token": acl.token, "acl.tokens": acl.tokens, "acl.list": acl.list_redacted,
             "acl.resolve": acl_grants.resolve, "acl.policy": acl.policy, "acl.policies": acl.policies,
             "acl.role": acl.role, "acl.roles": acl.roles, "acl.bootstrap": acl.bootstrapped,
         },
@@ -218,21 +227,21 @@ def find_query(name: str) -> tuple[Query, dict[str, bool]]:
     return query, {parameter.name: parameter.default is inspect.Parameter.empty for parameter in parameters}
 
 
-def run_query(store: Store, name: str, params: Mapping[str, Any] | None = None) -> Answer:
+def run_query(store: Store, name: str, params: Mapping[str, Any] | None = None) -> ReadResult:
     """Run a query. Raises BadQuery."""
-    query, known = find_query(name)
+    query, accepted = find_query(name)
     params = params or {}
-    if params.keys() != known.keys():
+    if params.keys() != accepted.keys():
         for parameter in params:
-            if parameter not in known:
-                raise BadQuery(f"query {name} has no parameter {parameter!r}; known: {', '.join(known) or 'none'}")
-        for parameter, required in known.items():
+            if parameter not in accepted:
+                raise BadQuery(f"query {name} has no parameter {parameter!r}; known: {', '.join(accepted) or 'none'}")
+        for parameter, required in accepted.items():
             if required and parameter not in params:
                 raise BadQuery(f"query {name} needs the parameter {parameter!r}")
     return query(store, **params)
 
 
-def own_tables() -> list[type[Table[Any, Any]]]:
+def family_tables() -> list[type[Table[Any, Any]]]:
     """Return the tables that belong to a single family, in snapshot order."""
     return [table for family in FAMILIES.values() for table in family.tables]
 

@@ -21,7 +21,7 @@ from raftstate.state.store import Store
 
 SINCE_LEVEL = 2
 """Older servers accept these deletions, and their logs must replay to the same state."""
-USERS_NAMED_MAX = 5
+USERS_LISTED_MAX = 5
 
 
 def require_unused(store: Store, deleted: Iterable[EntryKey]) -> None:
@@ -34,11 +34,11 @@ def require_unused(store: Store, deleted: Iterable[EntryKey]) -> None:
             users[key].add(user)
     for (kind, name), found in sorted(users.items()):
         if found:
-            named = ", ".join(sorted(found)[:USERS_NAMED_MAX])
-            more = f" and {len(found) - USERS_NAMED_MAX} more" if len(found) > USERS_NAMED_MAX else ""
+            listed = ", ".join(sorted(found)[:USERS_LISTED_MAX])
+            more = f" and {len(found) - USERS_LISTED_MAX} more" if len(found) > USERS_LISTED_MAX else ""
             raise Refused(
                 INVALID,
-                f"cannot delete {kind} {name!r}: it is in use by {named}{more}. Remove the references first, or in "
+                f"cannot delete {kind} {name!r}: it is in use by {listed}{more}. Remove the references first, or in "
                 "the same `lictor apply`",
             )
 
@@ -48,7 +48,7 @@ def _references(store: Store) -> Iterator[tuple[EntryKey, str]]:
     for row in store.config_entries.rows.values():
         yield from ((key, f"{row.kind} {row.name!r}") for key in references_of_entry(row.kind, row.entry))
     for item in store.intentions.rows.values():
-        yield from ((key, f"intention {intentions.described(item)}") for key in references_of_intention(item))
+        yield from ((key, f"intention {intentions.describe(item)}") for key in references_of_intention(item))
     for service in store.of(entry_jwt.EntryJwts).rows:
         user = f"{service_intentions.KIND} {service!r}"
-        yield from ((key, user) for key in providers_of(entry_jwt.shown(store, service)))
+        yield from ((key, user) for key in providers_of(entry_jwt.displayed_jwt(store, service)))

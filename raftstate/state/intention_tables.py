@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from raftstate.model.intention import Intention
 from raftstate.state.changes import WatchKey
-from raftstate.state.table import Group, Journal, Table
+from raftstate.state.table import Group, Table, UndoLog
 
 IntentionKey = tuple[str, str, str, str]
 """(source service, source name, destination service, destination name); the services are set only for instances."""
@@ -30,8 +30,8 @@ class Intentions(Table[IntentionKey, Intention]):
 
     name, form, keyed_by = "intentions", Intention, "source_service source_name destination_service destination_name"
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.by_id: dict[str, Intention] = {}
         self.by_watch: dict[WatchKey, dict[IntentionKey, Intention]] = {}
         self.by_names: dict[tuple[str, str], dict[IntentionKey, Intention]] = {}

@@ -24,13 +24,13 @@ from raftstate.model.intention import (
 )
 from raftstate.model.jwt import JwtRequirement
 from raftstate.state import entry_jwt
-from raftstate.state.answer import Answer
 from raftstate.state.changes import WatchKey
 from raftstate.state.commands import DeleteIntention, UpsertIntention
 from raftstate.state.intention_tables import intention_key, intention_watch_keys
 from raftstate.state.names import require_description, require_meta, require_name, require_service_name, require_text
 from raftstate.state.refusal import AMBIGUOUS, CONFLICT, INVALID, Refused
-from raftstate.state.step import Step, plain
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step, to_plain
 from raftstate.state.store import Store
 
 PERMISSIONS_MAX = 128
@@ -44,39 +44,39 @@ Side = tuple[str, str]
 
 def upsert(step: Step, command: UpsertIntention, *, within_batch: bool = False) -> Any:
     """Create or change an intention."""
-    wanted = resolved(step.store, command.intention, resolve=command.resolve)
-    wanted = with_jwt(wanted, _jwt_of(step.store, wanted, within_batch=within_batch))
-    entry_jwt.preserve(step, wanted)
-    stored = put(step, command, wanted)
+    intention = resolve_intention(step.store, command.intention, resolve=command.resolve)
+    intention = with_jwt(intention, _jwt_of(step.store, intention, within_batch=within_batch))
+    entry_jwt.preserve(step, intention)
+    stored = put(step, command, intention)
     if not within_batch:
-        entry_jwt.forget_emptied(step)
+        entry_jwt.remove_unused(step)
     return stored
 
 
-def put(step: Step, command: UpsertIntention, wanted: Intention) -> Any:
-    """Store ``wanted``, which is the command's intention after resolution and validation."""
+def put(step: Step, command: UpsertIntention, intention: Intention) -> Any:
+    """Store ``intention``, which is the command's intention after resolution and validation."""
     intentions = step.store.intentions
-    key = intention_key(wanted)
+    key = intention_key(intention)
     same_pair = intentions.rows.get(key)
-    named = intentions.by_id.get(wanted.id) if wanted.id else None
-    old = named or same_pair
-    if same_pair is not None and (not command.replace or (named is not None and named.id != same_pair.id)):
-        raise Refused(CONFLICT, f"duplicate intention found: {described(same_pair)} exists with ID {same_pair.id}")
+    by_id = intentions.by_id.get(intention.id) if intention.id else None
+    old = by_id or same_pair
+    if same_pair is not None and (not command.replace or (by_id is not None and by_id.id != same_pair.id)):
+        raise Refused(CONFLICT, f"duplicate intention found: {describe(same_pair)} exists with ID {same_pair.id}")
     if old is None:
-        require_name(wanted.id, "intention id")
-        row = msgspec.structs.replace(wanted, created_at=step.at, updated_at=step.at)
+        require_name(intention.id, "intention id")
+        row = msgspec.structs.replace(intention, created_at=step.at, updated_at=step.at)
     else:
         row = msgspec.structs.replace(
-            wanted,
+            intention,
             id=old.id,
             created_at=old.created_at,
             updated_at=old.updated_at,
-            position=wanted.position or old.position,
+            position=intention.position or old.position,
         )
     stamped = step.stamp(row, old)
     if stamped is None:
         assert old is not None
-        return plain(old)
+        return to_plain(old)
     stamped = msgspec.structs.replace(stamped, updated_at=step.at)
     if old is not None and intention_key(old) != key:
         remove(step, old)
@@ -85,25 +85,25 @@ def put(step: Step, command: UpsertIntention, wanted: Intention) -> Any:
     step.touch("intention", stamped.id)
     for watch in intention_watch_keys(key):
         step.touch(*watch)
-    return plain(stamped)
+    return to_plain(stamped)
 
 
-def _jwt_of(store: Store, wanted: Intention, *, within_batch: bool) -> JwtRequirement | None:
+def _jwt_of(store: Store, intention: Intention, *, within_batch: bool) -> JwtRequirement | None:
     """Return the JWT that an intention requires.
 
     If ``JWT`` is omitted, an existing intention keeps its requirement, and a new one inherits the entry's, or else
     the one that all other sources share. An empty ``JWT`` exempts the source, except in a batch, where it means that
     the field was omitted.
     """
-    recorded, service = entry_jwt.is_recorded(store), wanted.destination_service or wanted.destination_name
-    if wanted.jwt is not None:
-        if wanted.jwt.providers:
-            return wanted.jwt
-        inherits = recorded and within_batch and not wanted.destination_service
-        return entry_jwt.shown(store, service) if inherits else None
-    key = intention_key(wanted)
-    old = store.intentions.by_id.get(wanted.id) or store.intentions.rows.get(key)
-    entry_requirement = entry_jwt.written(store, service) if recorded else None
+    recorded, service = entry_jwt.is_recorded(store), intention.destination_service or intention.destination_name
+    if intention.jwt is not None:
+        if intention.jwt.providers:
+            return intention.jwt
+        inherits = recorded and within_batch and not intention.destination_service
+        return entry_jwt.displayed_jwt(store, service) if inherits else None
+    key = intention_key(intention)
+    old = store.intentions.by_id.get(intention.id) or store.intentions.rows.get(key)
+    entry_requirement = entry_jwt.stored_jwt(store, service) if recorded else None
     if old is not None:
         return old.jwt or (entry_requirement if old.action == DENY else None)
     if entry_requirement is not None:
@@ -121,7 +121,7 @@ def delete(step: Step, command: DeleteIntention, *, within_batch: bool = False) 
     else:
         rows = find_exact(step.store, command.source, command.destination)
         if len(rows) > 1:
-            matches = "; ".join(f"{described(row)} (ID {row.id})" for row in rows)
+            matches = "; ".join(f"{describe(row)} (ID {row.id})" for row in rows)
             raise Refused(AMBIGUOUS, f"more than one intention fits, delete by ID or as service:instance: {matches}")
         row = rows[0] if rows else None
     if row is None:
@@ -129,7 +129,7 @@ def delete(step: Step, command: DeleteIntention, *, within_batch: bool = False) 
     entry_jwt.preserve(step, row)
     remove(step, row)
     if not within_batch:
-        entry_jwt.forget_emptied(step)
+        entry_jwt.remove_unused(step)
     return True
 
 
@@ -145,25 +145,27 @@ def remove(step: Step, row: Intention) -> None:
 
 def stored_for_pair(store: Store, command: UpsertIntention) -> Intention | None:
     """Return the stored intention that has the command's source and destination."""
-    return store.intentions.rows.get(intention_key(resolved(store, command.intention, resolve=command.resolve)))
-
-
-def resolved(store: Store, wanted: Intention, *, resolve: bool) -> Intention:
-    """Validate an intention, and resolve its source and destination."""
-    source_service, source = _side(store, wanted.source_service, wanted.source_name, "source", resolve)
-    destination_service, destination = _side(
-        store, wanted.destination_service, wanted.destination_name, "destination", resolve
+    return store.intentions.rows.get(
+        intention_key(resolve_intention(store, command.intention, resolve=command.resolve))
     )
-    for namespace in (wanted.source_ns, wanted.destination_ns):
+
+
+def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> Intention:
+    """Validate an intention, and resolve its source and destination."""
+    source_service, source = _side(store, intention.source_service, intention.source_name, "source", resolve)
+    destination_service, destination = _side(
+        store, intention.destination_service, intention.destination_name, "destination", resolve
+    )
+    for namespace in (intention.source_ns, intention.destination_ns):
         if namespace not in ("", "default"):
             raise Refused(INVALID, f"there is one namespace, 'default', not {namespace!r}")
-    if wanted.source_type not in ("", "consul"):
-        raise Refused(INVALID, f"SourceType must be 'consul', not {wanted.source_type!r}")
-    require_description(wanted.description, "intention description", DESCRIPTION_MAX)
-    require_meta(wanted.meta, "intention")
-    _require_action(wanted)
+    if intention.source_type not in ("", "consul"):
+        raise Refused(INVALID, f"SourceType must be 'consul', not {intention.source_type!r}")
+    require_description(intention.description, "intention description", DESCRIPTION_MAX)
+    require_meta(intention.meta, "intention")
+    _require_action(intention)
     row = msgspec.structs.replace(
-        wanted,
+        intention,
         source_service=source_service,
         source_name=source,
         destination_service=destination_service,
@@ -210,19 +212,19 @@ def resolve_reference(store: Store, reference: str, what: str = "reference") -> 
     return (service, instance) if colon else ("", reference)
 
 
-def _require_action(wanted: Intention) -> None:
-    if not wanted.permissions:
-        if wanted.action not in (ALLOW, DENY) and not (wanted.action == ALLOW_JWT and wanted.jwt):
+def _require_action(intention: Intention) -> None:
+    if not intention.permissions:
+        if intention.action not in (ALLOW, DENY) and not (intention.action == ALLOW_JWT and intention.jwt):
             raise Refused(
-                INVALID, f"intention Action must be allow or deny, not {wanted.action!r}, or use Permissions"
+                INVALID, f"intention Action must be allow or deny, not {intention.action!r}, or use Permissions"
             )
         return
-    if wanted.action:
+    if intention.action:
         raise Refused(INVALID, "an intention has either an Action or Permissions, not both")
-    if len(wanted.permissions) > PERMISSIONS_MAX:
+    if len(intention.permissions) > PERMISSIONS_MAX:
         raise Refused(INVALID, f"an intention has {PERMISSIONS_MAX} Permissions at most")
-    for number, permission in enumerate(wanted.permissions):
-        _require_permission(permission, f"Permissions[{number}]", requirement=wanted.jwt or permission.jwt)
+    for number, permission in enumerate(intention.permissions):
+        _require_permission(permission, f"Permissions[{number}]", requirement=intention.jwt or permission.jwt)
 
 
 def _require_permission(permission: Permission, where: str, *, requirement: JwtRequirement | None) -> None:
@@ -259,7 +261,7 @@ def _patterns(http: HTTPMatch) -> Iterable[str]:
         yield from (header.exact, header.prefix, header.suffix, header.contains, header.regex)
 
 
-def described(row: Intention) -> str:
+def describe(row: Intention) -> str:
     """Format an intention's source and destination: ``web => api``, ``web:web-1 => api``."""
     source = f"{row.source_service}:{row.source_name}" if row.source_service else row.source_name
     destination = (
@@ -277,10 +279,10 @@ def find_exact(store: Store, source: str, destination: str) -> list[Intention]:
     for source_service, source_name in _interpretations(source):
         for destination_service, destination_name in _interpretations(destination):
             for key, row in store.intentions.by_names.get((source_name, destination_name), {}).items():
-                source_fit = _fit(source_service, key[0])
-                destination_fit = _fit(destination_service, key[2])
-                if source_fit is not None and destination_fit is not None:
-                    found.setdefault(source_fit + destination_fit, []).append(row)
+                source_rank = _match_rank(source_service, key[0])
+                destination_rank = _match_rank(destination_service, key[2])
+                if source_rank is not None and destination_rank is not None:
+                    found.setdefault(source_rank + destination_rank, []).append(row)
     return sorted(found[min(found)], key=intention_key) if found else []
 
 
@@ -291,10 +293,10 @@ def _interpretations(reference: str) -> list[tuple[str | None, str]]:
     return [*plain, (service, instance)] if colon and service and instance else plain
 
 
-def _fit(wanted: str | None, service: str) -> int | None:
+def _match_rank(requested: str | None, service: str) -> int | None:
     """Return how well a side matches: 0 exactly, 1 as a bare instance ID, None not at all."""
-    if wanted is not None:
-        return 0 if wanted == service else None
+    if requested is not None:
+        return 0 if requested == service else None
     return 1 if service else 0
 
 
@@ -312,23 +314,23 @@ def in_order(rows: Iterable[Intention]) -> list[Intention]:
     )
 
 
-def list_all(store: Store) -> Answer:
+def list_all(store: Store) -> ReadResult:
     """All intentions, highest precedence first."""
-    return store.answer(in_order(store.intentions.rows.values()), ("intentions",))
+    return store.result(in_order(store.intentions.rows.values()), ("intentions",))
 
 
-def get(store: Store, id: str) -> Answer:
+def get(store: Store, id: str) -> ReadResult:
     """The intention with this ID, or None."""
-    return store.answer(store.intentions.by_id.get(id), ("intention", id))
+    return store.result(store.intentions.by_id.get(id), ("intention", id))
 
 
-def exact(store: Store, source: str, destination: str) -> Answer:
+def exact(store: Store, source: str, destination: str) -> ReadResult:
     """The intention that `find_exact` finds for a pair, or None. A change to any intention may wake its watcher."""
     rows = find_exact(store, source, destination)
-    return store.answer(rows[0] if rows else None, ("intentions",))
+    return store.result(rows[0] if rows else None, ("intentions",))
 
 
-def match(store: Store, by: str, name: str, instance: str = "") -> Answer:
+def match(store: Store, by: str, name: str, instance: str = "") -> ReadResult:
     """The intentions that may apply to a service as ``source`` or ``destination``, highest precedence first.
 
     With ``instance``, those of that instance are included; ``*`` includes those of every instance.
@@ -343,18 +345,18 @@ def match(store: Store, by: str, name: str, instance: str = "") -> Answer:
             watch.append((family, name, instance))
     groups = store.intentions.by_watch
     rows = [row for key in watch for row in groups.get(key, {}).values()]
-    return store.answer(in_order(rows), *watch)
+    return store.result(in_order(rows), *watch)
 
 
-def resolve(store: Store, reference: str) -> Answer:
+def resolve(store: Store, reference: str) -> ReadResult:
     """What a reference means now: ``{"Service", "Instance", "Exists"}``, or ``{"Error"}`` when it is ambiguous."""
     try:
         service, name = resolve_reference(store, reference)
     except Refused as refused:
-        return store.answer({"Error": refused.refusal.message}, ("service-places",))
+        return store.result({"Error": refused.refusal.message}, ("service-places",))
     if service:
         exists = any(row.service == service for row in store.services.by_id.get(name, {}).values())
         value = {"Service": service, "Instance": name, "Exists": exists}
     else:
         value = {"Service": name, "Instance": "", "Exists": name == WILDCARD or name in store.services.by_name}
-    return store.answer(value, ("service-places",))
+    return store.result(value, ("service-places",))

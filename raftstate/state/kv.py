@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from raftstate.model.kv import INTERNAL_PREFIX, KVEntry, group_keys
-from raftstate.state.answer import Answer
 from raftstate.state.commands import KVCas, KVDelete, KVDeleteTree, KVLock, KVSet, KVUnlock
 from raftstate.state.refusal import INVALID, TOO_LARGE, UNKNOWN_SESSION, Refused
+from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
 from raftstate.state.store import Store
 
@@ -127,37 +127,39 @@ def _write(
     step.touched.add(("kv", key))
 
 
-def get(store: Store, key: str) -> Answer:
+def get(store: Store, key: str) -> ReadResult:
     """One entry, or None."""
-    return Answer(max(store.kv_changed_at(key), 1), store.kv.rows.get(key), (("kv", key),))
+    return ReadResult(max(store.kv_changed_at(key), 1), store.kv.rows.get(key), (("kv", key),))
 
 
-def list_prefix(store: Store, prefix: str = "") -> Answer:
+def list_prefix(store: Store, prefix: str = "") -> ReadResult:
     """Entries whose key begins with ``prefix``, in key order."""
     rows = store.kv.rows
-    found = [rows[key] for key in _listed(store, prefix)]
-    return Answer(_tree_index(store, prefix, found), found, (("kv-prefix", prefix),))
+    found = [rows[key] for key in _visible_keys(store, prefix)]
+    return ReadResult(_tree_index(store, prefix, found), found, (("kv-prefix", prefix),))
 
 
-def keys(store: Store, prefix: str = "", separator: str = "") -> Answer:
-    """The distinct keys that begin with ``prefix``, each cut after the first separator that follows it."""
+def keys(store: Store, prefix: str = "", separator: str = "") -> ReadResult:
+    """The distinct keys that begin with ``prefix``, each truncated after the next separator."""
     rows = store.kv.rows
-    found = _listed(store, prefix)
+    found = _visible_keys(store, prefix)
     index = _tree_index(store, prefix, [rows[key] for key in found])
     if separator:
         found = group_keys(found, prefix, separator)
-    return Answer(index, found, (("kv-prefix", prefix),))
+    return ReadResult(index, found, (("kv-prefix", prefix),))
 
 
-def locked(store: Store) -> Answer:
+def locked(store: Store) -> ReadResult:
     """Entries that a session has locked, in key order and without their values."""
-    held = [row for rows in store.kv.by_session.values() for row in rows.values()]
-    rows = [msgspec.structs.replace(row, value=None) for row in held if not row.key.startswith(INTERNAL_PREFIX)]
+    locked_rows = [row for rows in store.kv.by_session.values() for row in rows.values()]
+    rows = [
+        msgspec.structs.replace(row, value=None) for row in locked_rows if not row.key.startswith(INTERNAL_PREFIX)
+    ]
     index = _tree_index(store, "", list(store.kv.rows.values()))
-    return Answer(index, sorted(rows, key=lambda row: row.key), (("kv-prefix", ""),))
+    return ReadResult(index, sorted(rows, key=lambda row: row.key), (("kv-prefix", ""),))
 
 
-def _listed(store: Store, prefix: str) -> list[str]:
+def _visible_keys(store: Store, prefix: str) -> list[str]:
     found = store.kv.order.with_prefix(prefix)
     if prefix == INTERNAL_PREFIX or not INTERNAL_PREFIX.startswith(prefix):
         return list(found)
@@ -169,8 +171,8 @@ def _tree_index(store: Store, prefix: str, found: list[KVEntry]) -> int:
     for row in found:
         if row.modify_index > index:
             index = row.modify_index
-    dead = store.kv_tombstones
-    for key in dead.order.with_prefix(prefix):
-        if dead.rows[key] > index:
-            index = dead.rows[key]
+    tombstones = store.kv_tombstones
+    for key in tombstones.order.with_prefix(prefix):
+        if tombstones.rows[key] > index:
+            index = tombstones.rows[key]
     return index

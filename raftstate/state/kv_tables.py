@@ -10,10 +10,10 @@ from sortedcontainers import SortedList
 
 from raftstate.model.kv import KVEntry, Session
 from raftstate.state.changes import Floors
-from raftstate.state.table import Group, Journal, Table, TableCursor, ValueTable, group_remove
+from raftstate.state.table import Group, Table, TableCursor, UndoLog, ValueTable, group_remove
 
 TOMBSTONES_MAX = 65_536
-_WALK_KEYS = 256
+_CURSOR_BATCH_KEYS = 256
 _LAST_CHARACTER = "\U0010ffff"
 
 
@@ -37,8 +37,8 @@ class Entries(Table[str, KVEntry]):
 
     name, form, keyed_by = "kv", KVEntry, "key"
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.order = SortedKeys()
         self.by_session: dict[str, dict[str, KVEntry]] = {}
 
@@ -70,21 +70,21 @@ class _OrderedCursor(TableCursor[str, KVEntry]):
         self._order = table.order
         self._position: str | None = None
 
-    def note(self, key: str, old: KVEntry | None) -> None:
+    def preserve(self, key: str, old: KVEntry | None) -> None:
         if self._position is None or key > self._position:
-            self.notes.setdefault(key, old)
+            self.preserved.setdefault(key, old)
 
     def __iter__(self) -> Iterator[tuple[str, KVEntry]]:
-        rows, notes = self.table.rows, self.notes
-        while keys := self._order.after(self._position, _WALK_KEYS):
+        rows, preserved = self.table.rows, self.preserved
+        while keys := self._order.after(self._position, _CURSOR_BATCH_KEYS):
             # Read the rows before yielding any, because the position already covers all of them.
             self._position = keys[-1]
-            found = [(key, notes.pop(key) if key in notes else rows[key]) for key in keys]
+            found = [(key, preserved.pop(key) if key in preserved else rows[key]) for key in keys]
             for key, row in found:
                 if row is not None:
                     yield key, row
-        for key in sorted(notes):
-            row = notes[key]
+        for key in sorted(preserved):
+            row = preserved[key]
             if row is not None:
                 yield key, row
 
@@ -94,8 +94,8 @@ class Tombstones(ValueTable[str, int]):
 
     name, form = "kv-tombstones", tuple[str, int]
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.order = SortedKeys()
 
     def reindex(self, key: str, old: int | None, new: int | None) -> None:
@@ -117,8 +117,8 @@ class Sessions(Table[str, Session]):
 
     name, form = "sessions", Session
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.by_node: dict[str, dict[str, Session]] = {}
         self.by_check: dict[tuple[str, str], dict[str, Session]] = {}
         """Sessions that end when the check (node, check id) fails."""

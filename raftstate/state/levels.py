@@ -13,7 +13,7 @@ from raftstate.state.commands import Batch, SetConfigEntry, Txn
 from raftstate.state.store import Store
 
 KEY = INTERNAL_PREFIX + "level"
-TXN_OPERATIONS_AT_0 = 64
+TXN_OPERATIONS_MAX_AT_LEVEL_0 = 64
 """The maximum number of operations in a transaction at level 0."""
 
 
@@ -28,31 +28,31 @@ def keep_level(restored: Store, replaced: Store) -> None:
     if level_of(restored) < level_of(replaced):
         restored.kv.put(KEY, replaced.kv.rows[KEY])
         restored.kv_tombstones.remove(KEY)
-        restored.journal.clear()
+        restored.undo_log.clear()
 
 
-def needed_by(command: Any) -> RequiredLevel:
+def required_level(command: Any) -> RequiredLevel:
     """Return the level that a command needs; `NO_LEVEL` if every server can apply it."""
     found = [level_required_by_value(command)]
     changes = [change.command for change in command.changes] if isinstance(command, Batch) else [command]
-    found += [_needed_by_entry(each) for each in changes if isinstance(each, SetConfigEntry)]
-    if isinstance(command, Txn) and len(command.ops) > TXN_OPERATIONS_AT_0:
-        found.append(RequiredLevel(1, f"a transaction of more than {TXN_OPERATIONS_AT_0} operations"))
+    found += [_entry_level(item) for item in changes if isinstance(item, SetConfigEntry)]
+    if isinstance(command, Txn) and len(command.ops) > TXN_OPERATIONS_MAX_AT_LEVEL_0:
+        found.append(RequiredLevel(1, f"a transaction of more than {TXN_OPERATIONS_MAX_AT_LEVEL_0} operations"))
     return max(found)
 
 
-def _needed_by_entry(command: SetConfigEntry) -> RequiredLevel:
+def _entry_level(command: SetConfigEntry) -> RequiredLevel:
     kind, name = command.kind, command.name
     if kind not in KINDS:
         return NO_LEVEL  # the state machine rejects it, like any other invalid entry
-    of_kind = RequiredLevel(KINDS[kind].level, f"the kind {kind}") if KINDS[kind].level else NO_LEVEL
+    kind_level = RequiredLevel(KINDS[kind].level, f"the kind {kind}") if KINDS[kind].level else NO_LEVEL
     try:
         entry = check_entry(kind, name, body_fields(command.entry))
     except BadEntry:
-        return of_kind
+        return kind_level
     by_value, by_key = (
         level_required_by_value(read_entry(kind, name, entry)),
         level_required_by_keys(entry, shape_of(KINDS[kind].form)),
     )
     needed = by_key if by_key.level > by_value.level else by_value
-    return RequiredLevel(needed.level, f"{needed.by} of {kind}") if needed.level > of_kind.level else of_kind
+    return RequiredLevel(needed.level, f"{needed.by} of {kind}") if needed.level > kind_level.level else kind_level

@@ -11,7 +11,7 @@ import msgspec
 from raftstate.state.changes import WatchKey, reap
 from raftstate.state.digest import digest_of
 from raftstate.state.envelope import MalformedCommand, command_fingerprint, decode_envelope
-from raftstate.state.families import handlers, own_tables
+from raftstate.state.families import family_tables, handlers
 from raftstate.state.levels import keep_level
 from raftstate.state.refusal import INTERNAL, MALFORMED, REUSED, Refusal, Refused
 from raftstate.state.request_table import Request
@@ -22,11 +22,11 @@ from raftstate.state.store import Store
 from raftstate.state.table import undo
 
 REQUESTS_MAX = 131_072
-REQUESTS_KEPT = 4_096
+REQUESTS_MIN = 4_096
 """This many recent request IDs are kept regardless of age, so that clock skew cannot make a retry apply twice."""
 REQUEST_WEIGHT_MAX = 64 * 1024 * 1024
 REQUEST_AGE_US_MAX = 10 * 60 * 1_000_000
-_SWEEP_EVERY = 1_024
+_SWEEP_INTERVAL = 1_024
 
 
 class Applied(msgspec.Struct, frozen=True):
@@ -41,7 +41,7 @@ class Applied(msgspec.Struct, frozen=True):
     """The watch keys to wake; empty if nothing changed."""
 
 
-_NOTHING: frozenset[WatchKey] = frozenset()
+_NO_KEYS: frozenset[WatchKey] = frozenset()
 _REUSED = (
     "the request id %r was used for another command at index %d, so this one was not applied: use a new id for "
     "each write, and repeat an id only with the same content"
@@ -54,7 +54,7 @@ class StateMachine:
     def __init__(self) -> None:
         self._last_at: tuple[str, int | None] = ("", None)
         self._handlers = handlers()
-        self.store = Store(own_tables())
+        self.store = Store(family_tables())
         """Read this attribute for each query: a restore replaces the store and never changes one in use."""
 
     def apply(self, index: int, data: bytes) -> Applied:
@@ -68,11 +68,11 @@ class StateMachine:
         if index <= store.index:
             raise ValueError(f"log index {index} is not above {store.index}, which is already applied")
         store.index = index
-        store.journal.clear()
+        store.undo_log.clear()
         try:
             envelope = decode_envelope(data)
         except MalformedCommand as error:
-            return Applied(index, None, Refusal(MALFORMED, str(error)), _NOTHING)
+            return Applied(index, None, Refusal(MALFORMED, str(error)), _NO_KEYS)
         at_us = self._time_us(envelope.at)
         if at_us is not None and at_us > store.clock_us:
             store.clock_us = at_us
@@ -80,17 +80,19 @@ class StateMachine:
         fingerprint = b""
         if request_id:
             fingerprint = command_fingerprint(data, envelope)
-            if (known := store.requests.rows.get(request_id)) is not None:
-                if known.fingerprint and known.fingerprint != fingerprint:
-                    return Applied(index, None, Refusal(REUSED, _REUSED % (request_id[:128], known.index)), _NOTHING)
-                return Applied(known.index, known.value, known.refusal, _NOTHING)
+            if (previous := store.requests.rows.get(request_id)) is not None:
+                if previous.fingerprint and previous.fingerprint != fingerprint:
+                    return Applied(
+                        index, None, Refusal(REUSED, _REUSED % (request_id[:128], previous.index)), _NO_KEYS
+                    )
+                return Applied(previous.index, previous.value, previous.refusal, _NO_KEYS)
         step = Step(store, index, envelope.at)
         value, refusal = self._run(step, envelope.command)
         if request_id:
             store.requests.put(request_id, Request(request_id, index, store.clock_us, value, refusal, fingerprint))
-        touched = step.settle()
+        touched = step.commit()
         self._sweep(index)
-        store.journal.clear()
+        store.undo_log.clear()
         return Applied(index, value, refusal, touched)
 
     def _time_us(self, at: str) -> int | None:
@@ -108,14 +110,14 @@ class StateMachine:
             raise  # specific to this replica, which must stop rather than diverge
         except Exception as error:  # noqa: BLE001 a bug in one command must not stop every server permanently
             refusal = Refusal(INTERNAL, f"the state machine failed at {command.tag()}: {error!r}; report this")
-        undo(step.store.journal)
-        step.forget()
+        undo(step.store.undo_log)
+        step.discard()
         return None, refusal
 
     def _sweep(self, index: int) -> None:
         """Bound the tombstones and remembered requests. This depends only on content and index, so replicas agree."""
         store = self.store
-        if len(store.changes.buried):
+        if len(store.changes.tombstones):
             reap(store.changes, store.floors)
         store.kv_tombstones.reap(store.floors)
         requests = store.requests
@@ -125,9 +127,9 @@ class StateMachine:
             surplus = REQUESTS_MAX // 32
         elif requests.weight > REQUEST_WEIGHT_MAX:
             surplus = requests.surplus_weight(REQUEST_WEIGHT_MAX)
-        elif index % _SWEEP_EVERY == 0 and count > REQUESTS_KEPT:
+        elif index % _SWEEP_INTERVAL == 0 and count > REQUESTS_MIN:
             oldest = store.clock_us - REQUEST_AGE_US_MAX
-            for request in islice(requests.rows.values(), count - REQUESTS_KEPT):
+            for request in islice(requests.rows.values(), count - REQUESTS_MIN):
                 if request.at_us >= oldest:
                     break
                 surplus += 1
@@ -148,13 +150,13 @@ class StateMachine:
         """Start reading a snapshot incrementally. The state is replaced when the restorer finishes."""
         return Restorer(self._install)
 
-    def _install(self, fresh: Store, at: int | None) -> Store:
+    def _install(self, restored: Store, at: int | None) -> Store:
         replaced = self.store
         if at is not None:
             # A backup may come from a log with higher indexes than ours, and its rows keep those indexes.
-            fresh.offset = max(replaced.offset, fresh.index - at)
-            keep_level(fresh, replaced)
-        self.store = fresh
+            restored.offset = max(replaced.offset, restored.index - at)
+            keep_level(restored, replaced)
+        self.store = restored
         return replaced
 
     def restore(self, chunks: Iterable[bytes]) -> None:

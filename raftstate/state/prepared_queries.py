@@ -6,13 +6,13 @@ import re
 from collections.abc import Iterable
 
 from raftstate.model.prepared_query import PreparedQuery
-from raftstate.state.answer import Answer
 from raftstate.state.commands import DeletePreparedQuery, UpsertPreparedQuery
 from raftstate.state.names import require_meta, require_name, require_text
 from raftstate.state.refusal import CONFLICT, INVALID, UNKNOWN_QUERY, UNKNOWN_SESSION, Refused
+from raftstate.state.result import ReadResult
 from raftstate.state.step import Step
 from raftstate.state.store import Store
-from raftstate.state.table import Group, Journal, Table, in_order
+from raftstate.state.table import Group, Table, UndoLog, in_order
 
 QUERIES = ("prepared-queries",)
 """Touched by every change here."""
@@ -26,8 +26,8 @@ class PreparedQueries(Table[str, PreparedQuery]):
 
     name, form = "prepared-queries", PreparedQuery
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.by_name: dict[str, PreparedQuery] = {}
         """By name in lower case. One template may have the empty name."""
         self.templates: dict[str, PreparedQuery] = {}
@@ -75,8 +75,8 @@ def _check(store: Store, query: PreparedQuery) -> None:
             raise Refused(INVALID, f"Service.{what}: there may be {LIST_MAX} texts, of {TEXT_MAX} characters at most")
     if query.rule_name is None and not query.session:
         raise Refused(INVALID, "Must be bound to a session: give a Name, a Template or a Session")
-    named = queries.by_name.get(query.name.lower()) if query.rule_name is not None else None
-    if named is not None and named.id != query.id:
+    same_name = queries.by_name.get(query.name.lower()) if query.rule_name is not None else None
+    if same_name is not None and same_name.id != query.id:
         raise Refused(
             CONFLICT,
             f"name {query.name!r} aliases an existing query name"
@@ -108,23 +108,23 @@ def end_with_session(step: Step, session: str) -> None:
         step.touch(*QUERIES)
 
 
-def get(store: Store, id: str) -> Answer:
+def get(store: Store, id: str) -> ReadResult:
     """A prepared query by id, or None."""
-    return store.answer(store.of(PreparedQueries).rows.get(id.lower()), QUERIES)
+    return store.result(store.of(PreparedQueries).rows.get(id.lower()), QUERIES)
 
 
-def list_all(store: Store) -> Answer:
+def list_all(store: Store) -> ReadResult:
     """All prepared queries by id."""
-    return store.answer(in_order(store.of(PreparedQueries).rows), QUERIES)
+    return store.result(in_order(store.of(PreparedQueries).rows), QUERIES)
 
 
-def resolve(store: Store, name: str) -> Answer:
+def resolve(store: Store, name: str) -> ReadResult:
     """The query for an ID or name, or None. It matches by ID, then by name, then by the longest template prefix."""
-    queries, wanted = store.of(PreparedQueries), name.lower()
-    found = queries.rows.get(wanted)
-    if found is None and wanted:
-        found = queries.by_name.get(wanted)
-    if found is None and wanted:
-        prefixes = (wanted[:size] for size in range(len(wanted), -1, -1))
+    queries, lowered = store.of(PreparedQueries), name.lower()
+    found = queries.rows.get(lowered)
+    if found is None and lowered:
+        found = queries.by_name.get(lowered)
+    if found is None and lowered:
+        prefixes = (lowered[:size] for size in range(len(lowered), -1, -1))
         found = next((queries.templates[prefix] for prefix in prefixes if prefix in queries.templates), None)
-    return store.answer(found, QUERIES)
+    return store.result(found, QUERIES)

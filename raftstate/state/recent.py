@@ -9,17 +9,17 @@ from typing import NamedTuple
 InstanceKey = tuple[str, str]
 """(node, instance id)"""
 
-KEPT = 1024
+HISTORY_MAX = 1024
 
 
 class RecentInstances:
     """Recent changes to instances, their checks and their nodes. Not part of the replicated state."""
 
     def __init__(self) -> None:
-        self._keys: deque[InstanceKey] = deque(maxlen=KEPT)
+        self._keys: deque[InstanceKey] = deque(maxlen=HISTORY_MAX)
         self._count = 0
 
-    def note(self, key: InstanceKey) -> None:
+    def record(self, key: InstanceKey) -> None:
         """Record a change. An empty instance ID means every instance of the node."""
         self._count += 1
         self._keys.append(key)

@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from raftstate.state.refusal import Refusal
-from raftstate.state.table import Journal, Table
+from raftstate.state.table import Table, UndoLog
 
 
 class Request(msgspec.Struct, frozen=True, array_like=True):
@@ -27,8 +27,8 @@ class Requests(Table[str, Request]):
 
     name, form, keyed_by = "requests", Request, "request_id"
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.weight = 0
         """The total size of the non-scalar values, in bytes."""
 

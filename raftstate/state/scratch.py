@@ -15,7 +15,7 @@ from raftstate.model.jwt import JwtRequirement
 from raftstate.model.levels import LEVEL
 from raftstate.state import commands as c
 from raftstate.state import entry_jwt, kv, levels
-from raftstate.state.families import own_tables
+from raftstate.state.families import family_tables
 from raftstate.state.setting_tables import ConfigEntry
 from raftstate.state.step import Step
 from raftstate.state.store import Store
@@ -34,7 +34,7 @@ def scratch_store(
 
     ``intention_entries`` supply the top-level JWTs, and ``policies`` maps IDs to names.
     """
-    store = Store(own_tables())
+    store = Store(family_tables())
     store.index = 1
     step = Step(store, store.index, "")
     kv.kv_set(step, c.KVSet(levels.KEY, b"%d" % LEVEL))

@@ -17,13 +17,13 @@ from raftstate.model.intention import DENY, WILDCARD, Intention, Permission, dis
 from raftstate.model.jwt import JwtRequirement
 from raftstate.model.wire import Wire
 from raftstate.state import entry_jwt, intentions
-from raftstate.state.answer import Answer
 from raftstate.state.commands import UpsertIntention
 from raftstate.state.intention_tables import intention_key
 from raftstate.state.levels import level_of
 from raftstate.state.names import require_service_name
 from raftstate.state.refusal import INVALID, Refused
-from raftstate.state.step import Step, plain
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step, to_plain
 from raftstate.state.store import Store
 
 KIND = "service-intentions"
@@ -52,11 +52,11 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
     if name != WILDCARD:
         require_service_name(name, f"name of the {KIND} entry")
     try:
-        wanted = msgspec.convert(entry, _Entry)
+        parsed = msgspec.convert(entry, _Entry)
     except msgspec.ValidationError as error:
         raise Refused(INVALID, f"the {KIND} entry of {name!r} is not as it should be: {error}") from error
-    kept, ordered = set(), level_of(step.store) > 0
-    for number, source in enumerate(wanted.sources):
+    written, ordered = set(), level_of(step.store) > 0
+    for number, source in enumerate(parsed.sources):
         row = Intention(
             source.name,
             name,
@@ -67,22 +67,22 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
             action=source.action,
             permissions=source.permissions or (),
             position=number + 1 if ordered else 0,
-            meta=wanted.meta,
+            meta=parsed.meta,
         )
         command = UpsertIntention(row, resolve=False)
-        row = with_jwt(intentions.resolved(step.store, row, resolve=False), source.jwt or wanted.jwt)
+        row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed.jwt)
         stored = intentions.put(step, command, row)
         key = intention_key(step.store.intentions.by_id[stored["ID"]])
-        if key in kept:
+        if key in written:
             raise Refused(INVALID, f"the {KIND} entry of {name!r} names the source {source.name!r} twice")
-        kept.add(key)
+        written.add(key)
     for row in _rows(step.store, name):
-        if intention_key(row) not in kept:
+        if intention_key(row) not in written:
             intentions.remove(step, row)
-    if kept and (wanted.jwt or any(source.jwt for source in wanted.sources)):
-        entry_jwt.record(step, name, wanted.jwt)
+    if written and (parsed.jwt or any(source.jwt for source in parsed.sources)):
+        entry_jwt.record(step, name, parsed.jwt)
     else:
-        entry_jwt.forget(step, name)
+        entry_jwt.remove(step, name)
     return True
 
 
@@ -92,7 +92,7 @@ def delete(step: Step, name: str, cas_index: int | None) -> bool:
         return False
     for row in _rows(step.store, name):
         intentions.remove(step, row)
-    entry_jwt.forget(step, name)
+    entry_jwt.remove(step, name)
     return True
 
 
@@ -117,13 +117,13 @@ def _entry_response(store: Store, name: str) -> dict[str, Any] | None:
     rows = _rows(store, name)
     if not rows:
         return None
-    jwt = entry_jwt.shown(store, name)
+    jwt = entry_jwt.displayed_jwt(store, name)
     return {
         "Kind": KIND,
         "Name": name,
         "Sources": [_source_response(row, jwt=row.jwt != jwt and row.action != DENY) for row in rows],
         "Meta": dict(rows[0].meta),
-        **({"JWT": plain(jwt)} if jwt is not None else {}),
+        **({"JWT": to_plain(jwt)} if jwt is not None else {}),
         "CreateIndex": min(row.create_index for row in rows),
         "ModifyIndex": _modify_index(store, name),
     }
@@ -142,23 +142,23 @@ def _source_response(row: Intention, *, jwt: bool) -> dict[str, Any]:
     else:
         rendered["Action"] = display_action(row.action)
     if jwt and row.jwt is not None:
-        rendered["JWT"] = plain(row.jwt)
+        rendered["JWT"] = to_plain(row.jwt)
     return rendered
 
 
 def _permission_response(permission: Permission) -> dict[str, Any]:
-    rendered: dict[str, Any] = plain(permission) | {"Action": display_action(permission.action)}
+    rendered: dict[str, Any] = to_plain(permission) | {"Action": display_action(permission.action)}
     if permission.jwt is None:
         del rendered["JWT"]
     return rendered
 
 
-def get(store: Store, name: str) -> Answer:
+def get(store: Store, name: str) -> ReadResult:
     """The intentions on a service as an entry, or None."""
-    return store.answer(_entry_response(store, name), ("intention-destination", name))
+    return store.result(_entry_response(store, name), ("intention-destination", name))
 
 
-def list_all(store: Store) -> Answer:
+def list_all(store: Store) -> ReadResult:
     """An entry for each destination service."""
     names = sorted({key[3] for key in store.intentions.rows if not key[2]})
-    return store.answer([_entry_response(store, name) for name in names], ("intentions",))
+    return store.result([_entry_response(store, name) for name in names], ("intentions",))

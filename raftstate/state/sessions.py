@@ -10,14 +10,14 @@ from typing import Any
 
 from raftstate.model.catalog import CRITICAL
 from raftstate.model.kv import BEHAVIOR_DELETE, BEHAVIOR_RELEASE, Session
-from raftstate.state.answer import Answer
 from raftstate.state.commands import SessionCreate, SessionDestroy, SessionRenew
 from raftstate.state.kv import release_key, remove_key
 from raftstate.state.kv_tables import check_ids
 from raftstate.state.names import require_name, require_text
 from raftstate.state.prepared_queries import end_with_session
 from raftstate.state.refusal import CHECK_FAILS, CONFLICT, INVALID, UNKNOWN_NODE, Refused
-from raftstate.state.step import Step, plain
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step, to_plain
 from raftstate.state.store import Store
 from raftstate.state.table import in_order
 
@@ -61,17 +61,17 @@ def destroy(step: Step, command: SessionDestroy) -> bool:
     """Destroy a session; destroying a missing one succeeds."""
     session = step.store.sessions.rows.get(command.id)
     if session is not None:
-        end(step, session)
+        invalidate(step, session)
     return True
 
 
 def renew(step: Step, command: SessionRenew) -> Any:
     """Return the session, if it exists; the leader that proposed this restarts the TTL."""
     session = step.store.sessions.rows.get(command.id)
-    return None if session is None else plain(session)
+    return None if session is None else to_plain(session)
 
 
-def end(step: Step, session: Session) -> None:
+def invalidate(step: Step, session: Session) -> None:
     """Remove a session and release or delete what it holds."""
     store = step.store
     store.sessions.remove(session.id)
@@ -87,42 +87,42 @@ def end(step: Step, session: Session) -> None:
             release_key(step, store.kv.rows[key])
     if session.lock_delay > 0 and locked_keys:
         if step.index % 64 == 0:
-            _drop_past_delays(store)
+            _drop_expired_delays(store)
         until = store.clock_us + session.lock_delay // 1000
         for key in locked_keys:
             store.lock_delays.put(key, until)
 
 
-def end_by_check(step: Step, node: str, check_id: str) -> None:
+def invalidate_by_check(step: Step, node: str, check_id: str) -> None:
     """End the sessions that depend on a check that failed or was removed."""
     for session_id in sorted(step.store.sessions.by_check.get((node, check_id), ())):
         if (session := step.store.sessions.rows.get(session_id)) is not None:
-            end(step, session)
+            invalidate(step, session)
 
 
-def end_by_node(step: Step, node: str) -> None:
+def invalidate_by_node(step: Step, node: str) -> None:
     """End the sessions of a node that was removed."""
     for session_id in sorted(step.store.sessions.by_node.get(node, ())):
-        end(step, step.store.sessions.rows[session_id])
+        invalidate(step, step.store.sessions.rows[session_id])
 
 
-def _drop_past_delays(store: Store) -> None:
+def _drop_expired_delays(store: Store) -> None:
     delays = store.lock_delays
     for key in [key for key, until in delays.rows.items() if until <= store.clock_us]:
         delays.remove(key)
 
 
-def info(store: Store, id: str) -> Answer:
+def info(store: Store, id: str) -> ReadResult:
     """A list with the session, or an empty list if it does not exist."""
     row = store.sessions.rows.get(id)
-    return store.answer([] if row is None else [row], ("session", id))
+    return store.result([] if row is None else [row], ("session", id))
 
 
-def list_all(store: Store) -> Answer:
+def list_all(store: Store) -> ReadResult:
     """All sessions by id."""
-    return store.answer(in_order(store.sessions.rows), ("sessions",))
+    return store.result(in_order(store.sessions.rows), ("sessions",))
 
 
-def list_node(store: Store, node: str) -> Answer:
+def list_node(store: Store, node: str) -> ReadResult:
     """A node's sessions by id."""
-    return store.answer(in_order(store.sessions.by_node.get(node, {})), ("node-sessions", node))
+    return store.result(in_order(store.sessions.by_node.get(node, {})), ("node-sessions", node))

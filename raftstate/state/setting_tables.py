@@ -12,7 +12,7 @@ from raftstate.chain.listener_plan import ListenerCompiler
 from raftstate.model.autopilot import AutopilotConfig
 from raftstate.model.certificates import CAConfig, CARoot, Revocation
 from raftstate.model.wire import Row
-from raftstate.state.table import Group, Journal, Table, ValueTable
+from raftstate.state.table import Group, Table, UndoLog, ValueTable
 
 CA_CONFIG = "ca-config"
 """Name of the table with the cluster's trust domain."""
@@ -65,8 +65,8 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
 
     name, form, keyed_by = "config-entries", ConfigEntry, "kind name"
 
-    def __init__(self, journal: Journal) -> None:
-        super().__init__(journal)
+    def __init__(self, undo_log: UndoLog) -> None:
+        super().__init__(undo_log)
         self.by_kind: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         self.by_external: dict[str, dict[tuple[str, str], ConfigEntry]] = {}
         """``terminating-gateway`` entries by each service that they name, in lower case, ``*`` included."""

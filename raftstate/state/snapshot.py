@@ -15,14 +15,14 @@ import msgspec
 
 from raftstate.errors import SnapshotDamaged
 from raftstate.model.certificates import CAConfig
-from raftstate.state.families import own_tables
+from raftstate.state.families import family_tables
 from raftstate.state.retire import retire
 from raftstate.state.setting_tables import CA_CONFIG
 from raftstate.state.store import Store
 from raftstate.state.table import TableCursor
 
 FORMAT = 2
-FORMATS_READ = (1, 2)
+READABLE_FORMATS = (1, 2)
 CHUNK_BYTES = 48 * 1024
 CHUNK_ROWS = 500
 
@@ -95,8 +95,8 @@ class Restorer:
 
     def __init__(self, install: Callable[[Store, int | None], Store]) -> None:
         """``install`` receives the complete store, and returns the one that it replaces."""
-        self._install, self._fresh = install, Store(own_tables())
-        self._tables = {table.name: table for table in self._fresh.tables()}
+        self._install, self._restored = install, Store(family_tables())
+        self._tables = {table.name: table for table in self._restored.tables()}
         self._header: _Header | None = None
         self._count = 0
         self._ended = self._checked = False
@@ -106,7 +106,7 @@ class Restorer:
         try:
             name, body = _decoder.decode(chunk)
             if self._header is None:
-                self._begin(name, body)
+                self._read_header(name, body)
             elif self._ended:
                 raise _damaged("data follows its end marker")
             elif name == "end":
@@ -114,19 +114,19 @@ class Restorer:
                     raise _damaged("rows are missing")
                 self._ended = True
             else:
-                self._rows(name, body)
+                self._read_rows(name, body)
         except (msgspec.DecodeError, ValueError, TypeError, KeyError) as error:
             raise _damaged(f"a chunk cannot be read ({error})") from error
 
-    def _begin(self, name: str, body: msgspec.Raw) -> None:
+    def _read_header(self, name: str, body: msgspec.Raw) -> None:
         if name != "lictor-state":
             raise _damaged("it has no state snapshot header")
         header = _header_decoder.decode(body)
-        if header.format not in FORMATS_READ:
+        if header.format not in READABLE_FORMATS:
             raise _damaged(f"its format is {header.format}, and this version reads {FORMAT}: use a newer version")
         self._header = header
 
-    def _rows(self, name: str, body: msgspec.Raw) -> None:
+    def _read_rows(self, name: str, body: msgspec.Raw) -> None:
         table = self._tables.get(name)
         if table is None:
             raise _damaged(
@@ -136,12 +136,12 @@ class Restorer:
             key, row = table.unpack(data)
             table.put(key, row)
             self._count += 1
-        self._fresh.journal.clear()
+        self._restored.undo_log.clear()
 
     @property
     def store(self) -> Store:
         """The store read so far. It must not be modified."""
-        return self._fresh
+        return self._restored
 
     def check(self) -> None:
         """Raise SnapshotDamaged unless the snapshot is complete. Slow work happens here, so that `finish` is fast."""
@@ -151,7 +151,7 @@ class Restorer:
             return
         self._checked = True
         # A snapshot taken during writes lists removed rows last. Restore the order, so that the oldest expire first.
-        requests = self._fresh.requests.rows
+        requests = self._restored.requests.rows
         found = list(requests.values())
         ordered = sorted(found, key=lambda request: request.index)
         if ordered != found:
@@ -160,9 +160,9 @@ class Restorer:
 
     def discard(self) -> None:
         """Free a state that was read only for inspection. This is slow, so call it in a thread."""
-        read, self._fresh = self._fresh, Store(())
+        discarded, self._restored = self._restored, Store(())
         self._tables = {}
-        retire(read)
+        retire(discarded)
 
     def finish(self, at: int | None = None) -> Store:
         """Install the state, and return the one it replaced for `raftstate.state.retire`. Then wake every watcher.
@@ -172,9 +172,9 @@ class Restorer:
         """
         self.check()
         assert self._header is not None
-        fresh, header = self._fresh, self._header
-        fresh.index, fresh.clock_us, fresh.offset = header.index, header.clock_us, header.offset
-        return self._install(fresh, at)
+        restored, header = self._restored, self._header
+        restored.index, restored.clock_us, restored.offset = header.index, header.clock_us, header.offset
+        return self._install(restored, at)
 
 
 def trust_domain_of(store: Store) -> str:

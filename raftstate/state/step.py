@@ -39,16 +39,16 @@ class Step:
         """Like `touch`, for a key whose last row was deleted."""
         self.marks[key] = -self.index
 
-    def mark(self, left: bool, *key: str) -> None:
-        """Call `touch` if the watch key has any rows ``left``, and `touch_deleted` otherwise."""
-        self.marks[key] = self.index if left else -self.index
+    def mark(self, has_rows: bool, *key: str) -> None:
+        """Call `touch` if the watch key still has rows, and `touch_deleted` otherwise."""
+        self.marks[key] = self.index if has_rows else -self.index
 
-    def forget(self) -> None:
+    def discard(self) -> None:
         """Discard the marks, because the command has no effect."""
         self.touched.clear()
         self.marks.clear()
 
-    def settle(self) -> frozenset[WatchKey]:
+    def commit(self) -> frozenset[WatchKey]:
         """Record the marks, and return all watch keys to wake."""
         marks = self.marks
         if not marks:
@@ -60,7 +60,7 @@ class Step:
         """Return the row with its indexes set, or None if the stored row is already equal."""
         if old is None:
             return replace(row, create_index=self.index, modify_index=self.index)
-        if equal_but_for_indexes(row, old):
+        if equal_except_indexes(row, old):
             return None
         return replace(row, create_index=old.create_index, modify_index=self.index)  # type: ignore[attr-defined]
 
@@ -75,27 +75,27 @@ class Step:
             self.touch(*item)
         return True
 
-    def remove(self, table: Table[K, Any], key: K, *watch: WatchKey, buried: WatchKey = ()) -> bool:
-        """Remove a row, touch the ``watch`` keys and mark ``buried`` as deleted; return False if there is no row."""
+    def remove(self, table: Table[K, Any], key: K, *watch: WatchKey, deleted: WatchKey = ()) -> bool:
+        """Remove a row, touch the ``watch`` keys and mark ``deleted`` as deleted; return False if there is no row."""
         if table.remove(key) is None:
             return False
         for item in watch:
             self.touch(*item)
-        if buried:
-            self.touch_deleted(*buried)
+        if deleted:
+            self.touch_deleted(*deleted)
         return True
 
 
-def as_expected(cas_index: int | None, old: Any) -> bool:
+def cas_matches(cas_index: int | None, old: Any) -> bool:
     """Whether a check-and-set write may proceed. A ``cas_index`` of None means an unconditional write."""
     return cas_index is None or cas_index == (0 if old is None else old.modify_index)
 
 
-def equal_but_for_indexes(row: R, old: R) -> bool:
+def equal_except_indexes(row: R, old: R) -> bool:
     """Whether two rows are equal except for their indexes."""
     return replace(row, create_index=old.create_index, modify_index=old.modify_index) == old  # type: ignore[attr-defined]
 
 
-def plain(row: msgspec.Struct) -> Any:
+def to_plain(row: msgspec.Struct) -> Any:
     """Return a row as built-in types in Consul's shape, as after a round trip through RPC or a snapshot."""
     return msgspec.msgpack.decode(msgspec.msgpack.encode(row))

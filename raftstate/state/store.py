@@ -6,15 +6,15 @@ from collections.abc import Iterable
 from typing import Any, TypeVar, cast
 
 from raftstate.state.acl_tables import Bootstraps, Policies, Roles, Tokens
-from raftstate.state.answer import Answer
 from raftstate.state.catalog_tables import Checks, Nodes, Services
 from raftstate.state.changes import Changes, Floors, WatchKey
 from raftstate.state.intention_tables import Intentions
 from raftstate.state.kv_tables import Entries, LockDelays, Sessions, Tombstones
 from raftstate.state.recent import RecentInstances
 from raftstate.state.request_table import Requests
+from raftstate.state.result import ReadResult
 from raftstate.state.setting_tables import Autopilot, CAConfigs, CARoots, ConfigEntries, Revocations, SealedKeys
-from raftstate.state.table import Journal, Table
+from raftstate.state.table import Table, UndoLog
 
 T = TypeVar("T", bound=Table[Any, Any])
 
@@ -22,53 +22,53 @@ T = TypeVar("T", bound=Table[Any, Any])
 class Store:
     """The tables, and the index and time of the last command that was applied."""
 
-    def __init__(self, own: Iterable[type[Table[Any, Any]]]) -> None:
-        """``own``: the tables that only their family uses; see `raftstate.state.families`."""
+    def __init__(self, family_tables: Iterable[type[Table[Any, Any]]]) -> None:
+        """``family_tables``: the tables that only their family uses; see `raftstate.state.families`."""
         self.index = 0
         """Index of the last command applied."""
         self.offset = 0
         """How far the state's indexes are ahead of the log's, after a backup with higher indexes was restored."""
         self.clock_us = 0
         """Log time: the latest proposal time seen, microseconds since the epoch. Never goes back."""
-        self.journal: Journal = []
+        self.undo_log: UndoLog = []
         self.recent = RecentInstances()
-        self.nodes = Nodes(self.journal, self.recent)
-        self.services = Services(self.journal, self.recent)
-        self.checks = Checks(self.journal, self.recent)
-        self.intentions = Intentions(self.journal)
-        self.autopilot = Autopilot(self.journal)
-        self.ca_config = CAConfigs(self.journal)
-        self.ca_roots = CARoots(self.journal)
-        self.sealed_keys = SealedKeys(self.journal)
-        self.revocations = Revocations(self.journal)
-        self.kv = Entries(self.journal)
-        self.kv_tombstones = Tombstones(self.journal)
-        self.sessions = Sessions(self.journal)
-        self.lock_delays = LockDelays(self.journal)
-        self.config_entries = ConfigEntries(self.journal)
-        self.tokens = Tokens(self.journal)
-        self.acl_policies = Policies(self.journal)
-        self.acl_roles = Roles(self.journal)
-        self.acl_bootstrap = Bootstraps(self.journal)
-        self._own = {kind: kind(self.journal) for kind in own}
-        self.requests = Requests(self.journal)
-        self.changes = Changes(self.journal)
-        self.floors = Floors(self.journal)
+        self.nodes = Nodes(self.undo_log, self.recent)
+        self.services = Services(self.undo_log, self.recent)
+        self.checks = Checks(self.undo_log, self.recent)
+        self.intentions = Intentions(self.undo_log)
+        self.autopilot = Autopilot(self.undo_log)
+        self.ca_config = CAConfigs(self.undo_log)
+        self.ca_roots = CARoots(self.undo_log)
+        self.sealed_keys = SealedKeys(self.undo_log)
+        self.revocations = Revocations(self.undo_log)
+        self.kv = Entries(self.undo_log)
+        self.kv_tombstones = Tombstones(self.undo_log)
+        self.sessions = Sessions(self.undo_log)
+        self.lock_delays = LockDelays(self.undo_log)
+        self.config_entries = ConfigEntries(self.undo_log)
+        self.tokens = Tokens(self.undo_log)
+        self.acl_policies = Policies(self.undo_log)
+        self.acl_roles = Roles(self.undo_log)
+        self.acl_bootstrap = Bootstraps(self.undo_log)
+        self._family_tables = {kind: kind(self.undo_log) for kind in family_tables}
+        self.requests = Requests(self.undo_log)
+        self.changes = Changes(self.undo_log)
+        self.floors = Floors(self.undo_log)
 
     def tables(self) -> list[Table[Any, Any]]:
         """Return every table, in the order of a snapshot."""
         found: list[Table[Any, Any]] = []
         for value in vars(self).values():
-            found += [value] if isinstance(value, Table) else value.values() if value is self._own else ()
+            found += [value] if isinstance(value, Table) else value.values() if value is self._family_tables else ()
         return found
 
     def of(self, kind: type[T]) -> T:
         """Return a table that only its family uses."""
-        return cast(T, self._own[kind])
+        return cast(T, self._family_tables[kind])
 
-    def answer(self, value: Any, *watch: WatchKey) -> Answer:
+    def result(self, value: Any, *watch: WatchKey) -> ReadResult:
         """Return a result whose index is the last change to the watch keys. Not for the ``kv`` families."""
-        return Answer(self.index_of(watch), value, watch)
+        return ReadResult(self.index_of(watch), value, watch)
 
     def index_of(self, watch: Iterable[WatchKey]) -> int:
         """Return the index of the last change to the watch keys, at least 1."""

@@ -18,7 +18,7 @@ R = TypeVar("R")
 G = TypeVar("G", bound=Hashable)
 
 Group = tuple[dict[Any, dict[K, R]], Any]
-Journal = list[tuple["Table[Any, Any]", Any, Any]]
+UndoLog = list[tuple["Table[Any, Any]", Any, Any]]
 """What the running command replaced: (table, key, row before or None), oldest first."""
 
 
@@ -42,10 +42,10 @@ class Table(Generic[K, R]):
         fields = cls.keyed_by.split()
         cls.key_of = cast(Any, staticmethod(attrgetter(*fields) if fields else lambda row: ""))
 
-    def __init__(self, journal: Journal) -> None:
-        """``journal`` is shared by the tables of a store."""
+    def __init__(self, undo_log: UndoLog) -> None:
+        """``undo_log`` is shared by the tables of a store."""
         self.rows: dict[K, R] = {}
-        self._journal = journal
+        self._undo_log = undo_log
         self._cursors: list[TableCursor[K, R]] = []
         self._decoder = msgspec.msgpack.Decoder(self.form)
 
@@ -53,8 +53,8 @@ class Table(Generic[K, R]):
         """Insert or replace."""
         old = self.rows.get(key)
         if self._cursors:
-            self._note(key, old)
-        self._journal.append((self, key, old))
+            self._preserve(key, old)
+        self._undo_log.append((self, key, old))
         self.rows[key] = row
         self.reindex(key, old, row)
 
@@ -64,8 +64,8 @@ class Table(Generic[K, R]):
         if old is None:
             return None
         if self._cursors:
-            self._note(key, old)
-        self._journal.append((self, key, old))
+            self._preserve(key, old)
+        self._undo_log.append((self, key, old))
         del self.rows[key]
         self.reindex(key, old, None)
         return old
@@ -110,9 +110,9 @@ class Table(Generic[K, R]):
         if cursor in self._cursors:
             self._cursors.remove(cursor)
 
-    def _note(self, key: K, old: R | None) -> None:
+    def _preserve(self, key: K, old: R | None) -> None:
         for cursor in self._cursors:
-            cursor.note(key, old)
+            cursor.preserve(key, old)
 
 
 class ValueTable(Table[K, R]):
@@ -131,34 +131,34 @@ class TableCursor(Generic[K, R]):
 
     def __init__(self, table: Table[K, R]) -> None:
         self.table = table
-        self.notes: dict[K, R | None] = {}
+        self.preserved: dict[K, R | None] = {}
 
-    def note(self, key: K, old: R | None) -> None:
+    def preserve(self, key: K, old: R | None) -> None:
         """Remember the row that a change is about to replace. Only the first change to a key matters."""
-        self.notes.setdefault(key, old)
+        self.preserved.setdefault(key, old)
 
     def __iter__(self) -> Iterator[tuple[K, R]]:
         # List the keys when iteration starts, so that opening a cursor costs nothing.
-        rows, notes = self.table.rows, self.notes
-        for key in [*rows, *(key for key in notes if key not in rows)]:
-            row = notes[key] if key in notes else rows[key]
+        rows, preserved = self.table.rows, self.preserved
+        for key in [*rows, *(key for key in preserved if key not in rows)]:
+            row = preserved[key] if key in preserved else rows[key]
             if row is not None:
                 yield key, row
 
     def close(self) -> None:
         """Drop the remembered rows and stop tracking changes."""
         self.table.drop_cursor(self)
-        self.notes.clear()
+        self.preserved.clear()
 
 
-def undo(journal: Journal) -> None:
-    """Revert every change in the journal."""
-    for table, key, old in reversed(journal[:]):
+def undo(undo_log: UndoLog) -> None:
+    """Revert every change in the undo log."""
+    for table, key, old in reversed(undo_log[:]):
         if old is None:
             table.remove(key)
         else:
             table.put(key, old)
-    journal.clear()
+    undo_log.clear()
 
 
 def in_order(rows: Mapping[Any, R]) -> list[R]:

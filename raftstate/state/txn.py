@@ -23,11 +23,11 @@ from raftstate.state.commands import (
     TxnNode,
     TxnOp,
     TxnService,
-    named_row,
+    describe_row,
 )
-from raftstate.state.levels import TXN_OPERATIONS_AT_0, level_of
+from raftstate.state.levels import TXN_OPERATIONS_MAX_AT_LEVEL_0, level_of
 from raftstate.state.refusal import INVALID, TOO_LARGE, Refused
-from raftstate.state.step import Step, plain
+from raftstate.state.step import Step, to_plain
 from raftstate.state.table import undo
 
 Results = list[dict[str, Any]]
@@ -39,7 +39,7 @@ class _Failed(Exception):
 
 def txn(step: Step, command: Txn) -> dict[str, Any]:
     """Run the operations in order; when any fails, none takes effect and every failure is reported."""
-    limit = TXN_OPERATIONS_MAX if level_of(step.store) else TXN_OPERATIONS_AT_0
+    limit = TXN_OPERATIONS_MAX if level_of(step.store) else TXN_OPERATIONS_MAX_AT_LEVEL_0
     if len(command.ops) > limit:
         raise Refused(TOO_LARGE, f"Transaction contains too many operations ({len(command.ops)} > {limit}): split it")
     results: Results = []
@@ -52,8 +52,8 @@ def txn(step: Step, command: Txn) -> dict[str, Any]:
         except _Failed as failed:
             errors.append({"OpIndex": number, "What": str(failed)})
     if errors:
-        undo(step.store.journal)
-        step.forget()
+        undo(step.store.undo_log)
+        step.discard()
         return {"Results": None, "Errors": errors}
     return {"Results": results, "Errors": None}
 
@@ -127,7 +127,7 @@ def _existing(entry: KVEntry | None, key: str) -> KVEntry:
 
 def _kv_result(entry: KVEntry, *, with_value: bool) -> dict[str, Any]:
     rendered = entry if with_value else msgspec.structs.replace(entry, value=None)
-    return {"KV": plain(rendered)}
+    return {"KV": to_plain(rendered)}
 
 
 def _run_node(step: Step, op: TxnNode) -> Results:
@@ -145,7 +145,7 @@ def _run_service(step: Step, op: TxnService) -> Results:
     rows = step.store.services.rows
     key = (op.service.node, op.service.id or op.service.service)
     return _run_row(
-        op, "Service", named_row(op), lambda: rows.get(key),
+        op, "Service", describe_row(op), lambda: rows.get(key),
         lambda: catalog.put_service(step, op.service), lambda: catalog.remove_service(step, rows[key]),
     )  # fmt: skip
 
@@ -153,7 +153,7 @@ def _run_service(step: Step, op: TxnService) -> Results:
 def _run_check(step: Step, op: TxnCheck) -> Results:
     rows, key = step.store.checks.rows, (op.check.node, op.check.check_id)
     return _run_row(
-        op, "Check", named_row(op), lambda: rows.get(key),
+        op, "Check", describe_row(op), lambda: rows.get(key),
         lambda: catalog.put_check(step, op.check), lambda: catalog.remove_check(step, rows[key]),
     )  # fmt: skip
 
@@ -181,4 +181,4 @@ def _run_row(
             return []
         case _:
             raise Refused(INVALID, f'unknown {kind} verb "{op.verb}"')
-    return [{kind: plain(current())}]
+    return [{kind: to_plain(current())}]

@@ -25,7 +25,7 @@ from raftstate.storage.snapshot_format import MAGIC, SnapshotDecoder, SnapshotHe
 
 LICTOR_RECORD = 76
 """The type of Lictor's records. Consul numbers its own from 0, and displays unknown types by number."""
-PIECE_BYTES = 256 * 1024
+RECORD_BYTES = 256 * 1024
 META_BYTES_MAX = 1 << 20
 _GZIP = b"\x1f\x8b"
 _BLOCK = 512
@@ -45,14 +45,14 @@ class ArchiveWriter:
         self._sum = hashlib.sha256()
         self._size = 0
 
-    def add(self, piece: bytes) -> None:
+    def add(self, part: bytes) -> None:
         """Add a part of the snapshot file; the first holds its header."""
         if not self._size:
-            for _ in self._decoder.feed(piece):
+            for _ in self._decoder.feed(part):
                 pass
-            self._keep(msgpack.packb({"LastIndex": self._header.index}))
-        for start in range(0, len(piece), PIECE_BYTES):
-            self._keep(bytes((LICTOR_RECORD,)) + msgpack.packb(piece[start : start + PIECE_BYTES]))
+            self._append(msgpack.packb({"LastIndex": self._header.index}))
+        for start in range(0, len(part), RECORD_BYTES):
+            self._append(bytes((LICTOR_RECORD,)) + msgpack.packb(part[start : start + RECORD_BYTES]))
 
     @property
     def index(self) -> int:
@@ -65,7 +65,7 @@ class ArchiveWriter:
             raise ValueError("the first part of a snapshot must contain its header")
         return found
 
-    def _keep(self, data: bytes) -> None:
+    def _append(self, data: bytes) -> None:
         self._spool.write(data)
         self._sum.update(data)
         self._size += len(data)
@@ -97,7 +97,7 @@ class ArchiveWriter:
         yield _member(_META, len(meta), header.created) + _padded(meta)
         yield _member(_STATE, self._size, header.created)
         self._spool.seek(0)
-        while data := self._spool.read(PIECE_BYTES):
+        while data := self._spool.read(RECORD_BYTES):
             yield data
         yield bytes(-self._size % _BLOCK)
         yield _member(_SUMS, len(sums), header.created) + _padded(sums)
@@ -126,7 +126,7 @@ class SnapshotReader:
         self._start: bytes | None = b""
         self._gzip: Any = None
         self._archive: _Archive | None = None
-        self._plain = False
+        self._is_raw = False
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         """Yield the snapshot bytes contained in ``data``."""
@@ -154,9 +154,9 @@ class SnapshotReader:
     def _unpacked(self, data: bytes) -> Iterator[bytes]:
         if not data:
             return
-        if not self._plain and self._archive is None:
-            self._plain = data.startswith(MAGIC[: len(data)])
-            self._archive = None if self._plain else _Archive(self._damaged)
+        if not self._is_raw and self._archive is None:
+            self._is_raw = data.startswith(MAGIC[: len(data)])
+            self._archive = None if self._is_raw else _Archive(self._damaged)
         if self._archive is None:
             yield data
         else:
@@ -165,7 +165,7 @@ class SnapshotReader:
     def finish(self) -> None:
         """End the input. Raises SnapshotDamaged if the file is truncated or the archive's checksums are wrong."""
         if self._start is not None or (self._gzip is not None and not self._gzip.eof):
-            raise self._damaged("the end is missing")
+            raise self._damaged("the data is truncated")
         if self._archive is not None:
             self._archive.finish()
 
@@ -179,7 +179,7 @@ class _Archive:
     def __init__(self, damaged: Any) -> None:
         self._damaged = damaged
         self._buffer = bytearray()
-        self._name, self._left, self._padding = "", 0, 0
+        self._name, self._remaining, self._padding = "", 0, 0
         self._texts = {_META: bytearray(), _SUMS: bytearray()}
         self._sums: dict[str, Any] = {_META: hashlib.sha256(), _STATE: hashlib.sha256()}
         self._records = _Records(damaged)
@@ -188,10 +188,10 @@ class _Archive:
     def feed(self, data: bytes) -> Iterator[bytes]:
         self._buffer += data
         while self._buffer and not self._ended:
-            if self._left:
-                part = bytes(self._buffer[: self._left])
+            if self._remaining:
+                part = bytes(self._buffer[: self._remaining])
                 del self._buffer[: len(part)]
-                self._left -= len(part)
+                self._remaining -= len(part)
                 yield from self._add_member(part)
             elif self._padding:
                 skipped = min(self._padding, len(self._buffer))
@@ -200,10 +200,10 @@ class _Archive:
             elif len(self._buffer) < _BLOCK:
                 return
             else:
-                self._begin(bytes(self._buffer[:_BLOCK]))
+                self._begin_member(bytes(self._buffer[:_BLOCK]))
                 del self._buffer[:_BLOCK]
 
-    def _begin(self, block: bytes) -> None:
+    def _begin_member(self, block: bytes) -> None:
         if not any(block):
             self._ended = True
             return
@@ -216,7 +216,7 @@ class _Archive:
             raise self._damaged(f"the archive has an unknown file {member.name[:80]!r}")
         if member.name != _STATE and member.size > META_BYTES_MAX:
             raise self._damaged(f"{member.name[:80]!r} is too large")
-        self._name, self._left, self._padding = member.name, member.size, -member.size % _BLOCK
+        self._name, self._remaining, self._padding = member.name, member.size, -member.size % _BLOCK
 
     def _add_member(self, part: bytes) -> Iterator[bytes]:
         if self._name in self._sums:
@@ -230,7 +230,7 @@ class _Archive:
         listed = dict(re.findall(r"^([0-9a-f]{64})  (\S+)$", self._texts[_SUMS].decode("utf-8", "replace"), re.M))
         found = {sum_.hexdigest(): name for name, sum_ in self._sums.items()}
         if not self._ended and not listed:
-            raise self._damaged("the end is missing")
+            raise self._damaged("the data is truncated")
         if listed != found:
             raise self._damaged("the archive fails its checksums")
 
@@ -241,13 +241,13 @@ class _Records:
     def __init__(self, damaged: Any) -> None:
         self._damaged = damaged
         self._values = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=64 << 20)
-        self._header, self._typed = False, False
+        self._header, self._has_type = False, False
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         try:
             self._values.feed(data)
             while True:
-                if self._header and not self._typed:
+                if self._header and not self._has_type:
                     if not (type_ := self._values.read_bytes(1)):
                         return
                     if type_[0] != LICTOR_RECORD:
@@ -255,12 +255,12 @@ class _Records:
                             "it is a Consul snapshot, whose state format Lictor cannot read: migrate from a "
                             "running Consul with lictor import"
                         )
-                    self._typed = True
+                    self._has_type = True
                 value = self._values.unpack()
                 if self._header:
                     if not isinstance(value, bytes):
                         raise self._damaged("a record of the state is not bytes")
-                    self._typed = False
+                    self._has_type = False
                     yield value
                 self._header = True
         except msgpack.OutOfData:

@@ -40,15 +40,15 @@ class Disk(Protocol):
     def make_dir(self, path: str) -> None:
         """Create the directory with its parents, durably; fine if it exists."""
 
-    def create(self, path: str, room: int = 0) -> DiskFile:
+    def create(self, path: str, preallocate: int = 0) -> DiskFile:
         """Create an empty file, replacing any file of that name.
 
-        `room` preallocates this many bytes at a time, so that most syncs do not change the file's size, which would
-        cost a file system journal commit. Until the file is closed, zeros may follow its data.
+        Space is allocated `preallocate` bytes at a time, so that most syncs do not change the file's size, which
+        would cost a file system journal commit. Until the file is closed, zeros may follow its data.
         """
 
-    def open_append(self, path: str, room: int = 0) -> DiskFile:
-        """Open an existing file for appending; `room` is as for `create`."""
+    def open_append(self, path: str, preallocate: int = 0) -> DiskFile:
+        """Open an existing file for appending; `preallocate` is as for `create`."""
 
     def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
         """Up to `size` bytes (None: to the end) from `offset`; short at the end of the file."""
@@ -90,16 +90,16 @@ def sync_data(fd: int) -> None:
     os.fdatasync(fd)
 
 
-_NO_ROOM_AHEAD = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
+_CANNOT_PREALLOCATE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL)
 
 
 class _RealFile:
-    def __init__(self, fd: int, end: int = 0, room: int = 0) -> None:
-        self._fd, self._end, self._room = fd, end, room
+    def __init__(self, fd: int, end: int = 0, preallocate: int = 0) -> None:
+        self._fd, self._end, self._preallocate = fd, end, preallocate
         self._allocated = end
 
     def append(self, data: bytes) -> None:
-        if self._room and self._end + len(data) > self._allocated:
+        if self._preallocate and self._end + len(data) > self._allocated:
             self._allocate(len(data))
         view = memoryview(data)
         while view:
@@ -108,15 +108,15 @@ class _RealFile:
             view = view[written:]
 
     def _allocate(self, size: int) -> None:
-        room = max(self._room, size)
+        preallocate = max(self._preallocate, size)
         try:
-            os.posix_fallocate(self._fd, self._end, room)
+            os.posix_fallocate(self._fd, self._end, preallocate)
         except OSError as error:
-            if error.errno not in _NO_ROOM_AHEAD:
+            if error.errno not in _CANNOT_PREALLOCATE:
                 raise
-            self._room = 0  # grow with each append instead; a nearly full disk may still have enough space
+            self._preallocate = 0  # grow with each append instead; a nearly full disk may still have enough space
         else:
-            self._allocated = self._end + room
+            self._allocated = self._end + preallocate
 
     def sync(self) -> None:
         sync_data(self._fd)
@@ -148,30 +148,30 @@ class RealDisk:
             return
         self.sync_dir(parent)
 
-    def create(self, path: str, room: int = 0) -> DiskFile:
+    def create(self, path: str, preallocate: int = 0) -> DiskFile:
         try:
             os.unlink(path)  # never write into an inode that someone may still be reading
         except FileNotFoundError:
             pass
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
-        return _RealFile(os.open(path, flags, 0o600), 0, room)
+        return _RealFile(os.open(path, flags, 0o600), 0, preallocate)
 
-    def open_append(self, path: str, room: int = 0) -> DiskFile:
+    def open_append(self, path: str, preallocate: int = 0) -> DiskFile:
         fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-        return _RealFile(fd, os.fstat(fd).st_size, room)
+        return _RealFile(fd, os.fstat(fd).st_size, preallocate)
 
     def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
-            want = os.fstat(fd).st_size - offset if size is None else size
+            remaining = os.fstat(fd).st_size - offset if size is None else size
             parts: list[bytes] = []
-            while want > 0:
-                part = os.pread(fd, want, offset)
+            while remaining > 0:
+                part = os.pread(fd, remaining, offset)
                 if not part:
                     break
                 parts.append(part)
                 offset += len(part)
-                want -= len(part)
+                remaining -= len(part)
             return b"".join(parts)
         finally:
             os.close(fd)

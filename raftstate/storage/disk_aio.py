@@ -68,13 +68,13 @@ class DiskAio:
         self._syscall = ctypes.CDLL(None, use_errno=True).syscall
         self._context = ctypes.c_ulong(0)
         self._call(_SETUP, _DEPTH, ctypes.byref(self._context))
-        self._wake = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._request = _Request(opcode=_FDSYNC, flags=_FLAG_RESFD, resfd=self._wake)
+        self._event_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._request = _Request(opcode=_FDSYNC, flags=_FLAG_RESFD, resfd=self._event_fd)
         self._requests = (ctypes.c_void_p * 1)(ctypes.addressof(self._request))
         self._events = (_Event * 1)()
         self._done: SyncDone | None = None
         self._loop = asyncio.get_running_loop()
-        self._loop.add_reader(self._wake, self._ended)
+        self._loop.add_reader(self._event_fd, self._on_completion)
 
     @property
     def busy(self) -> bool:
@@ -93,17 +93,17 @@ class DiskAio:
 
     def close(self) -> None:
         """Release all resources, waiting for any sync in flight."""
-        if self._wake < 0:
+        if self._event_fd < 0:
             return
         if not self._loop.is_closed():
-            self._loop.remove_reader(self._wake)
+            self._loop.remove_reader(self._event_fd)
         self._call(_DESTROY, self._context)
-        os.close(self._wake)
-        self._wake = -1
+        os.close(self._event_fd)
+        self._event_fd = -1
 
-    def _ended(self) -> None:
+    def _on_completion(self) -> None:
         try:
-            os.eventfd_read(self._wake)
+            os.eventfd_read(self._event_fd)
         except BlockingIOError:
             return
         if self._call(_GETEVENTS, self._context, 0, 1, self._events, None) != 1:

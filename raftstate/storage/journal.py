@@ -106,22 +106,22 @@ class Journal:
 
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append an entry. Raises ValueError if it leaves a gap."""
-        self._change(Record(Kind.ENTRY, term, idx, command))
+        self._append_record(Record(Kind.ENTRY, term, idx, command))
 
     def deleteEntriesFrom(self, entryFrom: int) -> None:
         """Remove the entries from this position on, because they conflict with the leader's."""
         if entryFrom <= 0:
             self.clear()  # an empty log may start at any index
         elif entryFrom < len(self._state.entries):
-            self._forget_from(self._state.entries[entryFrom][1])
-            self._change(Record(Kind.CUT, 0, self._state.entries[entryFrom][1]))
+            self._mark_not_durable_from(self._state.entries[entryFrom][1])
+            self._append_record(Record(Kind.CUT, 0, self._state.entries[entryFrom][1]))
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """Remove the entries before this position, because a snapshot covers them."""
         if entryTo >= len(self._state.entries):
             self.clear()
         elif entryTo > 0:
-            self._change(Record(Kind.COMPACT, 0, self._state.entries[entryTo][1]))
+            self._append_record(Record(Kind.COMPACT, 0, self._state.entries[entryTo][1]))
 
     def compact_to(self, index: int) -> None:
         """Remove the entries below `index`, which stays as the base so that its term is known.
@@ -132,22 +132,22 @@ class Journal:
         if index > self.last_index:
             raise ValueError(f"cannot compact to {index}: the log ends at {self.last_index}")
         if index > self.first_index:
-            self._change(Record(Kind.COMPACT, 0, index))
+            self._append_record(Record(Kind.COMPACT, 0, index))
 
     def reset_to(self, index: int, term: int) -> None:
         """Restart the log after (index, term), which an installed and already durable snapshot covers."""
-        self._forget_from(index)
-        self._change(Record(Kind.RESET, term, index))
+        self._mark_not_durable_from(index)
+        self._append_record(Record(Kind.RESET, term, index))
 
     def clear(self) -> None:
         """Remove every entry."""
-        self._forget_from(0)
-        self._change(Record(Kind.CLEAR, 0, 0))
+        self._mark_not_durable_from(0)
+        self._append_record(Record(Kind.CLEAR, 0, 0))
 
     def setCurrentTerm(self, term: int, votedForNodeId: str | None) -> None:
         """Set the term and vote. The vote may be sent only once this is durable."""
         if (term, votedForNodeId) != (self._state.term, self._state.voted_for):
-            self._change(Record(Kind.VOTE, term, 0, encode_vote(votedForNodeId)))
+            self._append_record(Record(Kind.VOTE, term, 0, encode_vote(votedForNodeId)))
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
         """Store a hint that is written with the next group. It never makes the journal dirty."""
@@ -221,7 +221,7 @@ class Journal:
     def _destroy(self) -> None:
         self.close()
 
-    def _change(self, record: Record) -> None:
+    def _append_record(self, record: Record) -> None:
         self._state.apply(record)
         self._buffer.append(record)
 
@@ -229,7 +229,7 @@ class Journal:
         """Return the highest index that is both committed and durable here."""
         return min(self._commit_index, self._durable_index)
 
-    def _forget_from(self, index: int) -> None:
+    def _mark_not_durable_from(self, index: int) -> None:
         """Mark the entries from `index` on as not durable, regardless of any sync in flight."""
         with self._lock:
             self._durable_index = min(self._durable_index, max(0, index - 1))
@@ -275,7 +275,7 @@ class Pending:
 
     def sync(self) -> None:
         """Write and fdatasync; blocks. Raises JournalFailed, after which the server must stop."""
-        self._require_turn()
+        self._require_oldest()
         self._journal._sync(self)
 
     def write(self) -> int:
@@ -284,14 +284,14 @@ class Pending:
         `synced` must follow the sync. Returns -1, having done nothing, for a group that only `sync` can write. Raises
         JournalFailed.
         """
-        self._require_turn()
+        self._require_oldest()
         return self._journal._write(self)
 
     def synced(self, error: OSError | None = None) -> None:
         """Record that the sync after `write` finished. Raises JournalFailed if it ended with an `error`."""
-        self._require_turn()
+        self._require_oldest()
         self._journal._finish(self, error)
 
-    def _require_turn(self) -> None:
+    def _require_oldest(self) -> None:
         if self._journal._outstanding[:1] != [self]:
             raise RuntimeError("journal groups must be synced once each, in the order they were taken")

@@ -177,10 +177,10 @@ def decode_sync_marker(data: bytes, offset: int) -> SyncMarker | None:
     """Return the sync marker at `offset`, if it is intact and names that offset."""
     if not data.startswith(_SYNC_MARKER_MAGIC, offset) or offset + SYNC_MARKER_BYTES > len(data):
         return None
-    _, nonce, segment, own, chain, commit, crc = _SYNC_MARKER.unpack_from(data, offset)
-    if own != offset or crc32(data[offset : offset + SYNC_MARKER_BYTES - _CRC.size]) != crc:
+    _, nonce, segment, own_offset, chain, commit, crc = _SYNC_MARKER.unpack_from(data, offset)
+    if own_offset != offset or crc32(data[offset : offset + SYNC_MARKER_BYTES - _CRC.size]) != crc:
         return None
-    return SyncMarker(nonce, segment, own, chain, commit)
+    return SyncMarker(nonce, segment, own_offset, chain, commit)
 
 
 def unknown_version(data: bytes) -> int | None:
@@ -204,15 +204,15 @@ def find_sync_markers(data: bytes, offset: int, segment: int, nonce: bytes | Non
 
 def closing_mark(header: Header, offset: int) -> bytes:
     """Return the mark that ends this header's segment at `offset`, once the next segment is durable."""
-    return SyncMarker(_opposite(header.nonce), header.segment, offset, 0, 0).encode()
+    return SyncMarker(_inverted(header.nonce), header.segment, offset, 0, 0).encode()
 
 
 def is_closed(data: bytes, offset: int, header: Header) -> bool:
     """Whether a segment has a closing mark at or after `offset`."""
-    return any(find_sync_markers(data, offset, header.segment, _opposite(header.nonce)))
+    return any(find_sync_markers(data, offset, header.segment, _inverted(header.nonce)))
 
 
-def _opposite(nonce: bytes) -> bytes:
+def _inverted(nonce: bytes) -> bytes:
     return bytes(byte ^ 0xFF for byte in nonce)
 
 

@@ -156,7 +156,7 @@ def _newest_run(disk: Disk, directory: str, numbers: list[int], found: Recovered
 
 def _reject_unknown_version(path: str, data: bytes) -> None:
     if (version := unknown_version(data)) is not None:
-        raise JournalDamaged(path, 0, f"format version {version} is not one this Lictor can read")
+        raise JournalDamaged(path, 0, f"format version {version} is not supported by this release")
 
 
 def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> None:
@@ -175,23 +175,25 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
     data, header, offset = load(run[0])
     found.chain = header.chain
     found.state.term, found.state.voted_for = header.term, header.voted_for
-    for number, following in zip(run, [*run[1:], None], strict=True):
+    for number, next_number in zip(run, [*run[1:], None], strict=True):
         path = os.path.join(directory, segment_name(number))
         found.segments.first_segment = max(found.segments.first_segment, header.first_segment)
         found.segments.begin(number)
         found.commit_index = max(found.commit_index, header.commit_index)
-        if following is None:
+        if next_number is None:
             end, found.marked_bytes = _replay_segment(path, data, header, offset, None, found)
             if any(find_sync_markers(data, end, number, header.nonce)):
                 raise JournalDamaged(path, end, "a record fails its checksum")
             if is_closed(data, end, header):
-                gone = segment_name(number + 1)
-                what = "the header fails its checksum" if gone in found.leftovers else "the segment is missing"
-                raise JournalDamaged(os.path.join(directory, gone), 0, what)
+                lost_segment = segment_name(number + 1)
+                what = (
+                    "the header fails its checksum" if lost_segment in found.leftovers else "the segment is missing"
+                )
+                raise JournalDamaged(os.path.join(directory, lost_segment), 0, what)
             found.header, found.valid = header, data[:end]
             found.torn_bytes += len(data[end:].rstrip(b"\0"))  # zeros are unused preallocated space
             return
-        next_data, next_header, next_offset = load(following)
+        next_data, next_header, next_offset = load(next_number)
         end, _ = _replay_segment(path, data, header, offset, next_header.previous_bytes, found)
         if end != next_header.previous_bytes or found.chain != next_header.chain:
             raise JournalDamaged(path, end, "a record fails its checksum")

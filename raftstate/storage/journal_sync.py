@@ -28,15 +28,15 @@ log = logging.getLogger(__name__)
 
 SLOW_WRITE_S, SLOW_SYNC_S = 0.01, 0.1
 """Limits for a write to the page cache and for a sync. If one takes longer, the disk counts as slow."""
-SLOW_FOR_S = 2.0
+THREAD_FALLBACK_S = 2.0
 """How long a thread does all writes and syncs of a slow disk."""
-SLOW_DISK_BACKOFF_S = 10.0
+INLINE_BACKOFF_S = 10.0
 """How long inline syncs are disabled after one took longer than SLOW_SYNC_S."""
-WAIT_S_MAX = 0.002
+INLINE_S_MAX = 0.002
 """Inline syncs are also disabled when more than half of them take longer than this."""
-TRY_EVERY = 16
+PROBE_INTERVAL = 16
 """One sync in this many then still runs inline to measure the disk, since other timings include scheduling delay."""
-_MEDIAN_S_MIN, _MEDIAN_S_MAX = WAIT_S_MAX / 8, WAIT_S_MAX * 2
+_MEDIAN_S_MIN, _MEDIAN_S_MAX = INLINE_S_MAX / 8, INLINE_S_MAX * 2
 _STEP = 1 / 16
 
 SyncDone = Callable[[BaseException | None], None]
@@ -66,15 +66,15 @@ class GroupSync:
     """Runs one server's syncs, one at a time. It belongs to the loop on which `open` is called."""
 
     def __init__(self, load: LoopLoad = LOOP) -> None:
-        self._load, self._served = load, load.requests
+        self._load, self._requests_seen = load, load.requests
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="raft-sync")
         self._aio: DiskAio | None = None
-        self._quick_from = self._calm_from = self._began = 0.0
-        self._usual_s = WAIT_S_MAX
+        self._use_thread_until = self._no_inline_until = self._started_at = 0.0
+        self._median_s = INLINE_S_MAX
         """The approximate median of inline sync times. An unmeasured disk is assumed to be fast."""
         self._syncs_since_probe = 0
-        self._ended: asyncio.Event = asyncio.Event()
-        self._ended.set()
+        self._idle: asyncio.Event = asyncio.Event()
+        self._idle.set()
 
     def open(self) -> None:
         """Use asynchronous I/O if it is available."""
@@ -84,55 +84,60 @@ class GroupSync:
         except OSError as error:
             log.info("raft: the journal is synced by a thread: %s", error)
 
-    def run(self, group: Group, done: SyncDone, *, here: bool = False) -> bool:
+    def run(self, group: Group, done: SyncDone, *, inline: bool = False) -> bool:
         """Make the group durable, then call `done(error or None)` on the loop.
 
-        `here` means that the caller would only wait, so the sync may run inline. In that case this returns True with
-        the group durable, or raises JournalFailed, and `done` is not called.
+        `inline` means that the caller would only wait, so the sync may run inline. In that case this returns True
+        with the group durable, or raises JournalFailed, and `done` is not called.
         """
-        self._began = began = time.monotonic()
-        before, self._served = self._served, self._load.requests
+        self._started_at = started_at = time.monotonic()
+        before, self._requests_seen = self._requests_seen, self._load.requests
         # If requests have arrived, more may follow, and an inline sync would delay them.
-        inline = here and before == self._served and began >= self._calm_from and self._may_sync_inline()
-        if began < self._quick_from or (self._aio is None and not inline):
+        run_inline = (
+            inline
+            and before == self._requests_seen
+            and started_at >= self._no_inline_until
+            and self._may_sync_inline()
+        )
+        if started_at < self._use_thread_until or (self._aio is None and not run_inline):
             self._in_thread(group.sync, done)
             return False
         try:
             fd = group.write()
         except RaftError as error:
-            self._ended.clear()
+            self._idle.clear()
             self._loop.call_soon(self._finish, done, error)
             return False
-        if time.monotonic() > began + SLOW_WRITE_S:
-            self._quick_from = time.monotonic() + SLOW_FOR_S
+        if time.monotonic() > started_at + SLOW_WRITE_S:
+            self._use_thread_until = time.monotonic() + THREAD_FALLBACK_S
         if fd < 0:
             self._in_thread(group.sync, done)
-        elif inline:
-            self._wait(group, fd)
+        elif run_inline:
+            self._sync_inline(group, fd)
             return True
         else:
             self._sync_async(group, fd, done)
         return False
 
-    def _wait(self, group: Group, fd: int) -> None:
+    def _sync_inline(self, group: Group, fd: int) -> None:
         failed: OSError | None = None
         try:
             disk.sync_data(fd)
         except OSError as error:
             failed = error
-        took = self._record_duration()
-        if took > SLOW_SYNC_S:
-            self._calm_from = time.monotonic() + SLOW_DISK_BACKOFF_S
-        if took > self._usual_s:
-            self._usual_s = min(_MEDIAN_S_MAX, self._usual_s * (1 + _STEP))
+        elapsed_s = self._record_duration()
+        if elapsed_s > SLOW_SYNC_S:
+            self._no_inline_until = time.monotonic() + INLINE_BACKOFF_S
+        if elapsed_s > self._median_s:
+            self._median_s = min(_MEDIAN_S_MAX, self._median_s * (1 + _STEP))
         else:
-            self._usual_s = max(_MEDIAN_S_MIN, self._usual_s * (1 - _STEP))
+            self._median_s = max(_MEDIAN_S_MIN, self._median_s * (1 - _STEP))
         group.synced(failed)
 
     def _sync_async(self, group: Group, fd: int, done: SyncDone) -> None:
         aio = self._aio
         assert aio is not None, "without it a thread syncs"
-        self._ended.clear()
+        self._idle.clear()
         try:
             aio.sync(fd, lambda error: self._synced(group, error, done))
         except OSError as error:
@@ -144,13 +149,13 @@ class GroupSync:
 
     async def idle(self) -> None:
         """Return once no sync is in flight."""
-        await self._ended.wait()
+        await self._idle.wait()
 
-    async def close(self, last: Callable[[], None] = lambda: None) -> None:
-        """Wait for any sync in flight, run `last` off the loop, and release all resources."""
+    async def close(self, final: Callable[[], None] = lambda: None) -> None:
+        """Wait for any sync in flight, run `final` off the loop, and release all resources."""
         await self.idle()
         try:
-            await asyncio.get_running_loop().run_in_executor(self._thread, last)
+            await asyncio.get_running_loop().run_in_executor(self._thread, final)
         finally:
             self._thread.shutdown(wait=False)
             if self._aio is not None:
@@ -158,7 +163,7 @@ class GroupSync:
                 self._aio = None
 
     def _in_thread(self, work: Callable[[], None], done: SyncDone) -> None:
-        self._ended.clear()
+        self._idle.clear()
 
         def finished(work: Future[None]) -> None:
             self._loop.call_soon_threadsafe(self._finish, done, work.exception())
@@ -171,26 +176,26 @@ class GroupSync:
             failed = OSError(errno.EIO, f"the sync failed with {failed!r}")  # any error means the data is not durable
         try:
             group.synced(failed)
-        except RaftError as refused:
-            error = refused
+        except RaftError as failure:
+            error = failure
         self._finish(done, error)
 
     def _finish(self, done: SyncDone, error: BaseException | None) -> None:
         self._record_duration()
-        self._ended.set()
+        self._idle.set()
         done(error)
 
     def _may_sync_inline(self) -> bool:
-        if self._usual_s <= WAIT_S_MAX:
+        if self._median_s <= INLINE_S_MAX:
             return True
-        self._syncs_since_probe = (self._syncs_since_probe + 1) % TRY_EVERY
+        self._syncs_since_probe = (self._syncs_since_probe + 1) % PROBE_INTERVAL
         return not self._syncs_since_probe
 
     def _record_duration(self) -> float:
         """Record and return how long the group that just finished took to write and sync."""
         now = time.monotonic()
-        took = now - self._began
-        _SYNC.labels().observe(took)
-        if took > SLOW_SYNC_S:
-            self._quick_from = now + SLOW_FOR_S
-        return took
+        elapsed_s = now - self._started_at
+        _SYNC.labels().observe(elapsed_s)
+        if elapsed_s > SLOW_SYNC_S:
+            self._use_thread_until = now + THREAD_FALLBACK_S
+        return elapsed_s

@@ -25,9 +25,9 @@ from raftstate.storage.journal_recovery import TEMPORARY_SUFFIX, Recovered
 
 log = logging.getLogger(__name__)
 
-ROOM_BYTES = 4 << 20
+PREALLOCATE_BYTES = 4 << 20
 """The maximum space preallocated in the newest segment."""
-QUICK_BYTES = 128 << 10
+INLINE_BYTES_MAX = 128 << 10
 """A group up to this size is encoded and written to the page cache faster than a thread can be woken."""
 
 
@@ -39,10 +39,10 @@ class Writer:
     ) -> None:
         self._disk, self._directory = disk, directory
         self._segment_bytes, self._entropy = segment_bytes, entropy
-        self._room_bytes = min(ROOM_BYTES, segment_bytes)
+        self._preallocate_bytes = min(PREALLOCATE_BYTES, segment_bytes)
         self._segments, self._chain = found.segments, found.chain
         self._term, self._voted_for = found.state.term, found.state.voted_for
-        self._busy = threading.Lock()
+        self._lock = threading.Lock()
         self.failed: JournalFailed | None = None
         self._file: DiskFile | None = None
         self._header = found.header
@@ -66,12 +66,14 @@ class Writer:
             self._disk.remove(self._path(name))
         header = found.header
         if found.torn_bytes:
-            log.warning("raft journal %s: cut %d bytes of an incomplete write", self._directory, found.torn_bytes)
+            log.warning(
+                "raft journal %s: truncated %d bytes of an incomplete write", self._directory, found.torn_bytes
+            )
         if header is not None:
             name = segment_name(header.segment)
             if found.marked_bytes < len(found.valid) or self._disk.size(self._path(name)) > len(found.valid):
                 self._rewrite(name, found)
-            self._file = self._disk.open_append(self._path(name), self._room_bytes)
+            self._file = self._disk.open_append(self._path(name), self._preallocate_bytes)
         self._disk.sync_dir(self._directory)
 
     def _rewrite(self, name: str, found: Recovered) -> None:
@@ -98,21 +100,21 @@ class Writer:
 
         Entries up to `known_index` are already committed and durable; those up to `commit_index` will be afterwards.
         """
-        with self._busy:
+        with self._lock:
             if self.failed is not None:
                 raise self.failed
             try:
-                built = self._file is None or self._bytes >= self._segment_bytes
-                data = self._begin_segment(commit_index) if built else self._due_sync_marker(known_index)
+                new_segment = self._file is None or self._bytes >= self._segment_bytes
+                data = self._begin_segment(commit_index) if new_segment else self._due_sync_marker(known_index)
                 data += self._encode(records)
                 assert self._file is not None
                 self._file.append(data)
                 self._file.sync()
-                if built:
+                if new_segment:
                     self._disk.sync_dir(self._directory)
                     self._close_previous()
                 self._bytes += len(data)
-                self._durable(on_durable)
+                self._mark_durable(on_durable)
                 self._mark_synced(commit_index)
                 self._remove_old()
             except OSError as error:
@@ -130,7 +132,7 @@ class Writer:
             if record.kind is Kind.COMPACT:
                 return -1  # files may have to be deleted
             size += RECORD_OVERHEAD + len(record.payload)
-        if size > QUICK_BYTES or (fd := file.descriptor(size)) < 0:
+        if size > INLINE_BYTES_MAX or (fd := file.descriptor(size)) < 0:
             return -1
         try:
             data = self._due_sync_marker(known_index) + self._encode(records)
@@ -146,7 +148,7 @@ class Writer:
             raise self.failed
         if error is not None:
             raise self._fail(error) from error
-        self._durable(on_durable)
+        self._mark_durable(on_durable)
 
     def on_idle(self, known_index: int) -> None:
         """Write a sync marker with the commit index. Must not be called while a group is in flight."""
@@ -157,7 +159,7 @@ class Writer:
         except OSError as error:
             raise self._fail(error) from error
 
-    def _durable(self, on_durable: Callable[[], None]) -> None:
+    def _mark_durable(self, on_durable: Callable[[], None]) -> None:
         self._durable_bytes = self._bytes
         self._unmarked = True
         on_durable()
@@ -182,7 +184,7 @@ class Writer:
 
     def close(self, known_index: int = 0) -> None:
         """Write the last sync marker, as `on_idle` does, and close the files. Nothing is written afterwards."""
-        with self._busy:
+        with self._lock:
             if self._file is not None:
                 try:
                     self.on_idle(known_index)
@@ -211,7 +213,7 @@ class Writer:
             self._voted_for,
             commit_index,
         )
-        self._file = self._disk.create(self._path(segment_name(number)), self._room_bytes)
+        self._file = self._disk.create(self._path(segment_name(number)), self._preallocate_bytes)
         self._bytes = 0
         self._segments.begin(number)
         return self._header.encode()

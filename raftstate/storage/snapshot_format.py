@@ -117,7 +117,7 @@ class SnapshotDecoder:
     def finish(self) -> SnapshotSummary:
         """End the input. Raises SnapshotDamaged unless the snapshot was complete."""
         if not self._done or self.header is None:
-            raise self._damaged("the end is missing")
+            raise self._damaged("the data is truncated")
         return SnapshotSummary(self.header, self._chunks, self._bytes, self._sha256.hexdigest())
 
     def _read_header(self) -> bool:
@@ -128,7 +128,7 @@ class SnapshotDecoder:
             return False
         _, version, length = _LEAD.unpack_from(buffer)
         if version != VERSION:
-            raise self._damaged(f"format version {version} is not one this Lictor can read")
+            raise self._damaged(f"format version {version} is not supported by this release")
         if length > HEADER_BYTES_MAX:
             raise self._damaged("the header fails its checksum")
         end = _LEAD.size + length

@@ -45,10 +45,10 @@ class SnapshotStore:
     def __init__(self, disk: Disk, directory: str, *, clock: Callable[[], float] = time.time) -> None:
         self._disk, self._directory, self._clock = disk, directory, clock
         self._lock = threading.Lock()  # guards the three below
-        self._good: dict[str, SnapshotMeta] = {}  # verified by this process
-        self._bad: set[str] = set()
+        self._verified: dict[str, SnapshotMeta] = {}  # verified by this process
+        self._damaged: set[str] = set()
         self._readers: dict[str, int] = {}
-        self._begun = 0
+        self._sequence = 0
         disk.make_dir(directory)
         for name in disk.listdir(directory):
             if name.endswith(_TEMPORARY):
@@ -60,9 +60,9 @@ class SnapshotStore:
     def begin(self, index: int, term: int, members: dict[str, Any], cluster_id: str = "") -> SnapshotWriter:
         """Start a snapshot of the state right after log entry (index, term). Raises OSError."""
         name = f"{index:020d}-{term:020d}{_SUFFIX}"
-        self._begun += 1
+        self._sequence += 1
         header = SnapshotHeader(index, term, members, self._clock(), cluster_id)
-        return SnapshotWriter(self, header, name, f"{name}.{self._begun}{_TEMPORARY}")
+        return SnapshotWriter(self, header, name, f"{name}.{self._sequence}{_TEMPORARY}")
 
     def latest(self, min_index: int = 0) -> SnapshotMeta | None:
         """Return the newest intact snapshot at or above `min_index`, or None.
@@ -105,8 +105,8 @@ class SnapshotStore:
             decoder.finish()
         except SnapshotDamaged:
             with self._lock:
-                self._good.pop(name, None)
-                self._bad.add(name)
+                self._verified.pop(name, None)
+                self._damaged.add(name)
             raise
         finally:
             with self._lock:
@@ -122,30 +122,30 @@ class SnapshotStore:
     def _verify(self, name: str) -> SnapshotMeta:
         path = self._path(name)
         with self._lock:
-            if name in self._good:
-                return self._good[name]
-            if name in self._bad:
+            if name in self._verified:
+                return self._verified[name]
+            if name in self._damaged:
                 raise SnapshotDamaged(path, "an earlier read found it damaged")
         try:
             summary = inspect(self._disk, path, advice=None)
         except SnapshotDamaged as error:
             with self._lock:
-                self._bad.add(name)
+                self._damaged.add(name)
             log.warning("%s", error)
             raise
         header = summary.header
         meta = SnapshotMeta(header.index, header.term, header.members, name, header.cluster_id)
         with self._lock:
-            self._good[name] = meta
+            self._verified[name] = meta
         return meta
 
-    def _published(self, header: SnapshotHeader, temporary: str, name: str) -> SnapshotMeta:
+    def _publish(self, header: SnapshotHeader, temporary: str, name: str) -> SnapshotMeta:
         self._disk.rename(self._path(temporary), self._path(name))
         self._disk.sync_dir(self._directory)
         meta = SnapshotMeta(header.index, header.term, header.members, name, header.cluster_id)
         with self._lock:
-            self._good[name] = meta
-            self._bad.discard(name)
+            self._verified[name] = meta
+            self._damaged.discard(name)
         self._prune()
         return meta
 
@@ -155,10 +155,10 @@ class SnapshotStore:
             kept = 0
             for name in self._names():
                 if kept < RETAINED:
-                    kept += name not in self._bad
+                    kept += name not in self._damaged
                 elif name not in self._readers:
-                    self._good.pop(name, None)
-                    self._bad.discard(name)
+                    self._verified.pop(name, None)
+                    self._damaged.discard(name)
                     self._disk.remove(self._path(name))
 
     def _path(self, name: str) -> str:
@@ -178,17 +178,17 @@ class SnapshotWriter:
 
     def write(self, chunk: bytes) -> None:
         """Append one chunk of state. Raises OSError; then call `abort`."""
-        self._require().append(self._encoder.chunk(chunk))
+        self._open_file().append(self._encoder.chunk(chunk))
         self.bytes += len(chunk)
 
     def commit(self) -> SnapshotMeta:
         """Sync and publish the snapshot, so that a restart finds it. Raises OSError."""
-        file = self._require()
+        file = self._open_file()
         file.append(self._encoder.finish())
         file.sync()
         file.close()
         self._file = None
-        return self._store._published(self._header, self._temporary, self._name)
+        return self._store._publish(self._header, self._temporary, self._name)
 
     def abort(self) -> None:
         """Discard the snapshot. Does nothing after `commit`."""
@@ -197,7 +197,7 @@ class SnapshotWriter:
             self._file = None
             self._store._disk.remove(self._store._path(self._temporary))
 
-    def _require(self) -> DiskFile:
+    def _open_file(self) -> DiskFile:
         if self._file is None:
             raise RaftError("the snapshot is already committed or aborted; begin another")
         return self._file

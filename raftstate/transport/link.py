@@ -69,7 +69,7 @@ class Sender(asyncio.Protocol):
         self.closed: asyncio.Future[Exception | None] = loop.create_future()
         self.protocol = ""
         """The negotiated ALPN protocol."""
-        self._heard = b""
+        self._greeting = b""
         self._lane_of = lane_of
         self._bytes_max, self._frames_max = queue_bytes_max, queue_frames_max
         self._lanes: tuple[deque[bytes], ...] = tuple(deque() for _ in range(LANES))
@@ -80,7 +80,7 @@ class Sender(asyncio.Protocol):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=WRITE_BYTES)
-        _tune(self._transport)
+        _set_socket_options(self._transport)
 
     def send(self, frame: bytes) -> bool:
         """Queue a frame; False if the queue is full or the link is gone."""
@@ -126,11 +126,11 @@ class Sender(asyncio.Protocol):
             self._flush()
 
     def data_received(self, data: bytes) -> None:
-        self._heard += data
-        if self._heard == HELLO:
+        self._greeting += data
+        if self._greeting == HELLO:
             if not self.ready.done():
                 self.ready.set_result(None)
-        elif not HELLO.startswith(self._heard):
+        elif not HELLO.startswith(self._greeting):
             if self.ready.done():
                 log.warning("raft: a peer sent data on a send-only link; closed it")
             self.abort()
@@ -187,7 +187,7 @@ class Receiver(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        _tune(self._transport)
+        _set_socket_options(self._transport)
         self._transport.write(HELLO)
         self._on_open(self)
 
@@ -240,12 +240,12 @@ class Receiver(asyncio.Protocol):
             transport, self._transport = self._transport, None
             transport.abort()
 
-    def _reject(self, why: str) -> None:
-        log.warning("raft: closed the link from server %s: %s", self.peer, why)
+    def _reject(self, reason: str) -> None:
+        log.warning("raft: closed the link from server %s: %s", self.peer, reason)
         self.abort()
 
 
-def _tune(transport: asyncio.Transport) -> None:
+def _set_socket_options(transport: asyncio.Transport) -> None:
     """Send small messages without delay, and detect a vanished peer by its unacknowledged data."""
     sock = transport.get_extra_info("socket")
     if sock is None or sock.family not in (socket.AF_INET, socket.AF_INET6):

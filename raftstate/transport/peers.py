@@ -37,7 +37,7 @@ DIAL_TIMEOUT_S = 2.0
 READ_BYTES = 256 << 10
 CLOSE_TIMEOUT_S = 0.5
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.02, 0.5
-STABLE_S = 1.0
+STABLE_AFTER_S = 1.0
 """A link that lasts less than this counts as a failed dial, so that servers that disagree do not redial in a tight
 loop."""
 
@@ -51,7 +51,7 @@ class TlsPeerTransport:
     - `on_read()`: a link has no more data for now.
     - `on_connected(peer)`, `on_disconnected(peer)`: a link for sending is up, or lost.
     - `configured`: addresses by name that are tried as well, since a server may have moved after the log was written.
-    - `refuses(peer, protocol)`: why a server that supports only this protocol is rejected, or "".
+    - `rejection_reason(peer, protocol)`: why a server that supports only this protocol is rejected, or "".
     - `fault_filter(peer, direction)`: True drops a message, `direction` is "out" or "in"; only for test clusters.
 
     The listener passes incoming links on once it has checked ALPN and role: `accept` takes streams, and
@@ -68,7 +68,7 @@ class TlsPeerTransport:
         on_read: Callable[[], None] = lambda: None,
         on_connected: Callable[[str], None] | None = None,
         on_disconnected: Callable[[str], None] | None = None,
-        refuses: Callable[[str, str], str] = lambda peer, protocol: "",
+        rejection_reason: Callable[[str, str], str] = lambda peer, protocol: "",
         fault_filter: Callable[[str, str], bool] | None = None,
         configured: Mapping[str, str] | None = None,
         lane_of: LaneOf = lane_of_message,
@@ -82,7 +82,7 @@ class TlsPeerTransport:
         self.fault_filter = fault_filter
         self.configured = configured or {}
         self.frames_dropped = 0
-        self._refuses = refuses
+        self._rejection_reason = rejection_reason
         self._peer_name, self._on_frame, self._on_read = peer_name, on_frame, on_read
         self._on_connected, self._on_disconnected = on_connected, on_disconnected
         self._lane_of, self._frame_bytes_max = lane_of, frame_bytes_max
@@ -98,7 +98,7 @@ class TlsPeerTransport:
         """The peers whose outbound link is up."""
         return {peer for peer, dialer in self._dialers.items() if dialer.sender is not None}
 
-    def silent(self, for_s: float) -> set[str]:
+    def unreachable(self, for_s: float) -> set[str]:
         """Return the peers that have been unreachable for at least `for_s` seconds."""
         since = asyncio.get_running_loop().time() - for_s
         return {peer for peer, item in self._dialers.items() if item.sender is None and item.down_since <= since}
@@ -156,13 +156,13 @@ class TlsPeerTransport:
         if dialer is None or dialer.sender is None or not dialer.sender.send(frame):
             self.frames_dropped += 1
 
-    def drop_refused(self) -> None:
+    def drop_rejected(self) -> None:
         """Close the links to peers that are now rejected."""
         for peer, dialer in self._dialers.items():
-            if dialer.sender is not None and self._refuses(peer, dialer.sender.protocol):
+            if dialer.sender is not None and self._rejection_reason(peer, dialer.sender.protocol):
                 dialer.sender.abort()
         for receiver in list(self._receivers.values()):
-            if self._refuses(receiver.peer, receiver.protocol):
+            if self._rejection_reason(receiver.peer, receiver.protocol):
                 receiver.abort()
 
     def incoming(self, peer: str, protocol: str = ALPN_RAFT) -> Receiver:
@@ -179,10 +179,10 @@ class TlsPeerTransport:
 
     def accept(self, peer: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Like `incoming`, for a connection that is already a pair of streams."""
-        task = asyncio.get_running_loop().create_task(self._pump(peer, reader, writer), name=f"raft-hear-{peer}")
+        task = asyncio.get_running_loop().create_task(self._pump(peer, reader, writer), name=f"raft-receive-{peer}")
         self._pumps.add(task)
         task.add_done_callback(self._pumps.discard)
-        task.add_done_callback(_report)
+        task.add_done_callback(_log_task_failure)
 
     async def _pump(self, peer: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         receiver = self.incoming(peer)
@@ -191,8 +191,8 @@ class TlsPeerTransport:
             receiver.connection_made(writer.transport)
             while data := await reader.read(READ_BYTES):
                 receiver.data_received(data)
-        except OSError as lost:
-            error = lost
+        except OSError as failure:
+            error = failure
         finally:
             receiver.connection_lost(error)
             writer.transport.abort()
@@ -231,7 +231,7 @@ class TlsPeerTransport:
                     raise PeerRefused("it does not speak raft")
                 if (name := self._peer_name(tls)) != peer:
                     raise PeerRefused(f"its certificate belongs to {f'server {name!r}' if name else 'no server'}")
-                if reason := self._refuses(peer, sender.protocol):
+                if reason := self._rejection_reason(peer, sender.protocol):
                     raise PeerRefused(reason)
                 await asyncio.shield(sender.ready)
         except BaseException:
@@ -261,13 +261,13 @@ class _Dialer:
         self.down_since = asyncio.get_running_loop().time()
         """When the link was lost; meaningless while it is up."""
         self._owner, self._peer = owner, peer
-        self._hurry = asyncio.Event()
+        self._redial = asyncio.Event()
         self._task = asyncio.get_running_loop().create_task(self._run(), name=f"raft-dial-{peer}")
-        self._task.add_done_callback(_report)
+        self._task.add_done_callback(_log_task_failure)
 
     def dial_now(self) -> None:
         """Skip the backoff and dial now, because the peer is known to be alive."""
-        self._hurry.set()
+        self._redial.set()
 
     def cancel(self) -> None:
         """Stop dialling this peer. Queued messages are still written."""
@@ -291,7 +291,7 @@ class _Dialer:
         logged: set[str] = set()
         loop = asyncio.get_running_loop()
         while True:
-            self._hurry.clear()
+            self._redial.clear()
             address = self._next_address(failures)
             try:
                 self.sender = await self._owner._dial(self._peer, address)
@@ -303,15 +303,15 @@ class _Dialer:
                 failures += 1
             else:
                 log.info("raft: linked to server %s at %s", self._peer, address)
-                began = loop.time()
-                await self._use(self.sender)
-                failures = failures + 1 if loop.time() - began < STABLE_S else 0
+                started_at = loop.time()
+                await self._run_link(self.sender)
+                failures = failures + 1 if loop.time() - started_at < STABLE_AFTER_S else 0
                 if not failures:
                     logged.clear()
             await asyncio.sleep(BACKOFF_S_MIN / 2)
             try:
                 async with asyncio.timeout(self._owner._backoff_s(failures)):
-                    await self._hurry.wait()
+                    await self._redial.wait()
             except TimeoutError:
                 pass
 
@@ -319,7 +319,7 @@ class _Dialer:
         """Alternate between the address in the log and the configured one; the certificate identifies the peer."""
         return self._owner.configured.get(self._peer, self.address) if failures % 2 else self.address
 
-    async def _use(self, sender: Sender) -> None:
+    async def _run_link(self, sender: Sender) -> None:
         self._owner._link_up(self._peer)
         try:
             error = await asyncio.shield(sender.closed)
@@ -345,6 +345,6 @@ def _is_address(peer: str, address: str) -> bool:
     return True
 
 
-def _report(task: asyncio.Task[None]) -> None:
+def _log_task_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
         log.error("raft: the task %s failed: %r", task.get_name(), error, exc_info=error)

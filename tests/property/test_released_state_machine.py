@@ -15,7 +15,7 @@ from raftstate.chain import KINDS
 from raftstate.chain.form import shape_of
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
-from raftstate.state.levels import KEY, needed_by
+from raftstate.state.levels import KEY, required_level
 from raftstate.state.machine import StateMachine
 from tests.support import state_commands
 from tests.support.random_config import NAMES, Generator, example_entries
@@ -45,7 +45,7 @@ def last_release(directory: Path) -> Iterator[subprocess.Popen[str]]:
 def assert_same_states(release: subprocess.Popen[str], log: list[c.Command]) -> None:
     assert release.stdin is not None
     assert release.stdout is not None
-    log = [c.KVSet(KEY, str(LEVEL).encode()), *(one for one in log if needed_by(one).level <= LEVEL)]
+    log = [c.KVSet(KEY, str(LEVEL).encode()), *(one for one in log if required_level(one).level <= LEVEL)]
     entries = [encode_envelope(Envelope("", "2026-01-01T00:00:00Z", one)) for one in log]
     print(msgspec.json.encode(entries).decode(), file=release.stdin, flush=True)
     digests = [release.stdout.readline().strip() for _ in log]

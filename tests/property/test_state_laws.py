@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from node.reads.views import Rows, apply_changes, difference, rows_of
 from raftstate.state import changes, kv_tables, machine
 from raftstate.state import commands as c
-from raftstate.state.answer import Answer
 from raftstate.state.catalog_queries import changed_instances
 from raftstate.state.catalog_tables import Spellings
 from raftstate.state.envelope import Envelope, encode_envelope
@@ -22,6 +21,7 @@ from raftstate.state.families import run_query
 from raftstate.state.kv_tables import SortedKeys
 from raftstate.state.machine import Applied, StateMachine
 from raftstate.state.recent import Mark
+from raftstate.state.result import ReadResult
 from raftstate.state.table import Table
 from tests.support import state_commands
 from tests.support import state_twin as twin
@@ -38,11 +38,11 @@ def small_bounds(small: bool) -> Iterator[None]:
     """Make tombstones and remembered requests overflow within a short log."""
     with pytest.MonkeyPatch.context() as patch:
         if small:
-            patch.setattr(changes, "BURIED_MAX", 2)
+            patch.setattr(changes, "TOMBSTONES_MAX", 2)
             patch.setattr(kv_tables, "TOMBSTONES_MAX", 2)
             patch.setattr(machine, "REQUESTS_MAX", 5)
-            patch.setattr(machine, "REQUESTS_KEPT", 2)
-            patch.setattr(machine, "_SWEEP_EVERY", 3)
+            patch.setattr(machine, "REQUESTS_MIN", 2)
+            patch.setattr(machine, "_SWEEP_INTERVAL", 3)
             patch.setattr(machine, "REQUEST_AGE_US_MAX", 4_000_000)
         yield
 
@@ -59,7 +59,7 @@ def chunks(state: StateMachine) -> list[bytes]:
         return list(snapshot)
 
 
-def woken(answer: Answer, applied: Applied) -> bool:
+def woken(answer: ReadResult, applied: Applied) -> bool:
     for key in answer.watch:
         if key in applied.touched:
             return True
@@ -93,7 +93,7 @@ def test_a_snapshot_is_of_its_index_whatever_is_applied_while_it_is_read(
     before: list[c.Command], during: list[c.Command], data: st.DataObject, small: bool
 ) -> None:
     with small_bounds(small), pytest.MonkeyPatch.context() as patch:
-        patch.setattr(kv_tables, "_WALK_KEYS", 2)
+        patch.setattr(kv_tables, "_CURSOR_BATCH_KEYS", 2)
         patch.setattr("raftstate.state.snapshot.CHUNK_ROWS", 2)
         live, still = StateMachine(), StateMachine()
         log = encoded(before + during)
@@ -172,7 +172,7 @@ def test_what_changed_makes_the_new_answer_of_an_old_one(log: list[c.Command], e
 
 def indexes(table: Table[Any, Any]) -> dict[str, Any]:
     """Return a table's secondary indexes in a form that can be compared."""
-    no_index = {"rows", "_journal", "_cursors", "_decoder", "_recent", "resolved", "listing", "listeners", "trust"}
+    no_index = {"rows", "_undo_log", "_cursors", "_decoder", "_recent", "resolved", "listing", "listeners", "trust"}
     found = {name: value for name, value in vars(table).items() if name not in no_index}
     for name, value in found.items():
         if isinstance(value, Spellings):

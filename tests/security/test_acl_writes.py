@@ -66,7 +66,7 @@ async def test_each_write_needs_a_token_with_acl_write(tmp_path: Path, command: 
 async def test_other_commands_are_refused_by_acl_write(tmp_path: Path) -> None:
     backend = SigningBackend(TestCa())
     writes = AclWrites(backend.apply, TokenResolver(backend, default_allow=True), backend.secrets, tmp_path, _nothing)
-    for command in (c.KVSet("a"), c.RetireCARoot("r"), c.Restore("service", "web")):
+    for command in (c.KVSet("a"), c.RetireCARoot("r"), c.Unrevoke("service", "web")):
         with pytest.raises(BadRequest, match="not an ACL command"):
             await writes.run(encode_write("", command, ""))  # type: ignore[arg-type]
     for params in (

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftstate.raft.core import RaftConfig, RaftCore
-from raftstate.raft.restore import RestoreInLog
+from raftstate.raft.restore import LogRestore
 from raftstate.storage.journal import Journal
 from tests.simulation.referee import Referee
 from tests.support.raft_machine import RegisterMachine
@@ -22,7 +22,7 @@ class Bugs:
     machine: Callable[[], Any] | None = None
     """None: a small machine or the real one, as the seed has it."""
     disk: type[SimDisk] = SimDisk
-    restore: type[RestoreInLog] = RestoreInLog
+    restore: type[LogRestore] = LogRestore
 
 
 @dataclass

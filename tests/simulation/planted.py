@@ -15,7 +15,7 @@ from raftstate.raft.core import RaftCore
 from raftstate.raft.election import Outbox
 from raftstate.raft.messages import AppendEntries, RequestVote
 from raftstate.raft.pysyncobj_adapter import CANDIDATE
-from raftstate.raft.restore import RestoreInLog
+from raftstate.raft.restore import LogRestore
 from tests.simulation.server import Bugs
 from tests.support.raft_machine import RegisterMachine
 from tests.support.simdisk import SimDisk, _SimFile
@@ -30,12 +30,12 @@ class _LyingFile(_SimFile):
 
 
 class LyingDisk(SimDisk):
-    def create(self, path: str, room: int = 0) -> _SimFile:
-        file = super().create(path, room)
-        return _LyingFile(self, file._inode, room)
+    def create(self, path: str, preallocate: int = 0) -> _SimFile:
+        file = super().create(path, preallocate)
+        return _LyingFile(self, file._inode, preallocate)
 
-    def open_append(self, path: str, room: int = 0) -> _SimFile:
-        return _LyingFile(self, self._inode(path), room)
+    def open_append(self, path: str, preallocate: int = 0) -> _SimFile:
+        return _LyingFile(self, self._inode(path), preallocate)
 
 
 class AckBeforeQuorum(RaftCore):
@@ -65,11 +65,11 @@ class LeaseKeptInTransfer(RaftCore):
     """A leader that has asked another to take over still trusts its lease."""
 
     @property
-    def _lease_given_up(self) -> bool:
+    def _lease_revoked(self) -> bool:
         return False
 
-    @_lease_given_up.setter
-    def _lease_given_up(self, _value: bool) -> None: ...
+    @_lease_revoked.setter
+    def _lease_revoked(self, _value: bool) -> None: ...
 
 
 class TruncatesMatching(RaftCore):
@@ -79,7 +79,7 @@ class TruncatesMatching(RaftCore):
         matches = message.term >= self.term and self.term_at(message.prev_index) == message.prev_term
         if matches and self.first_index <= message.prev_index < self.last_index:
             self._SyncObj__deleteEntriesFrom(message.prev_index + 1)
-            self._forget_settings(message.prev_index + 1)
+            self._truncate_settings(message.prev_index + 1)
         super()._on_append(peer, message, now)
 
 
@@ -89,7 +89,7 @@ class CountsVotesTwice(RaftCore):
     def _count_vote(self, voter: str) -> None:
         self._votes.add(f"{voter} {len(self._votes)}")
         if self.role == CANDIDATE and 2 * len(self._votes) > len(self.members.voters):
-            self._lead()
+            self._become_leader()
 
 
 class VotesBeforeSync(RaftCore):
@@ -97,7 +97,7 @@ class VotesBeforeSync(RaftCore):
 
     def take_outbox(self) -> Outbox:
         out = super().take_outbox()
-        return Outbox(out.free + out.held, [], out.term)
+        return Outbox(out.immediate + out.after_sync, [], out.term)
 
 
 class CountsItselfUnsynced(RaftCore):
@@ -164,10 +164,10 @@ class ReadsWithoutRound(RaftCore):
 class KeepsMembershipAfterTruncation(RaftCore):
     """A membership entry that was taken back still counts."""
 
-    def _forget_settings(self, start: int) -> None: ...
+    def _truncate_settings(self, start: int) -> None: ...
 
 
-class SnapshotsAmidRestore(RestoreInLog):
+class SnapshotsAmidRestore(LogRestore):
     """Writes the state down while a restore is on its way: its parts so far are in no log that is kept."""
 
     def in_progress(self, term: int) -> bool:

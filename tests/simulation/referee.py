@@ -24,7 +24,7 @@ from raftstate.raft.interfaces import Entry
 from raftstate.raft.membership import encode_members
 from raftstate.raft.messages import AppendReply, Message, RequestVote, VoteReply
 from raftstate.raft.pysyncobj_adapter import MEMBERS, REGULAR, RESTORE
-from raftstate.raft.restore import RestoreInLog
+from raftstate.raft.restore import LogRestore
 from tests.simulation.world import Violation, World
 
 
@@ -224,7 +224,7 @@ class Referee:
                 raise Violation(f"the acknowledged write {request} is lost")
 
     def _replay(self, machine: Any) -> str:
-        restores = RestoreInLog(machine.restorer, lambda _replaced: None)
+        restores = LogRestore(machine.restorer, lambda _replaced: None)
         for index, (term, command) in sorted(self._log.items()):
             if command[:1] == REGULAR:
                 machine.apply(index, command[1:])

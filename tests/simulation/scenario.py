@@ -8,7 +8,7 @@ from typing import Any
 
 from raftstate.errors import RaftError
 from raftstate.raft.core import Member, Members, RaftConfig, RaftCore
-from raftstate.raft.restore import BEGIN, END, PART, VOID
+from raftstate.raft.restore import ABORT, BEGIN, END, PART
 from tests.simulation.clients import SimClient
 from tests.simulation.network import Network, NetworkMood
 from tests.simulation.real_machine import RealMachine
@@ -304,7 +304,7 @@ class Scenario:
         steps += [PART + b"\1" + chunk[20 if number == 0 else 0 :] for number, chunk in enumerate(chunks)]
         steps.append(END)
         if rng.random() < 0.3:
-            steps = [*steps[: rng.randint(1, len(steps) - 1)], VOID]  # whoever asked for it has hung up
+            steps = [*steps[: rng.randint(1, len(steps) - 1)], ABORT]  # whoever asked for it has hung up
         self.world.after(rng.random(), lambda: self._restore_step(None, steps))
         if rng.random() < 0.5:
             self.world.after(rng.random() + 0.02, self._crash if rng.random() < 0.5 else self._isolate_leader)
@@ -325,7 +325,7 @@ class Scenario:
                 self.world.after(0.003 * self.world.rng.random(), lambda: self._restore_step(here, steps[1:]))
                 return
             self._restoring.discard(here)
-            leader.operate(lambda core: core.propose_restore(VOID, lambda _value, _error: None))
+            leader.operate(lambda core: core.propose_restore(ABORT, lambda _value, _error: None))
 
         def propose(core: RaftCore) -> None:
             try:

@@ -11,7 +11,7 @@ from raftstate.errors import JournalFailed, MembershipRefused, NotLeader, RaftEr
 from raftstate.raft.core import Members, RaftCore
 from raftstate.raft.messages import AppendReply, Message, decode_message, encode_message
 from raftstate.replica.driver import Driver
-from raftstate.replica.snapshots import SnapshotMaker
+from raftstate.replica.snapshots import SnapshotTask
 from raftstate.storage.journal_sync import Group, SyncDone
 from raftstate.storage.snapshots import SnapshotStore
 from tests.simulation.network import Network
@@ -53,7 +53,7 @@ class SimServer:
         self._socket: Socket
         self._syncs: list[Callable[[], None]] = []
         """Begun and not ended: at a crash any part of the first may have reached the disk."""
-        self._maker: SnapshotMaker | None = None
+        self._maker: SnapshotTask | None = None
 
     # -- clock and loop: what the driver sees ----------------------------------------------------------------------
 
@@ -159,7 +159,7 @@ class SimServer:
             on_failure=self._failed,
         )
         self._world.note(self.name, f"starts at index {self._snapshot_at}, log to {self.core.last_index}")
-        self._driver.poke()
+        self._driver.wake()
 
     def crash(self, how: str = "") -> None:
         """The power goes, or the process is killed, in whatever it is doing."""
@@ -212,10 +212,10 @@ class SimServer:
 
     # -- what the driver asks for ----------------------------------------------------------------------------------
 
-    def _run_sync(self, group: Group, done: SyncDone, *, here: bool) -> bool:
+    def _run_sync(self, group: Group, done: SyncDone, *, inline: bool) -> bool:
         """As `raftstate.storage.journal_sync`: some groups are written at once, the rest with their sync."""
         rng = self._world.rng
-        waits = here and self._tuning.waits and rng.random() < 0.7
+        waits = inline and self._tuning.waits and rng.random() < 0.7
         try:
             number = group.write()
         except (OSError, RaftError) as problem:
@@ -271,7 +271,7 @@ class SimServer:
 
         def take() -> None:
             self.core.receive(peer, decode_message(data))
-            self._driver.heard()
+            self._driver.on_message()
 
         if self._world.now < self.paused_until:
             self._later(self.paused_until - self._world.now, take)
@@ -296,7 +296,7 @@ class SimServer:
                 or (core.snapshot_wanted and core.applied > self._snapshot_at)
             )
         ):
-            self._maker = SnapshotMaker(core, self.machine, self._store)
+            self._maker = SnapshotTask(core, self.machine, self._store)
             self._later(0.001, self._snapshot_step)
 
     def _replaced(self, _old: Any) -> None:
@@ -320,7 +320,7 @@ class SimServer:
         self._world.note(self.name, f"snapshot at {maker.index}")
         self._snapshot_at = maker.index
         self._maker = None
-        self._driver.poke()
+        self._driver.wake()
 
     def _restore(self) -> None:
         install = self.core.install
@@ -333,7 +333,7 @@ class SimServer:
         self.core.installed()
         self._snapshot_at = install.index
         self._world.note(self.name, f"installed snapshot {install.index}")
-        self._driver.poke()
+        self._driver.wake()
 
     # -- clients ---------------------------------------------------------------------------------------------------
 
@@ -360,7 +360,7 @@ class SimServer:
                 action()
             except (NotLeader, TooBusy, MembershipRefused, RaftError) as error:
                 refused(error)
-            self._driver.poke()
+            self._driver.wake()
 
         if self._world.now < self.paused_until:
             self._later(self.paused_until - self._world.now, take)

@@ -17,10 +17,10 @@ from raftstate.model import levels
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
 from raftstate.state import envelope, families
-from raftstate.state.answer import Answer
 from raftstate.state.families import find_query
 from raftstate.state.names import require_name
-from raftstate.state.step import Step, as_expected
+from raftstate.state.result import ReadResult
+from raftstate.state.step import Step, cas_matches
 from raftstate.state.store import Store
 from raftstate.state.table import Table
 
@@ -109,7 +109,7 @@ class Peers(Table[str, Peer]):
 def _set(step: Step, command: SetPeer) -> bool:
     peers, peer = step.store.of(Peers), command.peer
     require_name(peer.name, "peer")
-    if not as_expected(command.cas_index, peers.rows.get(peer.name)):
+    if not cas_matches(command.cas_index, peers.rows.get(peer.name)):
         return False
     step.put(peers, peer, ("peers",))
     return True
@@ -119,9 +119,9 @@ def _delete(step: Step, command: DeletePeer) -> bool:
     return step.remove(step.store.of(Peers), command.name, ("peers",))
 
 
-def _all(store: Store) -> Answer:
+def _all(store: Store) -> ReadResult:
     rows = store.of(Peers).rows
-    return store.answer([rows[name] for name in sorted(rows)], ("peers",))
+    return store.result([rows[name] for name in sorted(rows)], ("peers",))
 
 
 PEERS = families.Family(

@@ -129,13 +129,13 @@ class SimDisk:
             self._dirs.add(path)
             path = os.path.dirname(path)
 
-    def create(self, path: str, room: int = 0) -> _SimFile:
+    def create(self, path: str, preallocate: int = 0) -> _SimFile:
         inode = _Inode()
         self._change_names(path, lambda names: names.update({path: inode}))
-        return _SimFile(self, inode, room)
+        return _SimFile(self, inode, preallocate)
 
-    def open_append(self, path: str, room: int = 0) -> _SimFile:
-        return _SimFile(self, self._inode(path), room)
+    def open_append(self, path: str, preallocate: int = 0) -> _SimFile:
+        return _SimFile(self, self._inode(path), preallocate)
 
     def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
         data = self._inode(path).data

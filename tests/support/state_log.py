@@ -8,18 +8,18 @@ from raftstate.model.catalog import Check, Node, ServiceInstance, ServiceProxy
 from raftstate.model.kv import KVEntry
 from raftstate.model.levels import LEVEL
 from raftstate.state import commands as c
-from raftstate.state.answer import Answer
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.families import run_query
 from raftstate.state.levels import KEY
 from raftstate.state.machine import Applied, StateMachine
+from raftstate.state.result import ReadResult
 
 
 def at_level(machine: StateMachine, level: int = LEVEL) -> None:
     """Have an empty state be that of a cluster whose servers all know a feature level."""
     if level:
         machine.store.kv.put(KEY, KVEntry(0, KEY, 0, str(level).encode(), create_index=1, modify_index=1))
-        machine.store.journal.clear()
+        machine.store.undo_log.clear()
 
 
 class Log:
@@ -55,7 +55,7 @@ class Log:
     def _rows(self) -> dict[str, Any]:
         return {table.name: dict(table.rows) for table in self.machine.store.tables()}
 
-    def ask(self, query: str, /, **params: Any) -> Answer:
+    def ask(self, query: str, /, **params: Any) -> ReadResult:
         return run_query(self.machine.store, query, params)
 
     def pass_time(self, seconds: int) -> None:

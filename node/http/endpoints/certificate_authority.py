@@ -177,7 +177,7 @@ async def restore(ctx: Context, request: web.Request) -> web.StreamResponse:
     if kind not in REVOCATION_KINDS or not value:
         raise BadRequest(f"?kind= must be one of {', '.join(REVOCATION_KINDS)} and ?value= must be set")
     was_revoked = await write(
-        ctx, request, commands.Restore(kind, _value(kind, value), request.query.get("service", ""))
+        ctx, request, commands.Unrevoke(kind, _value(kind, value), request.query.get("service", ""))
     )
     if not was_revoked:
         raise NotFound(f"{kind} {value} is not revoked")

@@ -26,7 +26,7 @@ from raftstate.model.plan import (
     Split,
     Target,
 )
-from raftstate.state.step import plain
+from raftstate.state.step import to_plain
 
 _DEFAULTS = Balancing()
 _HASHING = ("maglev", "ring_hash")
@@ -129,7 +129,7 @@ def _route(plan: Plan, route: Route) -> dict[str, Any]:
         "RetryOnStatusCodes": list(route.retry_on_status_codes),
         **_changes(route.request_headers, route.response_headers),
     }
-    http = {name: value for name, value in plain(route.match).items() if value}
+    http = {name: value for name, value in to_plain(route.match).items() if value}
     return {"Match": {"HTTP": http}, "Destination": {name: value for name, value in destination.items() if value}}
 
 
@@ -155,7 +155,7 @@ def _split(plan: Plan, split: Split) -> ChainSplit:
 
 def _changes(request: HeaderChange, response: HeaderChange) -> dict[str, Any]:
     pairs = (("RequestHeaders", request), ("ResponseHeaders", response))
-    return {name: plain(change) for name, change in pairs if change}
+    return {name: to_plain(change) for name, change in pairs if change}
 
 
 def _target(target: Target, resolver: ResolverNode | None, datacenter: str, domain: str) -> ChainTarget:

@@ -58,7 +58,7 @@ from raftstate.model.intention import ALLOW_JWT, AUDIT, Intention, without_jwt
 from raftstate.model.plan import Plan, ResolverNode, RouterNode, SplitterNode, Target
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 from raftstate.model.wire import from_fields_of, to_msgpack
-from raftstate.state.intentions import described
+from raftstate.state.intentions import describe
 
 routes = Routes("why", read=BODY)
 PARAMETERS = frozenset({"source", "destination", "method", "path", "url", "dc", "token"})
@@ -401,7 +401,7 @@ class _FactCollector:
                     needs_token = not older.decide_request(source, service, callee, request).allowed
                 else:
                     needs_token = any(permission.action == ALLOW_JWT for permission in decision.permissions)
-                intention_name = described(decision.intention) if decision.intention is not None else ""
+                intention_name = describe(decision.intention) if decision.intention is not None else ""
                 reason = decision.reason.rpartition(": ")[2]
                 verdict = Verdict(
                     decision.allowed, intention_name, bool(decision.permissions), reason, needs_token, audited

@@ -11,7 +11,7 @@ from yarl import URL
 from node.agent.oidc_discovery import jwks_url
 from node.errors import Refused
 from raftstate.state.commands import SetConfigEntry
-from raftstate.state.levels import needed_by
+from raftstate.state.levels import required_level
 from tests.support.http_api import serving
 from tests.support.provider import provider
 from tests.unit.node.agent.test_jwt_providers import ENTRY, INTENTIONS, SIDECAR
@@ -55,4 +55,7 @@ async def test_an_untrustworthy_document_is_rejected(document: dict[str, Any], e
     ("keys", "level"), [(None, 2), ({"Remote": {"CacheDuration": "1m"}}, 2), ({"Remote": {"URI": ISSUER}}, 1)]
 )
 def test_discovery_needs_upgraded_servers(keys: dict[str, Any] | None, level: int) -> None:
-    assert needed_by(SetConfigEntry("jwt-provider", "okta", {"Issuer": ISSUER, "JSONWebKeySet": keys})).level == level
+    assert (
+        required_level(SetConfigEntry("jwt-provider", "okta", {"Issuer": ISSUER, "JSONWebKeySet": keys})).level
+        == level
+    )

@@ -13,7 +13,7 @@ from node.server import joining
 class Filling:
     """The membership of a server whose log has come to an old membership, in which it has a vote."""
 
-    async def wait_vote(self, _timeout_s: float) -> bool:
+    async def wait_until_voter(self, _timeout_s: float) -> bool:
         return True
 
 

@@ -20,7 +20,7 @@ class FakeReplica:
     """A server that leads or knows who does."""
 
     def __init__(self, leader: str | None, *, me: str = "s1") -> None:
-        self.id, self.leader, self.failure, self.waits_for = me, leader, None, ""
+        self.id, self.leader, self.failure, self.wait_reason = me, leader, None, ""
         self._callbacks: list[Callable[[str | None], None]] = []
 
     @property

@@ -134,7 +134,7 @@ async def test_a_removal_counts_once_it_is_committed(tmp_path: Path) -> None:
         cluster.wire.cut |= {(leader.id, gone), (leader.id, other)}
         core = leader._running_core()
         core.change_members(lambda members: members.without(gone), lambda value, error: None)
-        leader._poke()
+        leader._wake_driver()
         assert leader._running_core().members.get(gone) is None
         with pytest.raises(RaftError, match=r"not the raft leader|timed out after"):
             await leader.membership.remove(gone, timeout_s=0.1)

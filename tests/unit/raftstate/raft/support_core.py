@@ -51,10 +51,10 @@ class Lone:
         self.core.synced(term)
 
     def out(self) -> list[tuple[str, Message]]:
-        while self.core.apply_some():
+        while self.core.apply_committed():
             pass
         box = self.core.take_outbox()
-        return box.free + box.held
+        return box.immediate + box.after_sync
 
     def sent(self, kind: type[Message]) -> list[tuple[str, Any]]:
         return [(peer, message) for peer, message in self.out() if isinstance(message, kind)]

@@ -196,9 +196,9 @@ def test_a_leader_knows_whose_connection_broke_until_they_answer() -> None:
     node.lead()
     node.now += 0.2
     node.core.peer_lost("c")
-    assert (node.core.cut_off(), round(node.core.silent_s()["c"], 3)) == ({"c"}, 0.2)
+    assert (node.core.disconnected(), round(node.core.last_contact_s()["c"], 3)) == ({"c"}, 0.2)
     node.core.receive("c", HeartbeatReply(node.core.term, 0))
-    assert (node.core.cut_off(), node.core.silent_s()["c"]) == (frozenset(), 0.0)
+    assert (node.core.disconnected(), node.core.last_contact_s()["c"]) == (frozenset(), 0.0)
 
 
 def test_nothing_counts_before_it_is_synced() -> None:
@@ -223,11 +223,11 @@ def test_promises_are_held_and_the_rest_is_not() -> None:
     node.core.receive("b", AppendEntries(1, 1, 0, 0, 0, entries(1)))
     node.core.receive("b", Heartbeat(1, 0, 1))
     box = node.core.take_outbox()
-    assert [type(message) for _, message in box.held] == [AppendReply]
-    assert [type(message) for _, message in box.free] == [HeartbeatReply]
+    assert [type(message) for _, message in box.after_sync] == [AppendReply]
+    assert [type(message) for _, message in box.immediate] == [HeartbeatReply]
     node.now += 5
     node.core.receive("c", RequestVote(2, 9, 9))
-    assert [type(message) for _, message in node.core.take_outbox().held] == [VoteReply]
+    assert [type(message) for _, message in node.core.take_outbox().after_sync] == [VoteReply]
 
 
 def test_an_older_terms_entry_is_not_committed_by_counting() -> None:

@@ -14,7 +14,7 @@ from pysyncobj import SyncObj, SyncObjConf
 from pysyncobj.node import Node
 from pysyncobj.transport import Transport
 
-from raftstate.raft.pysyncobj_adapter import Driven
+from raftstate.raft.pysyncobj_adapter import SyncObjAdapter
 
 
 class Recorder(Transport):  # type: ignore[misc]
@@ -112,6 +112,6 @@ def test_it_runs_what_a_log_entry_says() -> None:
 def test_none_of_that_can_run_in_the_adapter() -> None:
     for name in ("onMessageReceived", "doApplyCommand", "parseChangeClusterRequest", "loadDumpFile"):
         with pytest.raises(AssertionError, match="must not run"):
-            getattr(Driven, f"_SyncObj__{name}")(None)
+            getattr(SyncObjAdapter, f"_SyncObj__{name}")(None)
     with pytest.raises(AssertionError, match="must not run"):
-        Driven._onTick(None)
+        SyncObjAdapter._onTick(None)

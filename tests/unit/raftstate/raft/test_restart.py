@@ -39,7 +39,7 @@ class Life:
         """Sync what is pending, apply what is committed."""
         if (pending := self.journal.take_pending()) is not None:
             pending.sync()
-        while self.core.apply_some():
+        while self.core.apply_committed():
             pass
 
     def append(self, term: int, index: int, command: bytes, commit: int, previous_term: int | None = None) -> None:
@@ -112,7 +112,7 @@ def test_promise_of_an_earlier_process_is_over_when_this_one_had_the_lock_for_lo
     for held_s, granted in ((0.1, False), (0.6, True)):
         again = Life(disk, now=200.0, silent_since=200.0 - held_s)
         again.core.receive("c", ask)
-        sent = [message for _, message in again.core.take_outbox().free if isinstance(message, PreVoteReply)]
+        sent = [message for _, message in again.core.take_outbox().immediate if isinstance(message, PreVoteReply)]
         assert [message.granted for message in sent] == ([True] if granted else [])
 
 
@@ -146,5 +146,5 @@ def test_no_vote_in_the_present_term_before_that_promise_is_over_either() -> Non
     for now, granted in ((200.1, []), (200.5, [True])):
         again.now = now
         again.core.receive("c", RequestVote(5, 5, 1))
-        sent = [message for _, message in again.core.take_outbox().held if isinstance(message, VoteReply)]
+        sent = [message for _, message in again.core.take_outbox().after_sync if isinstance(message, VoteReply)]
         assert [message.granted for message in sent] == granted

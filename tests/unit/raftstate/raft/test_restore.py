@@ -14,7 +14,7 @@ import pytest
 
 from raftstate.errors import JournalDamaged, RaftError, SnapshotDamaged, TooBusy, UnknownOutcome
 from raftstate.raft.core import RaftConfig
-from raftstate.raft.restore import BEGIN, END, PART, VOID, RestoreInLog
+from raftstate.raft.restore import ABORT, BEGIN, END, PART, LogRestore
 from raftstate.state import commands as c
 from raftstate.state.envelope import Envelope, encode_envelope
 from raftstate.state.machine import StateMachine
@@ -90,7 +90,7 @@ async def test_the_state_of_a_restored_cluster_survives_in_its_snapshots(tmp_pat
         await leader.restore_snapshot(pieces(as_backup(machine, machine.store.index)))
         for number in range(20):
             applied = await leader.apply(set_key("mine", str(number).encode()))
-        await leader._conditions.until(lambda: leader._snapshot_work.index > 0, 5)
+        await leader._conditions.until(lambda: leader._snapshot_manager.index > 0, 5)
         await cluster.crash("server-1")
         again = await cluster.start("server-1")
         await again.membership.wait_leader(5)
@@ -158,7 +158,7 @@ async def test_of_two_restores_at_once_one_is_refused_and_none_is_mixed(tmp_path
 
 async def restore_until_it_is_in_the_log(leader: Any, machine: StateMachine) -> asyncio.Task[None]:
     task = asyncio.create_task(leader.restore_snapshot(pieces(as_backup(machine, machine.store.index))))
-    await leader._conditions.until(lambda: leader._core.backup._fresh is not None, 5)
+    await leader._conditions.until(lambda: leader._core.backup._has_new_entries is not None, 5)
     return task
 
 
@@ -173,7 +173,7 @@ async def test_a_restore_that_is_given_up_stops_no_snapshots_and_no_later_restor
         for number in range(120):
             await leader.apply(set_key(f"k{number}", b"v"))
         assert len(kv(leader)) == 120
-        await leader._conditions.until(lambda: leader._snapshot_work.index > 60, 5)
+        await leader._conditions.until(lambda: leader._snapshot_manager.index > 60, 5)
         await leader.restore_snapshot(pieces(as_backup(machine, machine.store.index)))
         assert kv(leader) == machine.store.kv.rows
 
@@ -194,7 +194,7 @@ async def test_a_leader_lost_in_the_midst_of_a_restore_leaves_the_old_state_and_
         for replica in cluster.replicas.values():
             await replica.reads.wait_applied(applied.index)
             assert len(kv(replica)) == 121
-            await replica._conditions.until(lambda replica=replica: replica._snapshot_work.index > 60, 5)  # type: ignore[misc]
+            await replica._conditions.until(lambda replica=replica: replica._snapshot_manager.index > 60, 5)  # type: ignore[misc]
         assert len({replica.machine.digest() for replica in cluster.replicas.values()}) == 1  # type: ignore[attr-defined]
 
 
@@ -286,13 +286,13 @@ async def test_a_backup_for_which_there_is_no_room_is_refused_with_what_to_do(
 def test_what_was_made_void_ends_in_nothing() -> None:
     machine, target = far_machine(10), StateMachine()
     replaced: list[Any] = []
-    inside = RestoreInLog(target.restorer, replaced.append)
+    inside = LogRestore(target.restorer, replaced.append)
     chunks = list(machine.snapshot())
     inside.apply(1, 1, BEGIN)
     for number, chunk in enumerate(chunks):
         inside.apply(2 + number, 1, PART + b"\x01" + chunk)
     assert inside.in_progress(1)
-    inside.apply(50, 1, VOID)
+    inside.apply(50, 1, ABORT)
     assert not inside.in_progress(1)
     assert inside.apply(51, 1, END) is False
     assert not replaced

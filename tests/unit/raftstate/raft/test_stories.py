@@ -121,7 +121,7 @@ class Servers:
                 self.happens(f"{name} has heard of no leader for long")
                 self.told.clear()
             case [name, "has", *_]:
-                while self.cores[name].silent:
+                while self.cores[name].outbox_empty:
                     self.now = max(self.now, self.cores[name].next_deadline())
                     self.cores[name].tick()
             case [name, "is", "asked", "to", "write", text]:
@@ -130,13 +130,13 @@ class Servers:
                 self.cut.add(name)
             case [name, "is", "back"]:
                 self.cut.discard(name)
-                self._beat()
+                self._send_heartbeats()
             case _:
                 raise ValueError(event)
         self.told.append(f"> {event}")
         self._settle()
 
-    def _beat(self) -> None:
+    def _send_heartbeats(self) -> None:
         """Have those that lead send their heartbeats."""
         for core in self.cores.values():
             if core.is_leader:
@@ -154,7 +154,7 @@ class Servers:
                     self.told.append(f"{sender} {said}{' (lost)' if lost else ''}")
                 if not lost:
                     self._receive(sender, to, message)
-            self._beat()
+            self._send_heartbeats()
 
     def _receive(self, sender: str, to: str, message: m.Message) -> None:
         held = [command for command, _, _ in self.logs[to].list]
@@ -172,9 +172,9 @@ class Servers:
             if core.is_leader and (name, core.term) not in self.led:
                 self.led.add((name, core.term))
                 self.told.append(f"{name} leads in term {core.term}")
-            while core.apply_some():
+            while core.apply_committed():
                 pass
-            self.in_progress.extend((name, to, message) for to, message in box.free + box.held)
+            self.in_progress.extend((name, to, message) for to, message in box.immediate + box.after_sync)
 
 
 def _said(to: str, message: m.Message) -> str:

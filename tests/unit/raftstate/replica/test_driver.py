@@ -98,18 +98,18 @@ class Core:
         self.deadline = 1e6
 
     @property
-    def silent(self) -> bool:
-        return not (self.out.free or self.out.held)
+    def outbox_empty(self) -> bool:
+        return not (self.out.immediate or self.out.after_sync)
 
     @property
-    def at_rest(self) -> bool:
-        return self.is_leader and self.silent and self.applied >= self.commit
+    def is_idle(self) -> bool:
+        return self.is_leader and self.outbox_empty and self.applied >= self.commit
 
     def take_outbox(self) -> Outbox:
         out, self.out = self.out, Outbox(term=self.term)
         return out
 
-    def apply_some(self) -> bool:
+    def apply_committed(self) -> bool:
         if self.applied < self.commit:
             self.did.append("apply")
         self.applied = self.commit
@@ -142,8 +142,8 @@ class Rig:
             on_failure=self.failures.append,
         )
 
-    def _run_sync(self, group: Group, done: SyncDone, *, here: bool) -> bool:
-        if here and self.quick:
+    def _run_sync(self, group: Group, done: SyncDone, *, inline: bool) -> bool:
+        if inline and self.quick:
             if self.broken:
                 raise JournalFailed("input/output error")
             group.sync()
@@ -163,8 +163,8 @@ class Rig:
         self.journal.add(b"entry", index, 1)
         self.core.commit = commit
         reply: Any = AppendReply(1, 1, True, index)
-        self.core.out.held.append(("leader", reply))
-        self.driver.poke()
+        self.core.out.after_sync.append(("leader", reply))
+        self.driver.wake()
 
     def end_sync(self) -> None:
         group, done = self.syncs.pop(0)
@@ -175,7 +175,7 @@ class Rig:
 def test_a_deadline_between_two_milliseconds_is_not_waited_for_by_spinning() -> None:
     rig = Rig()
     rig.core.deadline = 0.0034
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.run_until(0.02)
     assert rig.core.did == ["tick"]
     assert rig.pumps <= 4
@@ -226,7 +226,7 @@ def test_what_a_vote_of_its_own_brought_about_leaves_in_the_next_turn() -> None:
     def becomes_leader(term: int) -> None:
         synced(term)
         rig.core.is_leader = True
-        rig.core.out.free.append(("learner", cast(Any, None)))
+        rig.core.out.immediate.append(("learner", cast(Any, None)))
 
     rig.core.synced = becomes_leader  # type: ignore[method-assign]
     rig.append(1, commit=0)
@@ -247,7 +247,7 @@ def test_a_disk_that_fails_while_it_is_waited_for_stops_the_driver_and_nothing_i
 def test_a_promise_made_during_a_sync_waits_for_the_next_one() -> None:
     rig = Rig()
     rig.journal.add(b"entry", 1, 1)
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.turn()
     rig.append(2, commit=0)
     rig.loop.turn()
@@ -270,8 +270,8 @@ def test_a_message_during_the_sync_is_seen_to_with_all_that_is_due() -> None:
     rig = Rig()
     rig.append(1, commit=1)
     rig.loop.turn()
-    rig.core.out.free.append(("leader", cast(Any, None)))
-    rig.driver.poke()
+    rig.core.out.immediate.append(("leader", cast(Any, None)))
+    rig.driver.wake()
     rig.loop.turn()
     assert len(rig.syncs) == 1
     assert rig.core.did == ["send leader", "apply"]
@@ -290,12 +290,12 @@ def test_what_the_end_of_a_sync_has_seen_to_is_not_seen_to_twice() -> None:
     rig = Rig()
     rig.append(1, commit=0)
     rig.loop.turn()
-    rig.driver.poke()  # a message came in the same turn of the loop
+    rig.driver.wake()  # a message came in the same turn of the loop
     rig.end_sync()
     seen = rig.pumps
     rig.loop.turn()
     assert rig.pumps == seen
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.turn()
     assert rig.pumps == seen + 1
 
@@ -304,12 +304,12 @@ def test_a_leader_does_nothing_about_a_message_that_made_nothing_due() -> None:
     rig = Rig()
     rig.core.is_leader = True
     rig.core.commit = 1
-    rig.driver.heard()
+    rig.driver.on_message()
     rig.loop.turn()
     assert rig.core.did == ["apply"]
     seen = rig.pumps
     rig.core.deadline = 0.004  # what it heard is to be told to others later
-    rig.driver.heard()
+    rig.driver.on_message()
     rig.loop.turn()
     assert rig.pumps == seen
     rig.loop.run_until(0.01)
@@ -320,16 +320,16 @@ def test_the_end_of_a_sync_that_commits_nothing_is_not_acted_upon_but_for_what_w
     rig = Rig()
     rig.core.is_leader = True
     rig.journal.add(b"entry", 1, 1)
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.turn()
     seen = rig.pumps
     rig.end_sync()
     assert rig.pumps == seen
     rig.journal.add(b"entry", 2, 1)
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.turn()
     rig.journal.add(b"entry", 3, 1)  # during the sync
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.turn()
     assert len(rig.syncs) == 1
     rig.end_sync()
@@ -343,7 +343,7 @@ def test_the_end_of_a_sync_that_commits_nothing_is_not_acted_upon_but_for_what_w
 def test_a_timer_that_came_too_early_is_only_set_anew() -> None:
     rig = Rig()
     rig.core.deadline = 0.004
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.turn()
     seen = rig.pumps
     rig.core.deadline = 0.008
@@ -364,7 +364,7 @@ def test_a_quiet_driver_lets_the_journal_rest_but_not_during_a_sync(monkeypatch:
     assert rests == []
     rig.end_sync()
     rig.core.deadline = 0.02
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.run_until(0.03)
     assert rests == [False]
 
@@ -377,6 +377,6 @@ def test_a_journal_that_cannot_rest_stops_the_driver(monkeypatch: pytest.MonkeyP
 
     monkeypatch.setattr(rig.journal, "on_idle", fail)
     rig.core.deadline = 0.005
-    rig.driver.poke()
+    rig.driver.wake()
     rig.loop.run_until(0.01)
     assert [type(failure) for failure in rig.failures] == [JournalFailed]

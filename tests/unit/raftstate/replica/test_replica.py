@@ -222,7 +222,7 @@ async def test_a_leader_whose_snapshot_has_rotted_makes_another_and_goes_on(tmp_
         for number in range(300):
             applied = await leader.apply(command(f"r{number}", f"k{number}", "v" * 100))
         await leader._conditions.until(
-            lambda: leader.status().first_index > 100 and not leader._snapshot_work._making, 5
+            lambda: leader.status().first_index > 100 and not leader._snapshot_manager._writing, 5
         )
         files = sorted((tmp_path / leader.id / "snapshots").glob("*.snapshot"), reverse=True)
         for file in files[:1] if damaged == "newest" else files:

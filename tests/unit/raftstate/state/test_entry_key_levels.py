@@ -14,7 +14,7 @@ from raftstate.chain import KINDS
 from raftstate.chain.form import shape_of
 from raftstate.model.levels import LEVEL, NO_LEVEL, RequiredLevel, level_required_by_keys
 from raftstate.state.commands import Batch, BatchChange, SetConfigEntry
-from raftstate.state.levels import needed_by
+from raftstate.state.levels import required_level
 from tests.support.released import RELEASES, command, released
 
 SMALLEST_ENTRIES = """
@@ -74,9 +74,11 @@ def route(**rule: Any) -> dict[str, Any]:
 )
 def test_a_new_key_with_its_default_value_needs_the_level(kind: str, entry: dict[str, Any], key: str) -> None:
     write = SetConfigEntry(kind, "site", entry)
-    assert needed_by(write) == needed_by(Batch((BatchChange(write),))) == RequiredLevel(2, f"{key} of {kind}")
+    assert (
+        required_level(write) == required_level(Batch((BatchChange(write),))) == RequiredLevel(2, f"{key} of {kind}")
+    )
 
 
 def test_a_key_that_every_release_accepts_as_null_needs_no_level() -> None:
     source = {"Name": "api", "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}, "JWT": None}]}
-    assert needed_by(SetConfigEntry("service-intentions", "web", {"Sources": [source], "JWT": None})) == NO_LEVEL
+    assert required_level(SetConfigEntry("service-intentions", "web", {"Sources": [source], "JWT": None})) == NO_LEVEL

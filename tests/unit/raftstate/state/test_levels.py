@@ -14,7 +14,7 @@ from raftstate.chain.kinds.service_defaults import DefaultsEntry
 from raftstate.model.levels import NO_LEVEL, RequiredLevel, level_required_by_value
 from raftstate.model.wire import Wire
 from raftstate.state import commands as c
-from raftstate.state.levels import KEY, level_of, needed_by
+from raftstate.state.levels import KEY, level_of, required_level
 from tests.support.newer import KIND, new_kind
 from tests.support.state_log import Log
 
@@ -52,8 +52,8 @@ def test_a_value_needs_the_highest_level_of_its_parts() -> None:
 
 def test_a_transaction_of_more_operations_than_the_last_release_takes_needs_a_level() -> None:
     operations = tuple(c.TxnKV("get", str(number)) for number in range(65))
-    assert needed_by(c.Txn(operations[:64])) == NO_LEVEL
-    assert needed_by(c.Txn(operations)) == RequiredLevel(1, "a transaction of more than 64 operations")
+    assert required_level(c.Txn(operations[:64])) == NO_LEVEL
+    assert required_level(c.Txn(operations)) == RequiredLevel(1, "a transaction of more than 64 operations")
     refused = "too-large", "Transaction contains too many operations (65 > 64): split it"
     assert Log(level=0).refused(c.Txn(operations)) == refused, "as replicas of the last release remember it"
 
@@ -76,14 +76,14 @@ def test_what_the_last_release_can_write_needs_no_level() -> None:
         c.SetConfigEntry("service-splitter", "web", {"no": "such field"}),
         c.SetConfigEntry("nonsense", "web", {}),
     ):
-        assert needed_by(command) == NO_LEVEL, command
+        assert required_level(command) == NO_LEVEL, command
 
 
 @pytest.mark.usefixtures("made_up_kind")
 def test_a_new_kind_needs_its_level_alone_and_in_a_batch() -> None:
     entry = c.SetConfigEntry(KIND, "edge", {})
-    assert needed_by(entry) == RequiredLevel(1, "the kind made-up-gateway")
-    assert needed_by(c.Batch((c.BatchChange(c.KVSet("a")), c.BatchChange(entry)))) == needed_by(entry)
+    assert required_level(entry) == RequiredLevel(1, "the kind made-up-gateway")
+    assert required_level(c.Batch((c.BatchChange(c.KVSet("a")), c.BatchChange(entry)))) == required_level(entry)
 
 
 class Defaults(DefaultsEntry, frozen=True):
@@ -93,9 +93,9 @@ class Defaults(DefaultsEntry, frozen=True):
 
 def test_a_new_field_of_an_entry_needs_its_level_however_it_is_written(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(KINDS, "service-defaults", replace(KINDS["service-defaults"], form=Defaults))
-    assert needed_by(c.SetConfigEntry("service-defaults", "web", {"protocol": "http"})) == NO_LEVEL
+    assert required_level(c.SetConfigEntry("service-defaults", "web", {"protocol": "http"})) == NO_LEVEL
     asks = c.SetConfigEntry("service-defaults", "web", {"protocol": "http", "made_up": True})
-    assert needed_by(asks) == RequiredLevel(1, "MadeUp of service-defaults")
+    assert required_level(asks) == RequiredLevel(1, "MadeUp of service-defaults")
 
 
 @pytest.mark.usefixtures("made_up_kind")

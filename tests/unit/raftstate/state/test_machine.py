@@ -43,8 +43,8 @@ def test_requests_without_an_id_are_not_remembered() -> None:
 
 def test_what_is_remembered_is_bounded_by_count_age_and_size(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(machine, "REQUESTS_MAX", 64)
-    monkeypatch.setattr(machine, "REQUESTS_KEPT", 4)
-    monkeypatch.setattr(machine, "_SWEEP_EVERY", 8)
+    monkeypatch.setattr(machine, "REQUESTS_MIN", 4)
+    monkeypatch.setattr(machine, "_SWEEP_INTERVAL", 8)
     log = Log()
     for number in range(200):
         log.apply(c.KVSet("k"), f"r{number}")

@@ -58,8 +58,8 @@ def bump_on_equal_writes(patch: pytest.MonkeyPatch) -> None:
 
 
 def show_later_rows_in_a_snapshot(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(TableCursor, "note", lambda self, key, old: None)
-    patch.setattr("raftstate.state.kv_tables._OrderedCursor.note", lambda self, key, old: None)
+    patch.setattr(TableCursor, "preserve", lambda self, key, old: None)
+    patch.setattr("raftstate.state.kv_tables._OrderedCursor.preserve", lambda self, key, old: None)
 
 
 @pytest.mark.parametrize(

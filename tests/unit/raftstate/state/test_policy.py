@@ -90,8 +90,8 @@ def test_revocations_come_and_go() -> None:
         ("serial", "", "aa:bb", ""),
     ]
     assert rows[0].created_at == "2026-01-01T00:00:00Z"
-    assert log.do(c.Restore("instance", "web-1")) is False
-    assert log.do(c.Restore("instance", "web-1", "web")) is True
+    assert log.do(c.Unrevoke("instance", "web-1")) is False
+    assert log.do(c.Unrevoke("instance", "web-1", "web")) is True
     assert log.refused(c.Revoke("planet", "x"))[0] == "invalid"
     assert log.refused(c.Revoke("serial", "x", "web"))[0] == "invalid"
     assert log.refused(c.Revoke("serial", ""))[0] == "invalid"

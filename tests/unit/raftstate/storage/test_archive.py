@@ -12,13 +12,13 @@ import msgpack
 import pytest
 
 from raftstate.errors import SnapshotDamaged
-from raftstate.storage.archive import LICTOR_RECORD, PIECE_BYTES, ArchiveWriter, SnapshotReader
+from raftstate.storage.archive import LICTOR_RECORD, RECORD_BYTES, ArchiveWriter, SnapshotReader
 from raftstate.storage.snapshot_format import SnapshotEncoder, SnapshotHeader
 
 
 def _snapshot() -> bytes:
     encoder = SnapshotEncoder(SnapshotHeader(7, 2, {"server-1": {}}, 1_700_000_000.0))
-    chunk = hashlib.sha256(b"state").digest() * (PIECE_BYTES // 20)
+    chunk = hashlib.sha256(b"state").digest() * (RECORD_BYTES // 20)
     return b"".join([encoder.start(), encoder.chunk(chunk), encoder.finish()])
 
 
@@ -82,7 +82,7 @@ def _packed(**files: bytes) -> bytes:
         (_packed(other=b"1"), "unknown file 'other'"),
         (_packed(meta_json=b"{}", state_bin=msgpack.packb({"LastIndex": 7})), "fails its checksums"),
         (b"junk" * 1000, "neither a snapshot nor an archive"),
-        (b"", "the end is missing"),
+        (b"", "the data is truncated"),
     ],
     ids=["Consul's", "unknown file", "without sums", "junk", "empty"],
 )  # fmt: skip

@@ -69,13 +69,13 @@ async def test_small_groups_need_no_thread_and_are_durable(tmp_path: Path) -> No
     assert await run(syncs, first) is None
     assert first.steps == ["write", "sync"]
     for number in range(20):
-        syncs._quick_from = 0.0  # whatever this machine's disk is like
+        syncs._use_thread_until = 0.0  # whatever this machine's disk is like
         group = Spy(take(journal, b"a%d" % number, b"b"))
         assert journal.durable_index == journal.last_index - 2
         assert await run(syncs, group) is None
         assert group.steps == ["write", "synced"]
         assert journal.durable_index == journal.last_index
-    syncs._quick_from = 0.0
+    syncs._use_thread_until = 0.0
     large = Spy(take(journal, b"x" * 200_000))
     assert await run(syncs, large) is None
     assert large.steps == ["write", "sync"]
@@ -142,7 +142,7 @@ async def test_a_failed_group_is_reported_and_the_journal_takes_no_more(tmp_path
     else:
         syncs._loop = asyncio.get_running_loop()
     assert await run(syncs, take(journal, b"makes the segment")) is None
-    syncs._quick_from = 0.0
+    syncs._use_thread_until = 0.0
     group = take(journal, b"lost")
     assert journal._writer._file is not None
     os.close(journal._writer._file._fd)  # type: ignore[attr-defined]
@@ -157,7 +157,7 @@ async def test_a_failed_group_is_reported_and_the_journal_takes_no_more(tmp_path
 
 def known(syncs: GroupSync) -> None:
     """Whatever this machine's disk is like: it is known to be quick, and has not stalled."""
-    syncs._usual_s = syncs._calm_from = syncs._quick_from = 0.0
+    syncs._median_s = syncs._no_inline_until = syncs._use_thread_until = 0.0
 
 
 async def test_a_quick_disk_is_waited_for_by_who_has_nothing_else_to_do(tmp_path: Path) -> None:
@@ -167,7 +167,7 @@ async def test_a_quick_disk_is_waited_for_by_who_has_nothing_else_to_do(tmp_path
     for number in range(20):
         known(syncs)
         group = Spy(take(journal, b"a%d" % number, b"b"))
-        assert syncs.run(group, _never, here=True)
+        assert syncs.run(group, _never, inline=True)
         assert group.steps == ["write", "synced"]
         assert journal.durable_index == journal.last_index
     known(syncs)
@@ -176,7 +176,7 @@ async def test_a_quick_disk_is_waited_for_by_who_has_nothing_else_to_do(tmp_path
     known(syncs)
     large = Spy(take(journal, b"x" * 200_000))
     done: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
-    assert not syncs.run(large, done.set_result, here=True)
+    assert not syncs.run(large, done.set_result, inline=True)
     assert await asyncio.wait_for(done, 10) is None
     assert large.steps == ["write", "sync"]
     again = Journal(RealDisk(), str(tmp_path / "raft"))
@@ -208,7 +208,7 @@ async def test_only_a_disk_that_is_mostly_quick_is_waited_for(
     async def waits() -> bool:
         done: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
         group = Spy(file=7)
-        if syncs.run(group, done.set_result, here=True):
+        if syncs.run(group, done.set_result, inline=True):
             return True
         now[0] += takes_s[0]
         assert await asyncio.wait_for(done, 10) is None
@@ -234,7 +234,7 @@ async def test_only_a_disk_that_is_mostly_quick_is_waited_for(
     began = now[0]
     while not await waits():
         now[0] += 0.001
-    assert now[0] - began >= journal_sync.SLOW_DISK_BACKOFF_S
+    assert now[0] - began >= journal_sync.INLINE_BACKOFF_S
     takes_s[0] = 0.005  # never a stall, but each of them would stop the loop
     for _ in range(100):
         waited.append(await waits())
@@ -256,7 +256,7 @@ async def test_a_loop_that_others_have_asked_for_something_does_not_wait(tmp_pat
         load.requests += requests
         known(syncs)
         done: asyncio.Future[BaseException | None] = asyncio.get_running_loop().create_future()
-        assert syncs.run(take(journal, b"entry"), done.set_result, here=True) is waits
+        assert syncs.run(take(journal, b"entry"), done.set_result, inline=True) is waits
         if not waits:
             assert await asyncio.wait_for(done, 10) is None
     await syncs.close(journal.close)
@@ -276,7 +276,7 @@ async def test_a_disk_that_fails_while_it_is_waited_for_takes_no_more(
     known(syncs)
     group = take(journal, b"lost")
     with pytest.raises(JournalFailed):
-        syncs.run(group, _never, here=True)
+        syncs.run(group, _never, inline=True)
     assert journal.durable_index == 1
     await syncs.close(journal.close)
 

@@ -158,7 +158,7 @@ async def test_peer_that_dials_cuts_the_back_off_short(make: Make, monkeypatch: 
     b_address = b.address
     a.transport.set_peers({"b": f"127.0.0.1:{port}"})
     dialer = a.transport._dialers["b"]
-    await eventually(lambda: bool(dialer._hurry._waiters))
+    await eventually(lambda: bool(dialer._redial._waiters))
     dialer.address = b_address
     b.transport.set_peers({"a": a.address})
     await a.until(lambda: a.transport.connected == {"b"})

@@ -9,7 +9,7 @@ import msgspec
 from raftstate.state.changes import WatchKey
 
 
-class Answer(msgspec.Struct, frozen=True):
+class ReadResult(msgspec.Struct, frozen=True):
     """A query's value as of ``index``; it cannot change unless one of the ``watch`` keys is touched."""
 
     index: int
