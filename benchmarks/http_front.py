@@ -90,7 +90,7 @@ async def measure(node: Node) -> None:
     }
     front = node.runner.listener
     for name, request in requests.items():
-        plain = await cost_us(front.make_aiohttp_protocol, request)
+        plain = await cost_us(front.create_aiohttp_protocol, request)
         fast = await cost_us(partial(Connection, front), request)
         print(f"{name:44} aiohttp {plain:6.1f} µs   fast lane {fast:6.1f} µs")
 

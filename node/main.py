@@ -87,7 +87,7 @@ class NodeProcess:
         silent_since: float | None = None,
         consul: ConsulFiles | None = None,
     ) -> None:
-        """`silent_since`: when this process locked the node's data directory, on `boot_clock`."""
+        """`silent_since`: when this process locked the node's data directory, on `boot_clock`; see `RaftCore`."""
         self.config, self.node = config, node
         self._on_stop, self._silent_since = on_stop, silent_since
         self._consul, self._tasks = consul, Tasks("node")

@@ -468,3 +468,4 @@ class ShareLimits(Verb[LimitAllocation], frozen=True):
     verb = "mesh.limits"
     node: str
     places: dict[str, ProxyDemands]
+    """The demand, by sidecar ID."""

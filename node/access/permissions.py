@@ -31,9 +31,9 @@ class Permission(msgspec.Struct, frozen=True):
     """The permission to report as missing if the token may not even read the resource, whose name was looked up
     rather than given in the request."""
 
-    def reported_as(self, reported: Permission) -> Permission:
+    def reported_as(self, substitute: Permission) -> Permission:
         """Return this permission for a resource that the request identifies indirectly, such as by ID."""
-        return msgspec.structs.replace(self, hidden_as=reported)
+        return msgspec.structs.replace(self, hidden_as=substitute)
 
     def is_granted(self, authorizer: Authorizer) -> bool:
         """Whether the authorizer grants the permission or its alternative."""

@@ -24,8 +24,8 @@ def account_for(spec: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount
     found = [
         account for account in accounts if account.id in (account_id(spec), account_id(spec, _email_in(account.id)))
     ]
-    own = account_id(spec, spec.email) if spec.external_account is None else ""
-    return min(found, key=lambda item: (item.id != own, item.create_index), default=None)
+    preferred_id = account_id(spec, spec.email) if spec.external_account is None else ""
+    return min(found, key=lambda item: (item.id != preferred_id, item.create_index), default=None)
 
 
 def _email_in(id: str) -> str:

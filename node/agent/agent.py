@@ -21,7 +21,7 @@ from node.agent.local import NODE_ITEM, LocalState, SidecarOrigin
 from node.agent.mesh_reports import MeshReports
 from node.agent.options import AgentOptions
 from node.agent.registrations import NotRegistered, Registrations
-from node.agent.renaming import Renaming
+from node.agent.renaming import NodeRenamer
 from node.agent.sidecars import SidecarFeed
 from node.agent.store import AgentStore
 from node.agent.streams.manager import SidecarStreams
@@ -53,7 +53,7 @@ class LocalAgent:
         self.local = LocalState(options.node)
         self.views = Views(backend)
         self.leaves = LeafManager(backend, self.views, directory / "leaves", datacenter=options.datacenter)
-        self.renaming = Renaming(backend, options.node, lambda: self.node_id)
+        self.renaming = NodeRenamer(backend, options.node, lambda: self.node_id)
         self.sync = AntiEntropy(
             backend,
             self.views,

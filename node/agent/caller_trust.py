@@ -49,8 +49,8 @@ class CallerTrustFeed:
 
 def _caller_trust(service: str, rows: Mapping[str, TrustRow]) -> CallerTrust:
     gateways = rows[EVERY_SERVICE].gateways
-    if (own := rows.get(service)) is None:
+    if (row := rows.get(service)) is None:
         return CallerTrust(gateways)
     return CallerTrust(
-        tuple(gateway for gateway in gateways if gateway.name not in own.tcp_gateways), own.claim_headers
+        tuple(gateway for gateway in gateways if gateway.name not in row.tcp_gateways), row.claim_headers
     )

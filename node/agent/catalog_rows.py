@@ -32,9 +32,9 @@ def _node_row(key: str, row: Any) -> Node | ServiceInstance:
     return converted
 
 
-def same_node(one: Node, other: Node) -> bool:
+def same_node(first: Node, second: Node) -> bool:
     """Whether two node rows are equal, ignoring their indexes."""
-    return bool(without_indexes(one) == without_indexes(other))
+    return bool(without_indexes(first) == without_indexes(second))
 
 
 def without_indexes(row: Any) -> Any:

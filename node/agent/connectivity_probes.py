@@ -28,24 +28,24 @@ async def run_probes(
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
     if request.listeners:
         return await probes.probe_listeners(request.instance, request.listeners, request.host)
-    wanted = request.callees[:PROBE_TARGETS_MAX]
+    requested = request.callees[:PROBE_TARGETS_MAX]
     found: dict[tuple[str, str, str], Endpoint] = {}
-    for service in {service for service, _, _ in wanted}:
+    for service in {service for service, _, _ in requested}:
         response = await backend.query("health.connect", {"service": service}, mode="stale")
         rows = response.decode(list[InstanceHealth])
         found |= {
             (service, endpoint.node, endpoint.service_id): endpoint
             for endpoint in endpoints_of(rows, destination=service)
         }
-    targets = [found[callee] for callee in wanted if callee in found]
+    targets = [found[callee] for callee in requested if callee in found]
     if not request.instance:
         results: tuple[ProbeResult, ...] | None = tuple(await asyncio.gather(*map(_connect, targets)))
     else:
         results = await probes.run(request.instance, targets)
     if results is None:
         results = await _probe_from_agent(leaves, request, targets)
-    outcomes = dict(zip((callee for callee in wanted if callee in found), results, strict=False))
-    return tuple(outcomes.get(callee, GONE) for callee in wanted)
+    outcomes = dict(zip((callee for callee in requested if callee in found), results, strict=False))
+    return tuple(outcomes.get(callee, GONE) for callee in requested)
 
 
 async def _probe_from_agent(

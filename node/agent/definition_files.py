@@ -35,9 +35,9 @@ def validation_errors(service: ServiceDefinition) -> Iterator[str]:
             yield f"check {check.name!r}: {problem}"
 
 
-def duplicate_warnings(named: Iterable[tuple[str, Any]]) -> Iterator[str]:
+def duplicate_warnings(definitions: Iterable[tuple[str, Any]]) -> Iterator[str]:
     """Yield a warning for each name that has conflicting definitions among the (name, definition) pairs."""
-    rows = list(named)
+    rows = list(definitions)
     last = dict(rows)
     for name in dict.fromkeys(name for name, item in rows if item != last[name]):
         yield f"{name} is defined more than once, so only the last definition is used; give each a unique ID"

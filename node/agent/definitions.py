@@ -229,8 +229,8 @@ class ServiceDefinition(Wire, frozen=True):
             version = ipaddress.ip_address(self.address).version
         except ValueError:
             return tagged
-        own = {"Address": self.address, "Port": self.port}
-        return {f"lan_ipv{version}": own, f"wan_ipv{version}": own} | tagged
+        address = {"Address": self.address, "Port": self.port}
+        return {f"lan_ipv{version}": address, f"wan_ipv{version}": address} | tagged
 
     def to_row(self, node: str) -> ServiceInstance:
         """Return the catalog row of this instance."""

@@ -138,12 +138,12 @@ class ExternalChecker:
 
     def _apply(self, assignment: AssignedChecks) -> None:
         """Start new checks, stop reassigned ones, and compare the rest with the catalog."""
-        wanted = {(assigned.check.node, assigned.check.check_id): assigned for assigned in assignment.checks}
-        if bool(wanted) != bool(self._running):
-            log.info("this agent now runs %d external checks", len(wanted))
-        for key in self._running.keys() - wanted.keys():
+        by_key = {(assigned.check.node, assigned.check.check_id): assigned for assigned in assignment.checks}
+        if bool(by_key) != bool(self._running):
+            log.info("this agent now runs %d external checks", len(by_key))
+        for key in self._running.keys() - by_key.keys():
             self._stop_check(key)
-        for key, assigned in wanted.items():
+        for key, assigned in by_key.items():
             current = self._running.get(key)
             if current is not None and _settings_of(current.assigned) == _settings_of(assigned):
                 current.assigned = assigned

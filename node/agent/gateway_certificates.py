@@ -174,14 +174,14 @@ class GatewayCertificates:
 
     async def _fetch_keys(self) -> None:
         """Fetch the missing keys; the server that responds may not have all of these certificates yet."""
-        wanted = dict(self._missing_keys)
+        missing = dict(self._missing_keys)
         try:
             self._fetched = await self._send_request(
-                OpenKeys(self._gateway, self._node, tuple(item.name for item in wanted))
+                OpenKeys(self._gateway, self._node, tuple(item.name for item in missing))
             )
         except NodeError as error:
             log.warning("gateway %s: cannot get the private keys of its certificates: %s", self._gateway, error)
-        if self._fetched.keys() >= set(wanted.values()):
+        if self._fetched.keys() >= set(missing.values()):
             self._retry_s = RETRY_MIN_S
         else:
             self._changed()  # the keys that did arrive need not wait

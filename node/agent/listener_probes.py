@@ -130,12 +130,12 @@ def _check_certificate(der: bytes, host: str, now: float) -> tuple[str, str]:
     except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         return "certificate", f"it serves a certificate that cannot be parsed: {error}"
     serves = f"it serves a certificate for {named(sorted(names) or ['no host'])} (serial {leaf.serial_number:x})"
-    begins, ends = leaf.not_valid_before_utc, leaf.not_valid_after_utc
+    not_before, not_after = leaf.not_valid_before_utc, leaf.not_valid_after_utc
     if not covers(names, host):
         return "certificate", f"{serves}, which is not valid for {host}"
-    if not begins <= datetime.fromtimestamp(now, UTC) < ends:
+    if not not_before <= datetime.fromtimestamp(now, UTC) < not_after:
         return (
             "certificate",
-            f"{serves}, which is valid only from {begins:%Y-%m-%d %H:%M} to {ends:%Y-%m-%d %H:%M} UTC",
+            f"{serves}, which is valid only from {not_before:%Y-%m-%d %H:%M} to {not_after:%Y-%m-%d %H:%M} UTC",
         )
     return "", serves

@@ -15,8 +15,10 @@ async def jwks_url(issuer: str, fetch: Callable[[URL], Awaitable[dict[str, Any]]
     """Return the URL at which an issuer publishes its keys. Raises Refused."""
     url = checked_url(f"{issuer.removesuffix('/')}/.well-known/openid-configuration", "Issuer")
     document = await fetch(url)
-    if (named := document.get("issuer")) != issuer:
-        raise Refused(f"{url} is for the issuer {str(named)[:200]!r}, not {issuer!r}: correct the provider's Issuer")
+    if (reported := document.get("issuer")) != issuer:
+        raise Refused(
+            f"{url} is for the issuer {str(reported)[:200]!r}, not {issuer!r}: correct the provider's Issuer"
+        )
     found = checked_url(str(document.get("jwks_uri") or ""), f"jwks_uri in {url}")
     if url.scheme == "https" and found.scheme != "https":
         raise Refused(f"jwks_uri in {url} is not an https:// URL: to use it anyway, set JSONWebKeySet.Remote.URI")

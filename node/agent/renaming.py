@@ -36,7 +36,7 @@ class Certificate(Protocol):
         """Switch to the new certificate. Raises NodeError, OSError."""
 
 
-class Renaming:
+class NodeRenamer:
     """Renames this node in the catalog if its name there differs from the configured one."""
 
     def __init__(self, backend: Backend, node: str, node_id: Callable[[], str]) -> None:

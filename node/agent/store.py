@@ -25,6 +25,7 @@ class SavedService(msgspec.Struct, frozen=True):
     token: str = ""
     """See `LocalService.token`."""
     origin: SidecarOrigin = msgspec.field(default=NO_ORIGIN, name="brought")
+    """Who registered it, if it is a sidecar."""
 
 
 class SavedCheck(msgspec.Struct, frozen=True):

@@ -21,7 +21,7 @@ from typing import Any
 from node.acl_tokens import using_token
 from node.agent.catalog_rows import node_and_services, same_node, with_node_name, without_indexes, without_output
 from node.agent.local import NODE_ITEM, Item, LocalState
-from node.agent.renaming import Renaming
+from node.agent.renaming import NodeRenamer
 from node.agent.views import View, Views, ViewSet
 from node.backend import Applied, Backend
 from node.errors import BadRequest, NodeError, Refused
@@ -55,7 +55,7 @@ class AntiEntropy:
         views: Views,
         local: LocalState,
         node_row: Callable[[], Node],
-        renaming: Renaming,
+        renaming: NodeRenamer,
         *,
         interval_s: float = 60.0,
     ) -> None:

@@ -162,7 +162,7 @@ def upstream_protocol(config: Mapping[str, Any], instances: str, plan: Plan) -> 
 def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: str = "") -> Endpoint:
     """Convert an instance to an endpoint for a sidecar.
 
-    ``destination`` is the destination service, which may be behind a terminating gateway. Raises
+    ``destination`` is the service being called, which may be behind a terminating gateway. Raises
     :class:`raftstate.model.filter.BadFilter` for a subset behind a gateway.
     """
     service, proxy = row.service, row.service.proxy

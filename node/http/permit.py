@@ -1,5 +1,4 @@
-"""A request's token and required permissions, and `require_permissions`, which rejects requests that lack a
-permission."""
+"""Permission checks for handlers, and the request keys that hold the token and what was checked."""
 
 from __future__ import annotations
 
@@ -10,9 +9,9 @@ from node.acl_tokens import Principal
 from node.errors import Refused
 from raftstate.acl import READ
 
-PRINCIPAL = web.RequestKey("lictor.acl.bearer", Principal)
+PRINCIPAL = web.RequestKey("lictor.acl.principal", Principal)
 """The request's token; not set if access control is off or the endpoint is open."""
-PERMISSIONS = web.RequestKey("lictor.acl.needs", tuple[Permission, ...])
+PERMISSIONS = web.RequestKey("lictor.acl.permissions", tuple[Permission, ...])
 """The permissions that were checked for the request."""
 COMMAND_AUTHORIZED = web.RequestKey("lictor.acl.covered", bool)
 """Whether the endpoint's permission check covers the command that it writes, so that it is not checked again."""

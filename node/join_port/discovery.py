@@ -9,7 +9,7 @@ import msgspec
 
 
 class AgentInfo(msgspec.Struct, frozen=True):
-    """An agent's description of itself."""
+    """An agent's description of itself. The field names are part of the join protocol."""
 
     node: str
     address: str
@@ -25,6 +25,7 @@ class Greeting(msgspec.Struct, frozen=True):
     """The discovery message that agents exchange."""
 
     card: AgentInfo
+    """The sender."""
     known: tuple[AgentInfo, ...] = ()
     """All agents that it has heard of."""
     founders: tuple[str, ...] = ()
@@ -46,7 +47,7 @@ def bootstrap_servers(local: AgentInfo, known: Iterable[AgentInfo]) -> tuple[Age
     """Return the servers that would bootstrap the cluster: the first N by name with ``bootstrap_expect`` N."""
     if not local.founders:
         return ()
-    candidates = {card.node: card for card in (*known, local) if card.server and card.founders == local.founders}
+    candidates = {agent.node: agent for agent in (*known, local) if agent.server and agent.founders == local.founders}
     first = tuple(candidates[name] for name in sorted(candidates)[: local.founders])
     return first if len(first) == local.founders else ()
 
@@ -62,9 +63,9 @@ def decide(
     greetings = {response.card.node: response for response in responses}
     for response in greetings.values():
         if response.servers:
-            return DiscoveredCluster(response.servers, any(card.node == local.node for card in response.servers))
+            return DiscoveredCluster(response.servers, any(agent.node == local.node for agent in response.servers))
     initial_servers = bootstrap_servers(local, known.values())
-    names = tuple(card.node for card in initial_servers)
+    names = tuple(agent.node for agent in initial_servers)
     if local.node not in names:
         return None
     if all(name == local.node or (name in greetings and greetings[name].founders == names) for name in names):
@@ -74,11 +75,11 @@ def decide(
 
 def waiting_reason(local: AgentInfo, known: Mapping[str, AgentInfo]) -> str:
     """Return why this agent is still waiting, for the operator."""
-    servers = {card.node: card for card in (*known.values(), local) if card.server}
+    servers = {agent.node: agent for agent in (*known.values(), local) if agent.server}
     if not local.founders:
         return "no server of a running cluster has responded"
-    other = [f"{card.node} expects {card.founders}" for card in servers.values()
-             if card.founders not in (0, local.founders)]  # fmt: skip
+    other = [f"{agent.node} expects {agent.founders}" for agent in servers.values()
+             if agent.founders not in (0, local.founders)]  # fmt: skip
     if other:
         return f"bootstrap_expect must be the same on all servers: {local.node} expects {local.founders}, {other[0]}"
     return f"{len(servers)} of {local.founders} servers found: {', '.join(sorted(servers))}"

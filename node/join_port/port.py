@@ -86,7 +86,7 @@ class JoinPort:
 
     async def _greet_all(self, addresses: Sequence[str]) -> list[Greeting]:
         targets = dict.fromkeys(split_address(address, self.local.join_port) for address in addresses)
-        targets |= dict.fromkeys((card.address, card.join_port) for card in self.known.values() if card.server)
+        targets |= dict.fromkeys((agent.address, agent.join_port) for agent in self.known.values() if agent.server)
         targets.pop((self.local.address, self.local.join_port), None)
         responses = await asyncio.gather(*(self._greet(*target) for target in targets))
         return [response for response in responses if response is not None and response.card.node != self.local.node]
@@ -127,13 +127,13 @@ class JoinPort:
             writer.close()
 
     def _greeting(self) -> Greeting:
-        initial_servers = tuple(card.node for card in bootstrap_servers(self.local, self.known.values()))
+        initial_servers = tuple(agent.node for agent in bootstrap_servers(self.local, self.known.values()))
         return Greeting(self.local, tuple(self.known.values()), initial_servers, self.servers)
 
     def _record_agents(self, greeting: Greeting) -> Greeting:
-        for card in (*greeting.known, greeting.card):
-            if card.node != self.local.node and (card.node in self.known or len(self.known) < KNOWN_AGENTS_MAX):
-                self.known[card.node] = card
+        for agent in (*greeting.known, greeting.card):
+            if agent.node != self.local.node and (agent.node in self.known or len(self.known) < KNOWN_AGENTS_MAX):
+                self.known[agent.node] = agent
         return greeting
 
     def _encode(self, direction: bytes, nonces: bytes, greeting: Greeting) -> bytes:

@@ -23,10 +23,10 @@ PUBLIC_INTERNAL = frozenset({"internal.digest"})
 
 def outcome(applied: MachineApplied) -> Applied:
     """Return the state machine's outcome in its RPC form."""
-    refusal = applied.refusal
-    if refusal is None:
+    rejection = applied.refusal
+    if rejection is None:
         return Applied(applied.index, applied.value)
-    return Applied(applied.index, None, Rejection(refusal.code, refusal.message, refusal.http_status))
+    return Applied(applied.index, None, Rejection(rejection.code, rejection.message, rejection.http_status))
 
 
 class StoreReads:

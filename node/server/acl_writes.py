@@ -109,8 +109,8 @@ class AclWrites:
             command = c.BootstrapACL(command.token, reset_index)
         elif isinstance(command, c.UpsertPreparedQuery):
             principal = await self._tokens.resolve(token)
-            if unmet := first_missing(principal, await required_permissions(command, self._run_query)):
-                raise Refused(denial_message(principal, unmet), http_status=403)
+            if missing := first_missing(principal, await required_permissions(command, self._run_query)):
+                raise Refused(denial_message(principal, missing), http_status=403)
         elif not await self._may_write(token):
             raise Refused("Permission denied: the token lacks permission 'acl:write'", http_status=403)
         if isinstance(command, c.UpsertAuthMethod | c.UpsertBindingRule) and self._validate is not None:

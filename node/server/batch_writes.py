@@ -45,8 +45,8 @@ class BatchWrites:
         command = decode_batch(request)
         if self._tokens is not None:
             principal = await self._tokens.resolve(request.token)
-            if unmet := first_missing(principal, await required_permissions(command, self._run_query)):
-                raise Refused(denial_message(principal, unmet), http_status=403)
+            if missing := first_missing(principal, await required_permissions(command, self._run_query)):
+                raise Refused(denial_message(principal, missing), http_status=403)
         elif any(isinstance(change.command, _ACL_CHANGES) for change in command.changes):
             raise Refused("policies and roles require ACLs, which are disabled in this cluster", http_status=401)
         return to_outcome(await self._apply(command, request_id=request.request_id or None))

@@ -51,7 +51,7 @@ class SavedView:
     ) -> None:
         self._views, self._files, self._restored = views, files, restored
         self.id = canonical(name, params)
-        self.users = 0
+        self.refcount = 0
         self.key = restored.key if restored is not None else None
         self.live = views.acquire(name, params)
         self._fallback: View | None = None

@@ -77,12 +77,12 @@ class SidecarCache:
         """Read the files, and watch their views."""
         sidecars = await asyncio.to_thread(self._files.load, FOLDER, SidecarFile)
         self._sidecars = {sidecar.id: _Sidecar(sidecar) for sidecar in sidecars}
-        users = Counter(view_id for sidecar in sidecars for view_id in sidecar.views)
+        refcounts = Counter(view_id for sidecar in sidecars for view_id in sidecar.views)
         for file in await asyncio.to_thread(self._files.load, saved_view.FOLDER, ViewFile):
             view_id = canonical(file.name, file.params)
-            if users[view_id]:
+            if refcounts[view_id]:
                 self._saved[view_id] = SavedView(self.views, self._files, file.name, file.params, file)
-                self._saved[view_id].users = users[view_id]
+                self._saved[view_id].refcount = refcounts[view_id]
             else:
                 self._files.put(saved_view.FOLDER, view_id, None)
         for sidecar in self._sidecars.values():
@@ -118,14 +118,14 @@ class SidecarCache:
         view_id = canonical(name, params)
         if view_id not in self._saved:
             self._saved[view_id] = SavedView(self.views, self._files, name, params)
-        self._saved[view_id].users += 1
+        self._saved[view_id].refcount += 1
         return self._saved[view_id]
 
     def release(self, view_id: str) -> None:
         """Release a view; it is evicted once its last user has released it."""
         saved = self._saved[view_id]
-        saved.users -= 1
-        if not saved.users and not self._stopped:
+        saved.refcount -= 1
+        if not saved.refcount and not self._stopped:
             self._saved.pop(view_id).remove()
 
     def retain(self, file: SidecarFile) -> None:
@@ -135,7 +135,7 @@ class SidecarCache:
             return
         before, cached.file = cached.file, file
         for view_id in file.views - before.views:
-            self._saved[view_id].users += 1
+            self._saved[view_id].refcount += 1
         self._files.put(FOLDER, file.id, lambda: file)
         for view_id in before.views - file.views:
             self.release(view_id)
@@ -145,7 +145,7 @@ class SidecarCache:
         loop = asyncio.get_running_loop()
         use_from = loop.time() + self._options.cache_after_s
         restored = list(self._saved.values())
-        while restored := [item for item in restored if item.is_restored and item.users]:
+        while restored := [item for item in restored if item.is_restored and item.refcount]:
             has_leader = self._backend.contact().known_leader
             for saved in restored:
                 if has_leader:

@@ -90,7 +90,7 @@ def _listener_problem(path: IngressPath, states: Mapping[str, ObjectState]) -> R
 def _certificate_problem(
     path: IngressPath, entries: Entries, not_issued: Mapping[str, CertificateStatus]
 ) -> Reason | None:
-    """Return the problem with a listener's certificates, if any. ``not_issued``: those not issued yet."""
+    """Return the problem with a listener's certificates, if any. ``not_issued``: their statuses, by name."""
     listener = f"listener {path.listener} of the gateway {path.gateway}"
     if path.missing:
         text = f"{listener} refers to certificates that do not exist: {', '.join(path.missing)}"

@@ -336,8 +336,8 @@ class _FactCollector:
 
     async def _gateway(self, destination: str) -> tuple[bool, bool]:
         """Return whether the caller is a gateway, and whether one of its routes or filters calls the destination."""
-        source, ask = self._source[0], self._ctx.unfiltered.query
-        if not [kind for kind in GATEWAYS if (await ask("config.get", {"kind": kind, "name": source})).value]:
+        source, run_query = self._source[0], self._ctx.unfiltered.query
+        if not [kind for kind in GATEWAYS if (await run_query("config.get", {"kind": kind, "name": source})).value]:
             return False, False
         entries = await entries_of(self._ctx.unfiltered)
         if destination in filter_services(source, entries) or await self._mirrors(destination):

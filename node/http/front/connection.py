@@ -309,7 +309,7 @@ class Connection(asyncio.Protocol):
         transport = self._transport
         if transport is None:
             return
-        self._aiohttp = protocol = self._listener.make_aiohttp_protocol()
+        self._aiohttp = protocol = self._listener.create_aiohttp_protocol()
         data, self._received = bytes(self._received), b""
         self._requests = RequestStream()
         protocol.connection_made(transport)

@@ -48,8 +48,8 @@ class HttpListener:
         """Whether ACLs are disabled, so that a response depends only on the request head."""
         self.loop = asyncio.get_running_loop()
         self.handle = Router(app).handle
-        self.make_aiohttp_protocol = server
-        self._make_request = cast(Any, server.request_factory)
+        self.create_aiohttp_protocol = server
+        self._create_request = cast(Any, server.request_factory)
         self.caches_reads = stale_read is not None
         self.stale_read: StaleRead = stale_read or _no_stale_read
         self.parking = ParkedQueries(newer)
@@ -72,7 +72,7 @@ class HttpListener:
 
     def request(self, head: Head, body: Body, connection: Client) -> web.Request:
         """Return the request in the form that handlers take."""
-        return cast(web.Request, self._make_request(head.message, body, connection, None, None))
+        return cast(web.Request, self._create_request(head.message, body, connection, None, None))
 
     def add_connection(self, connection: Client, address: str, local: str) -> tuple[int, str, str] | None:
         """Add a connection from `address` to `local`. Return None, or (status, reason, text) if it is rejected."""

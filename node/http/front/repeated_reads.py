@@ -62,7 +62,7 @@ CACHED_HEADERS = (FILTERED_HEADER, RESTRICTED_HEADER, "X-Consul-Default-ACL-Poli
 
 
 def store(head: Head, body: Body, response: web.Response, *, acls_enabled: bool) -> None:
-    """Cache a response whose handler recorded its query. ``acls_enabled``: ACLs are enabled."""
+    """Cache a response whose handler recorded its query."""
     content = response.body
     if body.recorded_query is None or (acls_enabled and body.still_authorized is None):
         return

@@ -36,7 +36,7 @@ async def both(directory: Path, options: HttpOptions | None = None) -> AsyncIter
         await node.put("/v1/kv/a/b", {"x": 1})
         await node.put("/v1/agent/service/register", {"Name": "mine", "Port": 1, "Check": {"TTL": "10m"}})
         loop = asyncio.get_running_loop()
-        alone = await loop.create_server(node.runner.listener.make_aiohttp_protocol, "127.0.0.1", 0)
+        alone = await loop.create_server(node.runner.listener.create_aiohttp_protocol, "127.0.0.1", 0)
         try:
             yield node, node.port, alone.sockets[0].getsockname()[1]
         finally:
