@@ -173,8 +173,8 @@ async def small_mesh(directory: Path) -> AsyncIterator[SmallMesh]:
         patch = stack.enter_context(pytest.MonkeyPatch.context())
         for name in ("POLL_INTERVAL_S", "FRESH_S", "FAILURE_DELAY_S"):
             patch.setattr(view, name, 0.05)
-        patch.setattr(mesh_traffic, "LOOKED_AT_S", 0.1)
-        patch.setattr(mesh_traffic, "FRESH_S", 0.05)
+        patch.setattr(mesh_traffic, "WATCHED_INTERVAL_S", 0.1)
+        patch.setattr(mesh_traffic, "CACHE_TTL_S", 0.05)
         node = await stack.enter_async_context(serving(directory, heartbeat_s=0.1))
         patch.setenv("LICTOR_HTTP_ADDR", node.url)
         mesh = SmallMesh(node, stack)
