@@ -116,7 +116,7 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
         text = one_line(f"the certificate {name}: {condition['Message']}")
         if condition["Reason"] == "OrderFailed":
             say(Styled(text, "red"))
-            say(f"To fix it: {remedy_for(entry)}")
+            say(f"To fix it: {remedy_for(name, entry)}")
             return CAUSES["certificate"]
         if not only_failed:
             say(text)

@@ -32,7 +32,7 @@ class Prober:
                 request.callees
             )
         else:
-            results = await probe_instances(config.leaf, config.roots, request.callees)
+            results = await probe_instances(config.leaf, config.roots, request.callees, config.revoked)
         self._outcomes.append(ProbeReport(request.id, results))
         self.on_outcome()
 

@@ -52,9 +52,9 @@ class Evidence:
     services: frozenset[str] = frozenset()
     """The names in the catalog."""
     instances: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
-    """The instances of each gateway."""
+    """The instances of each gateway, and of each needed service for which no agent reports a sidecar."""
     mesh_endpoints: Mapping[str, Sequence[InstanceHealth]] = field(default_factory=dict)
-    """The mesh endpoints of each gateway, and of each needed service for which no agent reports a sidecar."""
+    """The mesh endpoints of the same gateways and services."""
     intentions: Sequence[Intention] = ()
     default_allow: bool = False
     listener_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -104,10 +105,11 @@ def _service(
     level = STOPPED if name in access.sole_targets else DEGRADED
     if exists:
         text = f"{name} has no sidecar, and no terminating gateway serves it; {used}"
-        remedy = (
-            f"on its host: lictor connect -name {name}; if it is an external service, add it to a "
-            "terminating-gateway entry"
-        )
+        remedy = f"add {name} to a terminating-gateway entry"
+        if instances := evidence.instances.get(name):
+            first = instances[0]
+            start = f"on {first.node.node}: lictor connect -service-id {shlex.quote(first.service.id)}"
+            remedy = f"{start}; if it is an external service, add it to a terminating-gateway entry"
         return Declared(SERVICE, name, failing("sidecar", text, remedy, level, service=name))
     create = f"start {name} with its sidecar"
     if name in linked:

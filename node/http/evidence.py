@@ -39,12 +39,13 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
     proxies = proxies_of(mesh.traffic)
     gateways = gateway_names(mesh.entries, proxies)
     unreported = needed_services(mesh.entries, proxies).keys() - {proxy.service for proxy in proxies}
+    examined = sorted({*gateways, *unreported})
     probed = await asyncio.gather(*(_probe(ctx, proxy) for proxy in proxies if probe and proxy.kind and proxy.ready))
     return Evidence(
         mesh,
         frozenset((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw),
-        await _health(ctx, "health.service", gateways),
-        await _health(ctx, "health.connect", sorted({*gateways, *unreported})),
+        await _health(ctx, "health.service", examined),
+        await _health(ctx, "health.connect", examined),
         (await ctx.unfiltered.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
         ctx.agent.options.default_allow,
         {key: result for results in probed for key, result in results.items()},

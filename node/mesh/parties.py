@@ -77,7 +77,7 @@ def blockers(one: Party, service: str) -> Iterator[Reason]:
         yield Reason(
             "outside",
             f"{service} is an external service, and no running terminating gateway serves it",
-            f"add {service} to a terminating-gateway entry and start the gateway with lictor gateway; see "
+            f"add {service} to a terminating-gateway entry and start the gateway with lictor gateway NAME; see "
             "docs/tasks/egress.md",
         )
     if one.acl_token:

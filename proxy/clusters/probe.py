@@ -14,7 +14,7 @@ from typing import Final
 
 from proxy.errors import BadCertificate, BadConfiguration, MuxError
 from proxy.identity.contexts import build_material, explain_handshake_failure, handshake_result
-from proxy.identity.peer import check_expected, check_trusted
+from proxy.identity.peer import Revoked, check_expected, check_trusted
 from proxy.mux import ALPN, frames
 from proxy.mux.probes import probe_name
 from raftstate.model.address import host_port
@@ -24,20 +24,25 @@ from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
 
 TIMEOUT_S: Final = 4.0
 READ_BYTES: Final = 64 * 1024
+_NONE_REVOKED: Final = Revoked()
 
 
-async def probe_instances(leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...]:
+async def probe_instances(
+    leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint], revoked: Revoked = _NONE_REVOKED
+) -> tuple[ProbeResult, ...]:
     """Probe each instance. ``roots`` is the trust bundle in PEM format."""
     wanted = callees[:PROBE_TARGETS_MAX]
-    return tuple(await asyncio.gather(*(probe_instance(leaf, roots, item, time.time()) for item in wanted)))
+    return tuple(await asyncio.gather(*(probe_instance(leaf, roots, item, time.time(), revoked) for item in wanted)))
 
 
-async def probe_instance(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> ProbeResult:
+async def probe_instance(
+    leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked = _NONE_REVOKED
+) -> ProbeResult:
     """Probe one instance."""
     address = host_port(callee.address, callee.port)
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            cause, text = await _call(leaf, roots, callee, now_s)
+            cause, text = await _call(leaf, roots, callee, now_s, revoked)
     except TimeoutError:
         cause, text = "timeout", f"no response in {TIMEOUT_S:g} s"
     except (ssl.SSLError, BadCertificate) as error:
@@ -53,7 +58,9 @@ async def probe_instance(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now
     return ProbeResult(cause, text, address)
 
 
-async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float) -> tuple[str, str]:
+async def _call(
+    leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked
+) -> tuple[str, str]:
     """Return the cause of a failure and its message; empty if the call would be accepted."""
     material = await asyncio.to_thread(build_material, leaf, roots)
     if now_s < material.not_before_s:
@@ -71,6 +78,8 @@ async def _call(leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float
         handshake = handshake_result(writer.get_extra_info("ssl_object"))
         check_trusted(handshake.chain_der, material.bundle, now_s)
         check_expected(handshake.identity, callee.gateway or callee.service, callee.service_id)
+        if reason := revoked.reason(handshake.identity) or revoked.reason(material.identity):
+            return "revoked", reason
         if handshake.alpn != ALPN:
             return "", "it is not a Lictor sidecar, so only a real call shows whether it accepts one"
         writer.write(frames.frame(frames.OPEN, 1, probe_name(callee.service).encode()))

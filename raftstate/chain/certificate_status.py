@@ -32,7 +32,7 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     """What to do if orders fail."""
 
 
-def remedy_for(entry: Mapping[str, Any]) -> str:
+def remedy_for(name: str, entry: Mapping[str, Any]) -> str:
     """Return what to do if an entry's orders fail, which depends on its challenge type."""
     if (entry.get("DNS") or {}).get("RFC2136"):
         check = "check the name server and the TSIG key in DNS.RFC2136, and DNS.PropagationSeconds"
@@ -40,7 +40,7 @@ def remedy_for(entry: Mapping[str, Any]) -> str:
         check = "check the acme_dns_hook program on every server, and DNS.PropagationSeconds"
     else:
         check = "check that its hosts resolve to the gateways"
-    return f"{check}, then run lictor acme renew: docs/tasks/automatic-https.md"
+    return f"{check}, then run lictor acme renew {name}; see docs/tasks/automatic-https.md"
 
 
 def certificate_statuses(
@@ -56,7 +56,7 @@ def certificate_statuses(
             status = _with_missing_hosts(
                 _status(row, now, referenced=name in referenced), row, entry.get("Hosts") or ()
             )
-            yield msgspec.structs.replace(status, remedy=remedy_for(entry))
+            yield msgspec.structs.replace(status, remedy=remedy_for(name, entry))
 
 
 def _with_missing_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:

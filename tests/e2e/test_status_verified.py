@@ -3,21 +3,24 @@
 from __future__ import annotations
 
 import random
-import re
-import shlex
 import signal
+import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from http.client import HTTPException
+from pathlib import Path
 from typing import Any
 
 from cli.cluster.ports import free_ports
 from cli.demo.stage import app, wait_until
-from tests.e2e.support_e2e import Mesh, running
+from tests.e2e.support_e2e import Mesh, mesh, running
 from tests.e2e.test_gateway import get
+from tests.support.advice import commands_in
+from tests.support.firewall import Firewall, private_network
+from tests.support.gateways import certificate_for
 from tests.support.promises import PATIENCE_S
 
 SEED = 7
@@ -50,104 +53,164 @@ def traffic(url: str) -> Iterator[None]:
         thread.join()
 
 
-def test_each_breakage_is_named_and_its_repair_restores_health(lictor: Mesh) -> None:
-    rng, api = random.Random(SEED), lictor.api()
-    port, listener = free_ports(8080, 2)
-    url = f"http://127.0.0.1:{listener}"
-    gateway = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": listener}]}
+class Shop:
+    """The service ``shop`` behind the gateway ``edge``, with constant traffic, and the ways to break it."""
 
-    def route(parent: str = "edge", service: str = "shop", section: str = "web") -> None:
-        rule = {"Matches": [{"Path": {"Match": "prefix", "Value": "/cart"}}], "Services": [{"Name": service}]}
+    def __init__(self, lictor: Mesh, stack: ExitStack) -> None:
+        self.lictor, self.api, self._stack, self.rng = lictor, lictor.api(), stack, random.Random(SEED)
+        self.app_port, self.port, self.tls_port = free_ports(8080, 3)
+        self.url = f"http://127.0.0.1:{self.port}"
+        self.api.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
+        self.write_gateway()
+        self.write_route()
+        lictor.lictor("intentions", "create", "edge", "shop")
+        environment = lictor.environment({"PORT": str(self.app_port)})
+        stack.enter_context(running([sys.executable, app("echo_server")], env=environment))
+        lictor.stand("shop", "shop-1", port=self.app_port)
+        self.gateway = self.start("gateway", "edge")
+        stack.enter_context(traffic(self.url))
+        self.await_health()
+
+    def start(self, *words: str) -> subprocess.Popen[bytes]:
+        command = [sys.executable, "-m", "cli", *words]
+        return self._stack.enter_context(running(command, env=self.lictor.environment()))
+
+    def write_gateway(self, *others: dict[str, Any], **fields: object) -> None:
+        listeners = [{"Name": "web", "Port": self.port} | fields, *others]
+        self.api.put("/v1/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": listeners})
+
+    def write_route(
+        self,
+        name: str = "store",
+        path: str = "/cart",
+        parent: str = "edge",
+        service: str = "shop",
+        section: str = "web",
+    ) -> None:
+        rule = {"Matches": [{"Path": {"Match": "prefix", "Value": path}}], "Services": [{"Name": service}]}
         parents = [{"Name": parent, "SectionName": section}]
-        api.put("/v1/config", {"Kind": "http-route", "Name": "store", "Parents": parents, "Rules": [rule]})
+        self.api.put("/v1/config", {"Kind": "http-route", "Name": name, "Parents": parents, "Rules": [rule]})
 
-    def status() -> dict[str, Any]:
-        return dict(api.get("/v1/mesh/status", {"fresh": ""}).json())
+    def delete(self, kind: str, name: str) -> None:
+        self.api.write("DELETE", f"/v1/config/{kind}/{name}")
 
-    def await_health() -> None:
-        assert wait_until(lambda: get(f"{url}/cart")[0] == 200, PATIENCE_S)
-        assert wait_until(lambda: (now := status())["Healthy"] and not now["Troubles"], PATIENCE_S), status()
+    def status(self) -> dict[str, Any]:
+        return dict(self.api.get("/v1/mesh/status", {"fresh": ""}).json())
 
-    def await_problem(word: str) -> dict[str, Any]:
-        found: list[dict[str, Any]] = []
-
-        def is_named() -> bool:
-            found[:] = [one for one in status()["Troubles"] if word in one["Text"]]
-            return bool(found)
-
-        assert wait_until(is_named, REPORTED_S), (word, status())
-        return found[0]
-
-    def advice(problem: dict[str, Any]) -> list[str]:
-        return shlex.split(re.findall(r"lictor (.*)$", problem["Remedy"])[0])
-
-    api.put("/v1/config", {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})
-    api.put("/v1/config", gateway)
-    route()
-    lictor.lictor("intentions", "create", "edge", "shop")
-    with ExitStack() as stack:
-
-        def start(*words: str) -> Any:
-            return stack.enter_context(running([sys.executable, "-m", "cli", *words], env=lictor.environment()))
-
-        stack.enter_context(
-            running([sys.executable, app("echo_server")], env=lictor.environment({"PORT": str(port)}))
+    def await_health(self) -> None:
+        assert wait_until(lambda: get(f"{self.url}/cart")[0] == 200, PATIENCE_S)
+        assert wait_until(lambda: (now := self.status())["Healthy"] and not now["Troubles"], PATIENCE_S), (
+            self.status()
         )
-        lictor.stand("shop", "shop-1", port=port)
-        edge = [start("gateway", "edge")]
-        stack.enter_context(traffic(url))
-        await_health()
-        assert "All is well." in lictor.lictor("status", "-check").stdout
-        explained = lictor.lictor("why", f"{url}/cart").stdout
-        assert all(word in explained for word in ("web of the gateway edge", "store", "edge => shop", "shop-1"))
 
-        def misspell(field: str, name: str) -> None:
-            route(**{field: (wrong := misspelt(name, rng))})
-            await_problem(wrong)
-            route()
+    def await_problem(self, words: str) -> dict[str, Any]:
+        found = wait_until(lambda: [item for item in self.status()["Troubles"] if words in item["Text"]], REPORTED_S)
+        assert found, (words, self.status())
+        return dict(found[0])
 
-        def delete(kind: str, name: str, restore: Callable[[], object]) -> None:
-            lictor.lictor("config", "delete", "-kind", kind, "-name", name)
-            await_problem("edge")
-            restore()
-
-        def deny() -> None:
-            lictor.lictor("intentions", "delete", "edge", "shop")
-            lictor.lictor("intentions", "create", "-deny", "*", "shop")
-            entries = api.get("/v1/config/http-route").json()
-            lictor.lictor(*advice(await_problem("denied")))
-            assert api.get("/v1/config/http-route").json() == entries
-
-        def stop(how: signal.Signals) -> None:
-            edge[0].send_signal(how)
-            edge[0].wait(PATIENCE_S)
-            edge[0] = start(*advice(await_problem("the gateway edge is")))
-
-        def freeze() -> None:
-            edge[0].send_signal(signal.SIGSTOP)
-            try:
-                await_problem("edge")
-            finally:
-                edge[0].send_signal(signal.SIGCONT)
-
-        def change_listener(word: str, **fields: object) -> None:
-            api.put("/v1/config", gateway | {"Listeners": [{"Name": "web", "Port": listener} | fields]})
-            await_problem(word)
-            api.put("/v1/config", gateway)
-
-        breakages: list[Callable[[], None]] = [
-            partial(misspell, "parent", "edge"),
-            partial(misspell, "service", "shop"),
-            partial(misspell, "section", "web"),
-            partial(delete, "http-route", "store", route),
-            deny,
-            freeze,
-            partial(change_listener, "http-route store", Protocol="tcp"),
-            partial(change_listener, "is not listening", Port=port),
-            partial(stop, signal.SIGTERM),
-            partial(stop, signal.SIGKILL),
-        ]
-        rng.shuffle(breakages)
+    def suffer(self, breakages: list[Callable[[], None]]) -> None:
+        """Apply the breakages in random order. Each waits for its problem, and then repairs it."""
+        self.rng.shuffle(breakages)
         for breakage in breakages:
             breakage()
-            await_health()
+            self.await_health()
+
+    # Breakages
+
+    def misspell(self, field: str, name: str) -> None:
+        self.write_route(**{field: (wrong := misspelt(name, self.rng))})
+        self.await_problem(wrong)
+        self.write_route()
+
+    def delete_one_of_two_routes(self) -> None:
+        self.write_route("other", "/other")
+        self.delete("http-route", "store")
+        self.await_problem("http-route store")
+        self.write_route()
+        self.delete("http-route", "other")
+
+    def delete_the_only_route(self) -> None:
+        self.delete("http-route", "store")
+        self.await_problem("edge")
+        self.write_route()
+
+    def deny(self) -> None:
+        self.lictor.lictor("intentions", "delete", "edge", "shop")
+        self.lictor.lictor("intentions", "create", "-deny", "*", "shop")
+        self.lictor.lictor(*commands_in(self.await_problem("denied")["Remedy"])[0])
+
+    def stop(self, how: signal.Signals) -> None:
+        self.gateway.send_signal(how)
+        self.gateway.wait(PATIENCE_S)
+        self.gateway = self.start(*commands_in(self.await_problem("the gateway edge is")["Remedy"])[0])
+
+    def freeze(self) -> None:
+        self.gateway.send_signal(signal.SIGSTOP)
+        try:
+            self.await_problem("edge")
+        finally:
+            self.gateway.send_signal(signal.SIGCONT)
+
+    def change_listener(self, words: str, **fields: object) -> None:
+        self.write_gateway(**fields)
+        self.await_problem(words)
+        self.write_gateway()
+
+    def expire_certificate(self) -> None:
+        """Renew a certificate with one that expires a moment later, without any further change."""
+        reference = {"Kind": "inline-certificate", "Name": "public"}
+        valid, expiring = certificate_for("127.0.0.1"), partial(certificate_for, "127.0.0.1", days=3 / 86400)
+        self.api.put("/v1/config", reference | {"Certificate": valid.certificate, "PrivateKey": valid.private_key})
+        self.write_gateway({"Name": "tls", "Port": self.tls_port, "TLS": {"Certificates": [reference]}})
+        self.write_route(section="")
+        url = f"https://127.0.0.1:{self.tls_port}/cart"
+        assert wait_until(lambda: get(url, valid.certificate)[0] == 200, PATIENCE_S)
+        self.await_health()
+        pair = expiring()
+        self.api.put("/v1/config", reference | {"Certificate": pair.certificate, "PrivateKey": pair.private_key})
+        self.await_problem("the certificate public expired")
+        assert get(url, pair.certificate)[0] == 0
+        self.write_route()
+        self.write_gateway()
+        self.delete("inline-certificate", "public")
+
+    def block(self, firewall: Firewall, port: int, words: str) -> None:
+        with firewall.blocking(port):
+            self.await_problem(words)
+
+
+def test_each_breakage_is_named_and_its_repair_restores_health(lictor: Mesh) -> None:
+    with ExitStack() as stack:
+        shop = Shop(lictor, stack)
+        assert "All is well." in lictor.lictor("status", "-check").stdout
+        explained = lictor.lictor("why", f"{shop.url}/cart").stdout
+        assert all(word in explained for word in ("web of the gateway edge", "store", "edge => shop", "shop-1"))
+        shop.suffer(
+            [
+                partial(shop.misspell, "parent", "edge"),
+                partial(shop.misspell, "service", "shop"),
+                partial(shop.misspell, "section", "web"),
+                shop.delete_the_only_route,
+                shop.delete_one_of_two_routes,
+                shop.deny,
+                shop.freeze,
+                shop.expire_certificate,
+                partial(shop.change_listener, "http-route store", Protocol="tcp"),
+                partial(shop.change_listener, "is not listening", Port=shop.app_port),
+                partial(shop.stop, signal.SIGTERM),
+                partial(shop.stop, signal.SIGKILL),
+            ]
+        )
+
+
+def test_a_firewall_on_any_hop_is_named(tmp_path: Path) -> None:
+    with private_network() as firewall, mesh(tmp_path, servers=1) as lictor, ExitStack() as stack:
+        shop = Shop(lictor, stack)
+        mesh_port = shop.api.get("/v1/agent/service/shop-1-sidecar-proxy").json()["Port"]
+        shop.suffer(
+            [
+                partial(shop.block, firewall, shop.port, "listener web of the gateway edge"),
+                partial(shop.block, firewall, mesh_port, "shop"),
+                partial(shop.block, firewall, shop.app_port, "shop"),
+            ]
+        )

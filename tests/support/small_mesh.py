@@ -48,8 +48,8 @@ def route(path: str = "/cart", name: str = "store", service: str = "shop") -> di
 class SmallMesh:
     """The mesh, and the operations with which tests break and inspect it."""
 
-    def __init__(self, node: Node, stack: AsyncExitStack) -> None:
-        self.node, self._stack = node, stack
+    def __init__(self, node: Node, stack: AsyncExitStack, patch: pytest.MonkeyPatch) -> None:
+        self.node, self.patch, self._stack = node, patch, stack
         (self.port,) = free_ports(1)
         """Of the gateway's listener ``web``."""
         self.app = App(self._serve)
@@ -175,9 +175,10 @@ async def small_mesh(directory: Path) -> AsyncIterator[SmallMesh]:
             patch.setattr(view, name, 0.05)
         patch.setattr(mesh_traffic, "WATCHED_INTERVAL_S", 0.1)
         patch.setattr(mesh_traffic, "CACHE_TTL_S", 0.05)
+        patch.setattr("cli.sidecar.run.say", lambda _: None)  # or it would mix with the output of commands
         node = await stack.enter_async_context(serving(directory, heartbeat_s=0.1))
         patch.setenv("LICTOR_HTTP_ADDR", node.url)
-        mesh = SmallMesh(node, stack)
+        mesh = SmallMesh(node, stack, patch)
         await mesh.app.start()
         stack.push_async_callback(mesh.app.stop)
         await mesh.write({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}, route())

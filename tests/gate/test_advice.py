@@ -1,0 +1,34 @@
+"""Every command that a remedy of ``lictor status`` or ``lictor why`` names is run by a test."""
+
+from __future__ import annotations
+
+import ast
+
+from tests.e2e import test_advice, test_advice_cluster
+from tests.support.advice import ROOT, Advice, advice_in, advice_in_source
+
+IN_HOSTS_LAYER = {Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py"}
+"""Commands that need an ACME server and several hosts, with the file that runs them."""
+
+
+def untested(advice: set[Advice]) -> set[Advice]:
+    """A command that changes something needs a test for each function that names it; any other needs one test."""
+    inspections = {case.command for case in test_advice.INSPECTIONS} | test_advice_cluster.INSPECTIONS
+    repairs = {Advice(case.function, case.command) for case in test_advice.REPAIRS} | test_advice_cluster.REPAIRS
+    return {item for item in advice - repairs - IN_HOSTS_LAYER.keys() if item.command not in inspections}
+
+
+def test_every_advised_command_has_a_test() -> None:
+    assert not untested(advice_in_source()), "add a case to tests/e2e/test_advice.py"
+    for advice, path in IN_HOSTS_LAYER.items():
+        assert ", ".join(f'"{word}"' for word in advice.command.split()) in (ROOT / path).read_text()
+
+
+def test_every_repair_belongs_to_a_remedy_that_exists() -> None:
+    repairs = {Advice(case.function, case.command) for case in test_advice.REPAIRS} | test_advice_cluster.REPAIRS
+    assert repairs <= advice_in_source()
+
+
+def test_a_new_remedy_is_noticed() -> None:
+    source = 'def remedy(a):\n    """For lictor kv get."""\n    return f"to allow it: lictor intentions create {a} b"'
+    assert untested(set(advice_in(ast.parse(source), "new"))) == {Advice("new.remedy", "intentions create")}

@@ -1,0 +1,68 @@
+"""Finds the commands that remedies name, in a remedy's text and in the source code."""
+
+from __future__ import annotations
+
+import ast
+import re
+import shlex
+from collections.abc import Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from cli.main import FAMILIES, load
+
+ROOT = Path(__file__).resolve().parents[2]
+SOURCES = (
+    "node/diagnosis/*.py",
+    "node/mesh/*.py",
+    "node/http/endpoints/why*.py",
+    "raftstate/chain/certificate_status.py",
+)
+_COMMAND = re.compile(r"\blictor ([a-z].*?)(?=[;,`]|: |$)")
+
+
+class Advice(NamedTuple):
+    """A command that a function names."""
+
+    function: str
+    """``module.function``"""
+    command: str
+    """Without its arguments."""
+
+
+def commands_in(remedy: str) -> list[list[str]]:
+    """Return the words of each command in a remedy."""
+    return [shlex.split(text) for text in _COMMAND.findall(remedy)]
+
+
+def command_name(words: list[str]) -> str:
+    """Return the name of the command that these words run. Raises KeyError if there is none."""
+    known = load(words[0]) if words[0] in FAMILIES else {}
+    for length in (3, 2, 1):
+        if (name := " ".join(words[:length])) in known:
+            return name
+    raise KeyError(f"lictor {' '.join(words)} is not a command")
+
+
+def advice_in_source() -> set[Advice]:
+    """Return every command that the diagnostics name."""
+    paths = [path for pattern in SOURCES for path in ROOT.glob(pattern)]
+    return {advice for path in paths for advice in advice_in(ast.parse(path.read_text()), path.stem)}
+
+
+def advice_in(node: ast.AST, module: str, function: str = "") -> Iterator[Advice]:
+    """Yield the commands in the strings below a node, except in docstrings."""
+    text = ""
+    match node:
+        case ast.Expr(value=ast.Constant()):
+            return
+        case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name):
+            function = name
+        case ast.Constant(value=str(value)):
+            text = value
+        case ast.Tuple(elts=[ast.Constant(value="lictor"), *_] as items):
+            text = " ".join(str(item.value) for item in items if isinstance(item, ast.Constant))
+    for words in _COMMAND.findall(text):
+        yield Advice(f"{module}.{function}", command_name(words.split()))
+    for child in ast.iter_child_nodes(node):
+        yield from advice_in(child, module, function)

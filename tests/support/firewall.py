@@ -1,0 +1,55 @@
+"""A firewall for tests, in a network namespace that contains only the test's own processes."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support.hosts import require_hosts
+
+CLONE_NEWNET = 0x40000000
+NAMESPACE = Path("/proc/thread-self/ns/net")
+
+
+class Firewall:
+    """Drops packets in the namespace of the thread that creates it."""
+
+    def __init__(self) -> None:
+        self._namespace = NAMESPACE.readlink()
+
+    @contextmanager
+    def blocking(self, port: int) -> Iterator[None]:
+        """Silently drop all TCP packets to a port."""
+        chain = f"chain input {{ type filter hook input priority 0; tcp dport {port} drop; }}"
+        self._nft(f"table inet test {{\n{chain}\n}}")
+        try:
+            yield
+        finally:
+            self._nft("delete table inet test")
+
+    def _nft(self, rules: str) -> None:
+        assert NAMESPACE.readlink() == self._namespace, "rules must not be applied outside the test's namespace"
+        subprocess.run(["nft", "-f", "-"], input=rules + "\n", text=True, check=True)
+
+
+@contextmanager
+def private_network() -> Iterator[Firewall]:
+    """Move this thread, and the threads and processes that it starts, into a new namespace with only loopback."""
+    require_hosts()
+    libc = ctypes.CDLL(None, use_errno=True)
+    with NAMESPACE.open("rb") as original:
+        _check(libc.unshare(CLONE_NEWNET))
+        try:
+            subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+            yield Firewall()
+        finally:
+            _check(libc.setns(original.fileno(), CLONE_NEWNET))
+
+
+def _check(result: int) -> None:
+    if result:
+        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
