@@ -45,6 +45,15 @@ def proxies_of(traffic: Mapping[str, Any]) -> list[ProxyState]:
 
 
 @dataclass(frozen=True)
+class PathProbe:
+    """The result of a probe from one proxy to another."""
+
+    caller: ProxyState
+    callee: ProxyState
+    result: ProbeResult
+
+
+@dataclass(frozen=True)
 class Evidence:
     """The declared and the observed state of the whole mesh."""
 
@@ -58,6 +67,7 @@ class Evidence:
     intentions: Sequence[Intention] = ()
     default_allow: bool = False
     listener_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
+    path_probes: Sequence[PathProbe] = ()
 
     @property
     def entries(self) -> Entries:

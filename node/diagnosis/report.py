@@ -15,6 +15,7 @@ from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import Failure
 from node.diagnosis.gateways import Gateways
 from node.diagnosis.objects import FAILING, WORKING, Declared, ObjectState, failing, states_of
+from node.diagnosis.reachability import unreachable
 from node.diagnosis.services import services, upstreams
 from node.mesh.problems import INFO, STOPPED, Problem, find_problems, named, worst_first
 
@@ -44,6 +45,7 @@ class Report:
 def diagnose(evidence: Evidence) -> Report:
     """Return the state of every declared object, and the problems."""
     known = [problem for problem in find_problems(evidence.mesh) if problem.cause != "missing-entry"]
+    known += tuple(unreachable(evidence, known))
     access = Access(evidence)
     declared = _declared(evidence, access, known)
     states = {state.id: state for state in states_of(declared.values())}

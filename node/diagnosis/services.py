@@ -68,7 +68,7 @@ def _unusable(proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
 def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) -> Iterator[Declared]:
     """Yield the services that have a sidecar or a dependent. ``problems``: the problems observed in traffic."""
     needed = needed_services(evidence.entries, evidence.proxies)
-    known = {item.service: item for item in reversed(problems) if item.cause in ("errors", "outside")}
+    known = {item.service: item for item in reversed(problems) if item.cause in ("errors", "outside", "port")}
     known |= service_problems(evidence.mesh)
     linked = {
         service: name

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from dataclasses import replace
 
 import msgspec
 
-from node.diagnosis.evidence import Evidence, ListenerKey, ProxyState, proxies_of
+from node.diagnosis.evidence import Evidence, ListenerKey, PathProbe, ProxyState, proxies_of
 from node.diagnosis.gateways import gateway_names
+from node.diagnosis.reachability import stalled_paths
 from node.diagnosis.services import needed_services
 from node.errors import NodeError
 from node.http.context import Context
@@ -21,7 +23,7 @@ from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import to_msgpack
 
 CONCURRENT_READS = 20
-PROBE_TIMEOUT_S = 4.0
+LISTENER_PROBE_S, PLAIN_CONNECT_S, PATH_PROBE_S = 4.0, 0.75, 6.0
 
 
 def may_diagnose(ctx: Context) -> bool:
@@ -35,13 +37,16 @@ def may_diagnose(ctx: Context) -> bool:
 
 
 async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
-    """Return the evidence. ``probe``: have the gateways' agents connect to the listeners. Raises NodeError."""
+    """Return the evidence. ``probe``: test the gateways' listeners, and paths whose calls have stalled.
+
+    Raises NodeError.
+    """
     proxies = proxies_of(mesh.traffic)
     gateways = gateway_names(mesh.entries, proxies)
     unreported = needed_services(mesh.entries, proxies).keys() - {proxy.service for proxy in proxies}
     examined = sorted({*gateways, *unreported})
     probed = await asyncio.gather(*(_probe(ctx, proxy) for proxy in proxies if probe and proxy.kind and proxy.ready))
-    return Evidence(
+    evidence = Evidence(
         mesh,
         frozenset((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw),
         await _health(ctx, "health.service", examined),
@@ -50,6 +55,18 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         ctx.agent.options.default_allow,
         {key: result for results in probed for key, result in results.items()},
     )
+    paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
+    return replace(evidence, path_probes=[result for results in paths for result in results])
+
+
+async def _probe_path(ctx: Context, caller: ProxyState, callees: Sequence[ProxyState]) -> list[PathProbe]:
+    """Probe sidecars from a caller, unless plain connections from its host, which the apps do not notice, succeed."""
+    targets = tuple((callee.service, callee.node, callee.instance) for callee in callees)
+    connected = await run_probes(ctx, TrialRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)
+    if connected and all(result.cause != "timeout" for result in connected):
+        return []
+    results = await run_probes(ctx, TrialRequest(caller.node, caller.service, caller.instance, targets), PATH_PROBE_S)
+    return [PathProbe(caller, callee, result) for callee, result in zip(callees, results, strict=False)]
 
 
 async def _health(ctx: Context, query: str, names: Sequence[str]) -> dict[str, list[InstanceHealth]]:
@@ -69,16 +86,18 @@ async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeRe
     names = tuple(upstream.name for upstream in upstreams if is_listener(upstream.service))
     if not names:
         return {}
-    results = await probe_listeners(
+    results = await run_probes(
         ctx, TrialRequest(gateway.node, gateway.service, gateway.instance, (), listeners=names)
     )
     return {(gateway.node, gateway.instance, name): item for name, item in zip(names, results, strict=False)}
 
 
-async def probe_listeners(ctx: Context, request: TrialRequest) -> tuple[ProbeResult, ...]:
-    """Have a gateway's agent probe its listeners. There are no results if the agent cannot be asked."""
+async def run_probes(
+    ctx: Context, request: TrialRequest, timeout_s: float = LISTENER_PROBE_S
+) -> tuple[ProbeResult, ...]:
+    """Have an agent run probes. There are no results if the agent cannot be asked."""
     try:
-        async with asyncio.timeout(PROBE_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             if request.node == ctx.agent.options.node:
                 return await ctx.agent.mesh_reports.run_probes(request)
             reply = await ctx.unfiltered.operator(TRY, {"request": to_msgpack(request)})

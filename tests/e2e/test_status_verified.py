@@ -210,7 +210,7 @@ def test_a_firewall_on_any_hop_is_named(tmp_path: Path) -> None:
         shop.suffer(
             [
                 partial(shop.block, firewall, shop.port, "listener web of the gateway edge"),
-                partial(shop.block, firewall, mesh_port, "shop"),
+                partial(shop.block, firewall, mesh_port, "cannot reach the sidecar of shop-1"),
                 partial(shop.block, firewall, shop.app_port, "shop"),
             ]
         )

@@ -57,7 +57,7 @@ FAILED_NODES_MAX = 100
 async def status(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Counts of servers, agents, services and sidecars, and current problems. Works without a leader.
 
-    ``?fresh`` waits for current reports from the sidecars, and tests the gateways' ports. ``?objects`` adds the state
+    ``?fresh`` waits for current reports from the sidecars, and probes ports. ``?objects`` adds the state
     of every declared object.
     """
     no_quorum = await _lost_quorum(ctx)

@@ -9,7 +9,7 @@ from node.diagnosis.objects import WORKING, ObjectState
 from node.diagnosis.request import Step, Url, certificate_for, filters_of, forwarded_target, listeners_for, rule_for
 from node.http.context import Context
 from node.http.endpoints.mesh_status import report_of
-from node.http.evidence import probe_listeners
+from node.http.evidence import run_probes
 from node.mesh.parties import Reason
 from node.mesh.reports import TrialRequest
 from node.mesh.why import CAUSES, NOTHING, Facts
@@ -97,7 +97,7 @@ async def _handshakes(
         TrialRequest(instance["Node"], gateway.name, instance["ID"], (), listeners=(listener.name,), host=url.host)
         for instance in running
     ]
-    replies = await asyncio.gather(*(probe_listeners(ctx, request) for request in requests))
+    replies = await asyncio.gather(*(run_probes(ctx, request) for request in requests))
     for request, results in zip(requests, replies, strict=True):
         where = f"{request.instance} on {request.node}"
         if not results or not results[0].text:

@@ -7,8 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from node.diagnosis.evidence import Evidence
+from node.diagnosis.evidence import Evidence, PathProbe, ProxyState
+from node.diagnosis.reachability import stalled_paths
 from node.diagnosis.report import Report, diagnose
+from node.mesh.merge import time_text
 from node.mesh.problems import Mesh
 from raftstate.chain.flat_plan import flat_plan
 from raftstate.chain.kinds import stored_kinds
@@ -126,3 +128,20 @@ def test_noise_from_the_internet_raises_no_alarm(noise: FailureStreak) -> None:
 
 def test_a_listener_at_which_no_handshake_succeeds_fails() -> None:
     assert not report(failure=streak("plain-text", "handshake", 0)).is_healthy
+
+
+@pytest.mark.parametrize(("cause", "is_healthy"), [("timeout", False), ("denied", True), ("", True)])
+def test_a_sidecar_that_a_probe_does_not_reach_fails_its_service(cause: str, is_healthy: bool) -> None:
+    edge, shop = (ProxyState(name, f"{name}-1", "n1", ready=True) for name in ("edge", "shop"))
+    found = report(path_probes=[PathProbe(edge, shop, ProbeResult(cause, "no response", "10.0.0.1:20000"))])
+    assert found.is_healthy == is_healthy
+    assert [one.id for one in found.objects if one.state == "failing"] == (
+        [] if is_healthy else ["http-route/r", "service/shop"]
+    )
+
+
+@pytest.mark.parametrize(("idle_s", "is_probed"), [(1, False), (10, True), (600, False)])
+def test_only_a_path_whose_calls_have_just_stopped_is_probed(idle_s: int, is_probed: bool) -> None:
+    pair = {"Source": "web", "Destination": "shop", "LastCall": time_text(1000.0)}
+    traffic = {"Pairs": [pair], "Sidecars": [meshes.sidecar(name, "n1") for name in ("web", "shop")], "Silent": []}
+    assert bool(stalled_paths(Evidence(Mesh(traffic, now=1000.0 + idle_s)))) == is_probed

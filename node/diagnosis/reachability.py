@@ -1,0 +1,70 @@
+"""Finds sidecars that their callers cannot reach, such as behind a firewall that drops packets.
+
+Calls to such a sidecar hang for a long time before they fail, and it counts none of them. So the paths whose calls
+have stopped arriving are probed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from datetime import datetime
+
+from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.objects import SERVICE, object_id
+from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, named
+from raftstate.model.sidecar import PROBE_TARGETS_MAX
+
+STALLED_S, FORGOTTEN_S = 4.0, 60.0
+"""A pair is probed if its last call arrived between these times ago."""
+PATHS_MAX = 16
+
+
+def stalled_paths(evidence: Evidence) -> list[tuple[ProxyState, Sequence[ProxyState]]]:
+    """Return the callers to probe from, one per host, each with the sidecars of one destination."""
+    now, silent = evidence.mesh.now, evidence.mesh.traffic["Silent"]
+    idle_s = {
+        (pair["Source"], pair["Destination"]): now - datetime.fromisoformat(pair["LastCall"]).timestamp()
+        for pair in evidence.mesh.traffic["Pairs"]
+        if pair["LastCall"]
+    }
+    failing = dict.fromkeys(
+        (streak.source, streak.destination)
+        for proxy in evidence.proxies
+        for streak in (proxy.observations.failures if proxy.observations is not None else ())
+        if streak.destination and not 0 < streak.status < 500
+    )
+    recent = sorted((pair for pair, seconds in idle_s.items() if seconds < FORGOTTEN_S), key=idle_s.__getitem__)
+
+    def running(service: str) -> list[ProxyState]:
+        return [proxy for proxy in evidence.proxies_of(service) if proxy.ready and proxy.node not in silent]
+
+    paths: list[tuple[ProxyState, Sequence[ProxyState]]] = []
+    for source, destination in failing | dict.fromkeys(recent):
+        if idle_s.get((source, destination), STALLED_S) >= STALLED_S and (callees := running(destination)):
+            callers = {proxy.node: proxy for proxy in running(source)}
+            paths += [(caller, callees[:PROBE_TARGETS_MAX]) for caller in callers.values()]
+        if len(paths) >= PATHS_MAX:
+            break
+    return paths[:PATHS_MAX]
+
+
+def unreachable(evidence: Evidence, known: Sequence[Problem]) -> Iterator[Problem]:
+    """Yield a problem for each service with sidecars that a probe did not reach, unless a known one explains that."""
+    explained = {problem.service for problem in known if problem.level == STOPPED}
+    nodes_down = {problem.node for problem in known if problem.level < INFO and not problem.service}
+    lost = [probe for probe in evidence.path_probes if probe.result.cause == "timeout"]
+    for service in sorted({probe.callee.service for probe in lost} - explained):
+        probes = [probe for probe in lost if probe.callee.service == service and probe.callee.node not in nodes_down]
+        if not probes:
+            continue
+        first, callers = probes[0], sorted({probe.caller.service for probe in probes})
+        callees = sorted({probe.callee.named for probe in probes})
+        text = (
+            f"calls from {named(callers)} cannot reach the sidecar of {named(callees)}: {first.result.text} from "
+            f"{first.result.address}"
+        )
+        remedy = f"allow traffic from {first.caller.node} to {first.result.address}, and check that its host is up"
+        level = STOPPED if len(callees) == len(evidence.proxies_of(service)) else DEGRADED
+        yield Problem(
+            "port", level, text, remedy, service, callers=tuple(callers), object=object_id(SERVICE, service)
+        )
