@@ -273,7 +273,8 @@ async def test_a_repair_solves_the_problem_and_changes_nothing_else(
     await poll(
         lambda: problems(mesh, case), lambda found: all(next_problem and next_problem in text for text in found)
     )
-    assert changes(before, await state(mesh)) == case.changes
+    after = await poll(lambda: state(mesh), lambda after: changes(before, after) >= case.changes)
+    assert changes(before, after) == case.changes
 
 
 @pytest.mark.parametrize("case", INSPECTIONS, ids=lambda case: case.command)
