@@ -36,7 +36,7 @@ _UNRESTRICTED_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.GetRaftStatus.verb, v.GetKnownServers.verb,
     v.RaiseFeatureLevel.verb, v.WriteAcl.verb, v.OpenSecrets.verb, v.WriteBatch.verb, v.SealKey.verb, v.OpenKeys.verb,
     v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb, mesh.REPORT, mesh.TRAFFIC,
-    mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.TRY, mesh.TRIED, ListExternal.verb, *AGENT_VERBS,
+    mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.verb, *AGENT_VERBS,
 })  # fmt: skip
 """RPC verbs that need no permission, or check a token themselves."""
 _READ_VERBS = frozenset(

@@ -17,7 +17,7 @@ from node.access.readable import rule_of
 from node.acl_tokens import Principal
 from node.backend import Contact, QueryResult, ReadMode, Reads
 from node.errors import Refused
-from node.mesh.reports import TRY
+from node.mesh.reports import PROBE
 from raftstate.acl import DENY_ALL, READ, WRITE
 from raftstate.chain import BadEntry, compile_plan
 from raftstate.model.catalog import Node
@@ -34,7 +34,7 @@ APPLIED_AFTER_FILTERING = {
 """By query: the parameters that are applied after ACL filtering, because their effect could reveal hidden rows."""
 UNRESTRICTED_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.GetKnownServers.verb, v.WriteAcl.verb, v.OpenSecrets.verb,
-    v.Logout.verb, v.WriteBatch.verb, TRY,
+    v.Logout.verb, v.WriteBatch.verb, PROBE,
 })  # fmt: skip
 """RPC verbs that reveal nothing hidden, or check the token themselves."""
 

@@ -13,7 +13,7 @@ from node.agent.leaf import LeafManager
 from node.agent.streams.probes import SidecarProbes
 from node.agent.traffic import endpoints_of
 from node.backend import Backend
-from node.mesh.reports import TrialRequest
+from node.mesh.reports import AgentProbeRequest
 from raftstate.model.address import host_port
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.sidecar import PROBE_TARGETS_MAX, Endpoint, ProbeResult
@@ -23,7 +23,7 @@ GONE = ProbeResult("gone", "the caller's agent cannot find its sidecar in the ca
 
 
 async def run_probes(
-    backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: TrialRequest
+    backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: AgentProbeRequest
 ) -> tuple[ProbeResult, ...]:
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
     if request.listeners:
@@ -49,7 +49,7 @@ async def run_probes(
 
 
 async def _probe_from_agent(
-    leaves: LeafManager, request: TrialRequest, callees: Sequence[Endpoint]
+    leaves: LeafManager, request: AgentProbeRequest, callees: Sequence[Endpoint]
 ) -> tuple[ProbeResult, ...]:
     from proxy.clusters.probe import probe_instances  # imported lazily: it loads the cryptography package
 

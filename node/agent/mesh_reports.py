@@ -26,13 +26,13 @@ from node.mesh.reports import (
     CALLS,
     CALLS_MAX,
     MESSAGE_CHARS_MAX,
+    PROBE_RESULTS,
     REPORT,
-    TRIED,
+    AgentProbeReply,
+    AgentProbeRequest,
     AgentTraffic,
+    ReportInstructions,
     SidecarState,
-    TrialReply,
-    TrialRequest,
-    Wanted,
 )
 from node.tasks import Tasks
 from raftstate.model.catalog import CRITICAL, KIND_CONNECT_PROXY, PASSING
@@ -81,7 +81,7 @@ class MeshReports:
     async def _report(self) -> None:
         """Send a report and apply the response's instructions. Raises NodeError, msgspec.ValidationError."""
         response = await self._backend.operator(REPORT, {"report": to_msgpack(self.report())})
-        instructions = msgspec.convert(response, Wanted)
+        instructions = msgspec.convert(response, ReportInstructions)
         self._watched = instructions.every_s < REPORT_INTERVAL_S
         self._traffic.watch(Watch(instructions.every_s, instructions.taps))
         for request in instructions.trials:
@@ -97,15 +97,15 @@ class MeshReports:
         if self._watched and (self._extra_report is None or self._extra_report.done()):
             self._extra_report = self._tasks.spawn(report())
 
-    async def run_probes(self, request: TrialRequest) -> tuple[ProbeResult, ...]:
+    async def run_probes(self, request: AgentProbeRequest) -> tuple[ProbeResult, ...]:
         """Probe other instances from an instance on this host, and return the results. Raises NodeError."""
         return await run_probes(self._backend, self._leaves, self._probes, request)
 
-    async def _probe(self, request: TrialRequest) -> None:
+    async def _probe(self, request: AgentProbeRequest) -> None:
         """Run the probes that `lictor why` requested, and report the results."""
         try:
             results = await self.run_probes(request)
-            await self._backend.operator(TRIED, {"reply": to_msgpack(TrialReply(request.id, results))})
+            await self._backend.operator(PROBE_RESULTS, {"reply": to_msgpack(AgentProbeReply(request.id, results))})
         except NodeError as error:
             log.debug("agent: cannot report probe results: %s", error)
 

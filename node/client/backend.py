@@ -30,7 +30,7 @@ from node.client.query_cache import CachedQuery, QueryCache
 from node.client.server_link import ServerLink
 from node.errors import BadRequest, Busy, NodeError, NoLeader, Refused, Stopped, TimedOut, UnknownOutcome, Unreachable
 from node.levels import check_leader, level_error, needed_by_encoded
-from node.mesh.reports import REPORT, TRY
+from node.mesh.reports import PROBE, REPORT
 from node.protocol import (
     TOKEN_QUERIES,
     ApplyReply,
@@ -313,7 +313,7 @@ class RpcBackend:
         body = encode(OperatorRequest(verb, params, token=self._token()))
         response = await self._retry(
             lambda connection, remaining_s: connection.call(protocol.OPERATOR, body, remaining_s),
-            OPERATOR_TIMEOUT_S if verb.startswith(("raft.", "ca.", REPORT, TRY)) else QUERY_TIMEOUT_S,
+            OPERATOR_TIMEOUT_S if verb.startswith(("raft.", "ca.", REPORT, PROBE)) else QUERY_TIMEOUT_S,
             write=verb.startswith(("raft.add", "raft.remove", "raft.transfer", "ca.", "acl.", "batch.")),
             once=verb == "raft.transfer_leader" and not params.get("id"),
         )

@@ -53,10 +53,10 @@ def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
         for item in proxy.observations.failures if proxy.observations is not None else ():
             key = item.key
             found[key] = item.merge(found[key]) if key in found else item
-    kept = (
+    lasting = (
         item for item in found.values() if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
     )
-    return sorted(kept, key=lambda item: (-item.count, item.reason))
+    return sorted(lasting, key=lambda item: (-item.count, item.reason))
 
 
 def failures(
@@ -76,90 +76,94 @@ def notes(streaks: Iterable[FailureStreak]) -> Iterator[str]:
             yield f"{_where(streak)} are rejected, which may be harmless: {_evidence(streak)}"
 
 
-def _is_problem(one: FailureStreak) -> bool:
-    is_all = one.count >= max(ALL_COUNT, ALL_SHARE * one.attempts) and one.last - one.since >= ALL_S
-    if one.origin in _DELIBERATE:
+def _is_problem(streak: FailureStreak) -> bool:
+    is_all = streak.count >= max(ALL_COUNT, ALL_SHARE * streak.attempts) and streak.last - streak.since >= ALL_S
+    if streak.origin in _DELIBERATE:
         return False
-    if one.entry:
+    if streak.entry:
         return True
-    if one.reason == SERVER_ERROR:
-        return one.count >= ERRORS_MIN * one.attempts
-    if one.reason == ABANDONED:
-        return one.count >= ALL_SHARE * one.attempts
-    if one.direction != INGRESS or one.reason == NO_CERTIFICATE:
+    if streak.reason == SERVER_ERROR:
+        return streak.count >= ERRORS_MIN * streak.attempts
+    if streak.reason == ABANDONED:
+        return streak.count >= ALL_SHARE * streak.attempts
+    if streak.direction != INGRESS or streak.reason == NO_CERTIFICATE:
         return True
-    if one.origin in (HANDSHAKE, local_reply.MALFORMED):
+    if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
         return is_all
-    return not 0 < one.status < 500
+    return not 0 < streak.status < 500
 
 
-def _is_counted(one: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str, Any]]) -> bool:
-    if one.origin == local_reply.MALFORMED or one.entry:
+def _is_counted(streak: FailureStreak, pairs: Mapping[tuple[str, str], Mapping[str, Any]]) -> bool:
+    if streak.origin == local_reply.MALFORMED or streak.entry:
         return False
-    if one.destination:
-        rows = [pairs[key] for key in [(one.source, one.destination)] if key in pairs]
+    if streak.destination:
+        rows = [pairs[key] for key in [(streak.source, streak.destination)] if key in pairs]
     else:  # a TCP listener's connections are not counted by route
-        rows = [row for (source, _), row in pairs.items() if source == one.source and not one.status]
+        rows = [row for (source, _), row in pairs.items() if source == streak.source and not streak.status]
     times = (row[name] for row in rows for name in ("LastError", "LastRefusal") if row[name])
-    return one.origin != HANDSHAKE and any(
-        datetime.fromisoformat(time).timestamp() >= one.last - SAME_FAILURES_S for time in times
+    return streak.origin != HANDSHAKE and any(
+        datetime.fromisoformat(time).timestamp() >= streak.last - SAME_FAILURES_S for time in times
     )
 
 
-def _subject(one: FailureStreak) -> str:
-    if one.entry:
-        return object_id(*one.entry)
-    if one.direction == INBOUND:
-        return object_id(SERVICE, one.destination)
-    return object_id(LISTENER if one.direction == INGRESS else UPSTREAM, one.source, one.listener)
+def _subject(streak: FailureStreak) -> str:
+    if streak.entry:
+        return object_id(*streak.entry)
+    if streak.direction == INBOUND:
+        return object_id(SERVICE, streak.destination)
+    return object_id(LISTENER if streak.direction == INGRESS else UPSTREAM, streak.source, streak.listener)
 
 
-def _where(one: FailureStreak) -> str:
-    share = f"{100 * one.count / max(one.attempts, 1):.0f} %" if 100 * one.count >= one.attempts else "under 1 %"
-    if one.direction != INGRESS:
-        return f"{share} of the calls from {one.source} to {one.destination or one.listener}"
-    calls = "TLS handshakes" if one.origin == HANDSHAKE else "calls"
-    to = f" to {one.destination}" if one.destination else ""
-    return (
-        f"{share} of the {calls} at listener {one.listener} of the gateway {one.source}{to and ', routed' + to + ','}"
+def _where(streak: FailureStreak) -> str:
+    share = (
+        f"{100 * streak.count / max(streak.attempts, 1):.0f} %"
+        if 100 * streak.count >= streak.attempts
+        else "under 1 %"
     )
+    if streak.direction != INGRESS:
+        return f"{share} of the calls from {streak.source} to {streak.destination or streak.listener}"
+    calls = "TLS handshakes" if streak.origin == HANDSHAKE else "calls"
+    to = f", routed to {streak.destination}," if streak.destination else ""
+    return f"{share} of the {calls} at listener {streak.listener} of the gateway {streak.source}{to}"
 
 
-def _evidence(one: FailureStreak) -> str:
-    status = f"{one.status} " if one.status else ""
-    return f"{one.count} in {one.last - one.since:.0f} s ({status}{one.reason}), such as: {one.sample}"
+def _evidence(streak: FailureStreak) -> str:
+    status = f"{streak.status} " if streak.status else ""
+    return f"{streak.count} in {streak.last - streak.since:.0f} s ({status}{streak.reason}), such as: {streak.sample}"
 
 
-def _problem(one: FailureStreak, entries: Entries) -> Problem:
-    cause, what, remedy = _explanation(one, entries)
-    level = STOPPED if one.count >= ERRORS_MANY * one.attempts else DEGRADED
-    rate = round(one.count / max(one.last - one.since, 1.0), 3)
-    callers = (one.source,) if one.destination else ()
-    text = f"{_where(one)} {what}: {_evidence(one)}"
+def _problem(streak: FailureStreak, entries: Entries) -> Problem:
+    cause, what, remedy = _explanation(streak, entries)
+    level = STOPPED if streak.count >= ERRORS_MANY * streak.attempts else DEGRADED
+    rate = round(streak.count / max(streak.last - streak.since, 1.0), 3)
+    callers = (streak.source,) if streak.destination else ()
+    text = f"{_where(streak)} {what}: {_evidence(streak)}"
     return Problem(
-        cause, level, text, remedy, one.destination or one.source, callers=callers, failing_per_second=rate
+        cause, level, text, remedy, streak.destination or streak.source, callers=callers, failing_per_second=rate
     )
 
 
-def _explanation(one: FailureStreak, entries: Entries) -> tuple[str, str, str]:
+def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]:
     """Return the cause, a phrase for what happens to the calls, and the remedy."""
-    if one.entry:
-        return _regression(one, entries)
-    if one.reason in _TIMEOUTS and (found := next(_timeouts(one, entries), None)) is not None:
+    if streak.entry:
+        return _regression(streak, entries)
+    if streak.reason in _TIMEOUTS and (found := next(_timeouts(streak, entries), None)) is not None:
         kind, name, setting = found
-        remedy = f"find out why {one.destination} is slow, or raise the timeout: {read_command(kind, name)}"
+        remedy = f"find out why {streak.destination} is slow, or raise the timeout: {read_command(kind, name)}"
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
-    if one.origin == local_reply.MALFORMED and one.direction != INGRESS:
-        kind, name = _protocol_entry(one.destination, entries)
+    if streak.origin == local_reply.MALFORMED and streak.direction != INGRESS:
+        kind, name = _protocol_entry(streak.destination, entries)
         where = f"; the protocol is set in {kind} {name}" if kind else ""
-        remedy = f'if {one.destination} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it'
+        remedy = (
+            f'if {streak.destination} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it'
+        )
         return "protocol", f"are not valid HTTP{where}", remedy
-    if one.origin in (HANDSHAKE, local_reply.MALFORMED):
+    if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
         remedy = "check that the listener's Protocol, TLS settings and certificates are what its clients expect"
         return "protocol", "fail", remedy
-    if one.destination:
-        return "failures", "fail", f"lictor why {one.source} {one.destination}"
-    return "failures", "fail", f"check the log of {one.source}"
+    if streak.destination:
+        return "failures", "fail", f"lictor why {streak.source} {streak.destination}"
+    return "failures", "fail", f"check the log of {streak.source}"
 
 
 def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]:
@@ -181,14 +185,14 @@ def _protocol_entry(service: str, entries: Entries) -> tuple[str, str]:
     return ("proxy-defaults", "global") if ("proxy-defaults", "global") in entries else ("", "")
 
 
-def _timeouts(one: FailureStreak, entries: Entries) -> Iterator[tuple[str, str, str]]:
+def _timeouts(streak: FailureStreak, entries: Entries) -> Iterator[tuple[str, str, str]]:
     """Yield the kind and name of each entry with a request timeout that may apply to the calls, and the setting."""
     for (kind, name), entry in sorted(entries.items()):
         if "Parents" in entry:
-            applies = any(parent.get("Name") == one.source for parent in entry["Parents"])
-            applies = applies and one.destination in services_of(kind, entry)
+            applies = any(parent.get("Name") == streak.source for parent in entry["Parents"])
+            applies = applies and streak.destination in services_of(kind, entry)
         else:
-            applies = name in (one.destination, "global") or one.destination in services_of(kind, entry)
+            applies = name in (streak.destination, "global") or streak.destination in services_of(kind, entry)
         if applies and (settings := list(dict.fromkeys(_timeout_settings(entry)))):
             yield kind, name, ", ".join(settings[:3])
 

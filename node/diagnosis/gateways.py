@@ -149,10 +149,10 @@ class Gateways:
         if gateway.finding.state != WORKING:
             finding = replace(gateway.finding, level=None, because=gateway.id)
         else:
-            finding = next(self._listener_faults(gateway, name, listener.port), Finding())
+            finding = next(self._listener_errors(gateway, name, listener.port), Finding())
         return Declared(LISTENER, name, finding, (gateway.id,), needs, details, gateway.name)
 
-    def _listener_faults(self, gateway: Declared, name: str, port: int) -> Iterator[Finding]:
+    def _listener_errors(self, gateway: Declared, name: str, port: int) -> Iterator[Finding]:
         evidence = self._evidence
         running = [item for item in evidence.proxies_of(gateway.name) if item.ready]
         for proxy in running:

@@ -119,14 +119,14 @@ def _has_stopped(parent: Declared) -> bool:
     return parent.kind == LISTENER and parent.finding.state != WORKING
 
 
-def _own_state(one: Declared) -> ObjectState:
-    found = one.finding
+def _own_state(item: Declared) -> ObjectState:
+    found = item.finding
     finding_fields = (found.state, found.cause, found.text, found.remedy, found.because)
-    return ObjectState(one.id, one.kind, one.name, *finding_fields, one.parents, one.needs, one.details)
+    return ObjectState(item.id, item.kind, item.name, *finding_fields, item.parents, item.needs, item.details)
 
 
-def _caused_by(one: ObjectState, cause: ObjectState) -> ObjectState:
+def _caused_by(item: ObjectState, cause: ObjectState) -> ObjectState:
     because = cause.because or cause.id
     return msgspec.structs.replace(
-        one, state=cause.state, cause=cause.cause, text=cause.text, remedy=cause.remedy, because=because
+        item, state=cause.state, cause=cause.cause, text=cause.text, remedy=cause.remedy, because=because
     )

@@ -102,6 +102,8 @@ def filters_of(rule: GatewayRule, plan: Plan) -> list[str]:
     plain = Route(Match(), "")
     fields = [name for name in Route.__struct_fields__ if name not in ("match", "next_node", "jwt")]
     used = [name for name in fields if getattr(rule.action, name) != getattr(plain, name)]
-    used += [name for name in RouteFilters.__struct_fields__ if any(getattr(one, name) for one in rule.all_filters)]
+    used += [
+        name for name in RouteFilters.__struct_fields__ if any(getattr(filters, name) for filters in rule.all_filters)
+    ]
     found = [consul_name(name.removesuffix("_s")) for name in dict.fromkeys(used)]
     return (["JWT"] if (plan.jwt if rule.listener_jwt else rule.action.jwt) else []) + found

@@ -15,7 +15,7 @@ from node.diagnosis.services import needed_services
 from node.errors import NodeError
 from node.http.context import Context
 from node.mesh.problems import Mesh
-from node.mesh.reports import TRY, TrialReply, TrialRequest
+from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.catalog import InstanceHealth
 from raftstate.model.intention import Intention
@@ -62,10 +62,12 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
 async def _probe_path(ctx: Context, caller: ProxyState, callees: Sequence[ProxyState]) -> list[PathProbe]:
     """Probe sidecars from a caller, unless plain connections from its host, which the apps do not notice, succeed."""
     targets = tuple((callee.service, callee.node, callee.instance) for callee in callees)
-    connected = await run_probes(ctx, TrialRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)
+    connected = await run_probes(ctx, AgentProbeRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)
     if connected and all(result.cause != "timeout" for result in connected):
         return []
-    results = await run_probes(ctx, TrialRequest(caller.node, caller.service, caller.instance, targets), PATH_PROBE_S)
+    results = await run_probes(
+        ctx, AgentProbeRequest(caller.node, caller.service, caller.instance, targets), PATH_PROBE_S
+    )
     return [PathProbe(caller, callee, result) for callee, result in zip(callees, results, strict=False)]
 
 
@@ -87,20 +89,20 @@ async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeRe
     if not names:
         return {}
     results = await run_probes(
-        ctx, TrialRequest(gateway.node, gateway.service, gateway.instance, (), listeners=names)
+        ctx, AgentProbeRequest(gateway.node, gateway.service, gateway.instance, (), listeners=names)
     )
     return {(gateway.node, gateway.instance, name): item for name, item in zip(names, results, strict=False)}
 
 
 async def run_probes(
-    ctx: Context, request: TrialRequest, timeout_s: float = LISTENER_PROBE_S
+    ctx: Context, request: AgentProbeRequest, timeout_s: float = LISTENER_PROBE_S
 ) -> tuple[ProbeResult, ...]:
     """Have an agent run probes. There are no results if the agent cannot be asked."""
     try:
         async with asyncio.timeout(timeout_s):
             if request.node == ctx.agent.options.node:
                 return await ctx.agent.mesh_reports.run_probes(request)
-            reply = await ctx.unfiltered.operator(TRY, {"request": to_msgpack(request)})
-            return msgspec.convert(reply, TrialReply).tried
+            reply = await ctx.unfiltered.operator(PROBE, {"request": to_msgpack(request)})
+            return msgspec.convert(reply, AgentProbeReply).tried
     except (NodeError, TimeoutError):
         return ()

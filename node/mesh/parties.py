@@ -46,13 +46,13 @@ class Party(Wire, frozen=True):
     revoked: str = ""
     service_revoked: bool = False
     """Whether ``revoked`` applies to the whole service."""
-    left_out: str = ""
+    ejected: str = ""
     """Callees only: why the caller's sidecar has ejected it."""
-    tokens: str = ""
+    jwt_error: str = ""
     """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
     tried: ProbeResult | None = None
     """Callees only: the result of the probe; None if it was not probed."""
-    outside: bool = False
+    lacks_gateway: bool = False
     """Whether it is on an external node that no running terminating gateway serves."""
 
     external: bool = False
@@ -64,43 +64,43 @@ class Party(Wire, frozen=True):
         return f"{self.id} on {self.node}"
 
 
-def blockers(one: Party, service: str) -> Iterator[Reason]:
+def blockers(party: Party, service: str) -> Iterator[Reason]:
     """Yield the problems that prevent an instance from making or receiving calls, regardless of the peer."""
-    if one.agent:
+    if party.agent:
         yield Reason(
             "agent",
-            f"{one.id} runs on {one.node}, whose agent is not responding: {one.agent}",
-            f"start the agent on {one.node}; if it is running, check its log and that it can reach the servers "
+            f"{party.id} runs on {party.node}, whose agent is not responding: {party.agent}",
+            f"start the agent on {party.node}; if it is running, check its log and that it can reach the servers "
             "on port 8300",
         )
-    if one.outside:
+    if party.lacks_gateway:
         yield Reason(
             "outside",
             f"{service} is an external service, and no running terminating gateway serves it",
             f"add {service} to a terminating-gateway entry and start the gateway with lictor gateway NAME; see "
             "docs/tasks/egress.md",
         )
-    if one.acl_token:
-        yield token_reason(f"the sidecar of {one.named}", one.node, one.acl_token)
-    if one.sidecar:
-        new = f"lictor connect -name {service} -service-id {one.id}, with -upstreams for the services that it calls"
+    if party.acl_token:
+        yield token_reason(f"the sidecar of {party.named}", party.node, party.acl_token)
+    if party.sidecar:
+        new = f"lictor connect -name {service} -service-id {party.id}, with -upstreams for the services that it calls"
         yield Reason(
             "sidecar",
-            f"{one.named} has no running sidecar: {one.sidecar}",
-            f"on {one.node}: {one.restart or new}",
+            f"{party.named} has no running sidecar: {party.sidecar}",
+            f"on {party.node}: {party.restart or new}",
         )
-    if one.revoked:
-        subject = f"-service {service}" if one.service_revoked else f"-service-id {one.id}"
+    if party.revoked:
+        subject = f"-service {service}" if party.service_revoked else f"-service-id {party.id}"
         yield Reason(
-            "revoked", f"the identity of {one.id} is revoked: {one.revoked}", f"lictor identity restore {subject}"
+            "revoked", f"the identity of {party.id} is revoked: {party.revoked}", f"lictor identity restore {subject}"
         )
 
 
-def token_reason(whose: str, node: str, error: str) -> Reason:
+def token_reason(subject: str, node: str, error: str) -> Reason:
     """Return the diagnosis for a sidecar or gateway whose ACL token was rejected."""
     return Reason(
         "sidecar",
-        f"{whose} no longer receives configuration: {error}",
+        f"{subject} no longer receives configuration: {error}",
         f"on {node}: restart it with a valid ACL token, or restore its current token's permissions",
     )
 
@@ -111,20 +111,22 @@ def token_error(checks: Iterable[Check]) -> str:
     return next(map(_output, rejected), "")
 
 
-def health_problem(one: Party, service: str) -> Reason | None:
+def health_problem(party: Party, service: str) -> Reason | None:
     """Return why an instance is unhealthy, according to its checks, or None."""
-    if one.maintenance is not None:
-        whose = "" if one.maintenance.check_id == NODE_MAINTENANCE else f" -service {one.id}"
-        reason = " ".join(one.maintenance.notes.split()) or "no reason given"
-        text = f"{one.named} is in maintenance mode: {reason}"
-        return Reason("unhealthy", text, f"when maintenance is finished, on {one.node}: lictor maint -disable{whose}")
-    if one.failing:
-        text = f"{one.named} is failing health check {one.failing}"
-        if one.external:
+    if party.maintenance is not None:
+        subject = "" if party.maintenance.check_id == NODE_MAINTENANCE else f" -service {party.id}"
+        reason = " ".join(party.maintenance.notes.split()) or "no reason given"
+        text = f"{party.named} is in maintenance mode: {reason}"
+        return Reason(
+            "unhealthy", text, f"when maintenance is finished, on {party.node}: lictor maint -disable{subject}"
+        )
+    if party.failing:
+        text = f"{party.named} is failing health check {party.failing}"
+        if party.external:
             return Reason(
                 "unhealthy",
                 text,
-                f"check {one.id} on its host; to see which agent runs the health check: lictor catalog external",
+                f"check {party.id} on its host; to see which agent runs the health check: lictor catalog external",
             )
         return Reason("unhealthy", text, f"fix the application or its health check: lictor health {service}")
     return None
@@ -135,7 +137,7 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
     node, service = app.node.node, app.service
     own = [row for row in proxies if row.node.node == node and proxied_id(row) == service.id]
     external = is_set(app.node.meta, EXTERNAL_NODE)
-    outside = external and not own
+    lacks_gateway = external and not own
     critical = [check for check in app.checks if check.status == CRITICAL]
     maintenance_checks = [
         check for check in critical if check.check_id.startswith((NODE_MAINTENANCE, SERVICE_MAINTENANCE))
@@ -144,7 +146,7 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
         service.id,
         node,
         agent=next((_output(check) for check in critical if check.check_id == SERF_HEALTH), ""),
-        sidecar="" if outside else _sidecar_problem(own),
+        sidecar="" if lacks_gateway else _sidecar_problem(own),
         restart=restart_command(service, own),
         acl_token=token_error(check for row in own for check in row.checks),
         failing=next(
@@ -153,7 +155,7 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
         maintenance=next(iter(maintenance_checks), None),
         clock=clock,
         revoked=revoked,
-        outside=outside,
+        lacks_gateway=lacks_gateway,
         external=external,
     )
 

@@ -131,7 +131,7 @@ Key = tuple[str, ...]
 """Identifies a cause: ``("node", name)``, ``("service", name)``, ``("denied", …)``."""
 
 
-def _start(mesh: Mesh, node: str) -> str:
+def _start_command(mesh: Mesh, node: str) -> str:
     """Return how to start a node."""
     return "lictor cluster up" if mesh.is_local else f"on {node}: systemctl start lictor-agent"
 
@@ -144,7 +144,7 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
             STOPPED,
             f"{mesh.lost_quorum}. Writes will fail until a majority of the servers is running; mesh traffic is "
             "not affected",
-            f"{_start(mesh, 'each of them')}; if their disks are lost: lictor operator raft recover -help",
+            f"{_start_command(mesh, 'each of them')}; if their disks are lost: lictor operator raft recover -help",
         )
     silent = {
         check.node: check for check in mesh.checks if check.check_id == SERF_HEALTH and check.status == CRITICAL
@@ -152,14 +152,14 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
     for server in () if mesh.lost_quorum else sorted(mesh.silent_servers | (silent.keys() & mesh.servers)):
         needed = f"{len(mesh.servers) // 2 + 1} of {len(mesh.servers)} servers"
         text = f"server {server} is down; the cluster is still available, and needs {needed} for quorum"
-        found["node", server] = Problem("server", DEGRADED, text, _start(mesh, server), node=server)
+        found["node", server] = Problem("server", DEGRADED, text, _start_command(mesh, server), node=server)
     for check in silent.values():
         if check.node not in mesh.servers:
             text = (
                 f"the agent on {check.node} is not responding, so its services are marked critical: "
-                f"{_words(check.output)}"
+                f"{_one_line(check.output)}"
             )
-            remedy = f"{_start(mesh, check.node)}; if it is running, check its log and port 8300"
+            remedy = f"{_start_command(mesh, check.node)}; if it is running, check its log and port 8300"
             found["node", check.node] = Problem("agent", DEGRADED, text, remedy, node=check.node)
     return found
 
@@ -301,7 +301,7 @@ class _Attribution:
     def _refused(self, pair: Mapping[str, Any]) -> Key:
         """Return why a pair's calls are rejected."""
         source, destination, reason = pair["Source"], pair["Destination"], pair["RefusedBy"]
-        text, look = reason["Text"], f"lictor why {source} {destination}"
+        text, why_command = reason["Text"], f"lictor why {source} {destination}"
         code, cause = refusal_of(pair)
         if code == "limited":  # rate limiting is intentional
             text = text.rstrip(".")
@@ -309,7 +309,7 @@ class _Attribution:
             problem = Problem("limited", INFO, text, limit_remedy(cause.entry), destination, source)
         elif _is_missing_jwt(pair):
             key = ("token", destination, source)
-            problem = Problem("denied", REFUSED, text, look, destination, source)
+            problem = Problem("denied", REFUSED, text, why_command, destination, source)
         elif _is_denied(pair):
             key = ("denied", destination, reason["IntentionID"] or source)
             remedy = _allow_remedy(self.mesh, source, destination)
@@ -322,7 +322,7 @@ class _Attribution:
             text, service = f"calls from {source} cannot reach any instance of {destination}: {why}", destination
             if code == "revoked":
                 text, service = f"{source} cannot reach its upstreams: its identity is revoked: {why}", source
-            problem = Problem("unclear", STOPPED, text, look, service)
+            problem = Problem("unclear", STOPPED, text, why_command, service)
         self.known.setdefault(key, problem)
         return key
 
@@ -346,11 +346,11 @@ class _Attribution:
         return key
 
     def _errors(self, service: str) -> Problem:
-        into = [pair for pair in self.mesh.traffic["Pairs"] if pair["Destination"] == service]
-        calls, errors = sum(pair["CallsPerSecond"] for pair in into), sum(map(errors_per_s, into))
+        inbound = [pair for pair in self.mesh.traffic["Pairs"] if pair["Destination"] == service]
+        calls, errors = sum(pair["CallsPerSecond"] for pair in inbound), sum(map(errors_per_s, inbound))
         share = errors / calls if calls else 1.0
         text = f"{_percent(share)} of the calls to {service} are failing"
-        last = max(into, key=lambda pair: str(pair["LastError"]))
+        last = max(inbound, key=lambda pair: str(pair["LastError"]))
         reason = failure_reason(last)
         if reason == CONNECT_FAILED and service in self._external:
             remedy = f"lictor why {last['Source']} {service}"
@@ -384,9 +384,9 @@ class _Attribution:
                 if problem.level == STOPPED:
                     lost.setdefault(node, []).append(problem.service)
         for key, problem in self.known.items():
-            yield self._whole(key, problem, sorted(lost.get(key, ())))
+            yield self._with_callers(key, problem, sorted(lost.get(key, ())))
 
-    def _whole(self, key: Key, problem: Problem, lost: Sequence[str]) -> Problem:
+    def _with_callers(self, key: Key, problem: Problem, lost: Sequence[str]) -> Problem:
         callers = tuple(sorted(self.callers.get(key, ())))
         text = problem.text
         if problem.cause == "denied":
@@ -440,7 +440,7 @@ def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
     for check in mesh.checks:
         if check.check_id.startswith(NODE_WARNING):
             remedy = CLOCK_REMEDY if check.check_id == f"{NODE_WARNING}clock" else f"on {check.node}: lictor check"
-            yield Problem("warning", INFO, f"{check.node}: {_words(check.output)}", remedy, node=check.node)
+            yield Problem("warning", INFO, f"{check.node}: {_one_line(check.output)}", remedy, node=check.node)
     for cause in sorted(set(mesh.unchecked.values())):
         nodes = sorted(node for node, reason in mesh.unchecked.items() if reason == cause)
         remedy = 'set external_checks = "on" for an agent in cluster.toml, then on its host: lictor reload'
@@ -448,14 +448,14 @@ def _notes(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
             "warning", INFO, f"no agent runs the health checks of {named(nodes)}: {cause}", remedy, node=nodes[0]
         )
     for sidecar in mesh.traffic["Sidecars"]:
-        service, node, problem = sidecar["Service"], sidecar["Node"], _words(sidecar["Trouble"])
+        service, node, problem = sidecar["Service"], sidecar["Node"], _one_line(sidecar["Trouble"])
         if ("service", service) in found or ("node", node) in found or (sidecar["Ready"] and not problem):
             continue
         text = f"the sidecar of {sidecar['Instance']} on {node}: {problem or 'it is not ready'}"
         yield Problem("sidecar", INFO, text, f"check its log on {node}", service, node=node)
     for service, node, text in unapplied_settings(mesh.traffic["Sidecars"], mesh.entries):
         yield Problem("older", INFO, text, "upgrade that host, and restart its sidecars", service, node=node)
-    yield from _tested(mesh.traffic["Sidecars"])
+    yield from _active_tests(mesh.traffic["Sidecars"])
     yield from _external(mesh)
     down = {check.node for check in mesh.checks if check.check_id == SERF_HEALTH}
     for node in mesh.traffic["Silent"]:
@@ -475,9 +475,9 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
     gateways: dict[tuple[str, str, int], set[str]] = {}
     for sidecar in mesh.traffic["Sidecars"]:
         for item in sidecar.get("Outside", ()):
-            text, level, ends = item["Trouble"], DEGRADED, item["CertificateExpires"]
-            if not text and ends and datetime.fromisoformat(ends).timestamp() < mesh.now + SOON_S:
-                text, level = f"its certificate expires on {ends[:10]}", INFO
+            text, level, expires = item["Trouble"], DEGRADED, item["CertificateExpires"]
+            if not text and expires and datetime.fromisoformat(expires).timestamp() < mesh.now + SOON_S:
+                text, level = f"its certificate expires on {expires[:10]}", INFO
             if text:
                 gateways.setdefault((item["Service"], text, level), set()).add(sidecar["Instance"])
     for (service, text, level), names in gateways.items():
@@ -490,16 +490,16 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
         )
 
 
-def _tested(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
+def _active_tests(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield active fault injection and mirroring, with the results of the mirrored requests."""
     found: dict[str, tuple[str, str, list[MirrorCounts]]] = {}
     for sidecar in sidecars:
         if tested := sidecar.get("Tested", ""):
             entry = sidecar.get("TestedBy") or older.tests_entry(tested)  # a gateway applies its services' entries
-            copied = found.setdefault(sidecar["Service"], (tested, entry, []))[2]
-            copied += msgspec.convert(sidecar.get("Copied", ()), list[MirrorCounts])
-    for service, (tested, entry, copied) in sorted(found.items()):
-        joined = merged_mirror_counts(copied)
+            mirrored = found.setdefault(sidecar["Service"], (tested, entry, []))[2]
+            mirrored += msgspec.convert(sidecar.get("Copied", ()), list[MirrorCounts])
+    for service, (tested, entry, mirrored) in sorted(found.items()):
+        joined = merged_mirror_counts(mirrored)
         text = "; ".join((f"{service}: {tested}", *(item.description for item in joined)))
         unreachable = [item.service for item in joined if item.lost and not (item.same or item.other)]
         remedy = f"lictor why {service} {unreachable[0]}" if unreachable else tests_remedy(entry)
@@ -526,5 +526,5 @@ def _percent(share: float) -> str:
     return f"{share * 100:.0f} %"
 
 
-def _words(text: str) -> str:
+def _one_line(text: str) -> str:
     return " ".join(text.split())

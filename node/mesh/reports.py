@@ -28,9 +28,9 @@ CALLS = "mesh.calls"
 """The RPC verb with which an agent forwards tapped calls."""
 TAP = "mesh.tap"
 """The RPC verb that returns the calls matching a tap, and keeps the tap active."""
-TRY = "mesh.try"
+PROBE = "mesh.try"
 """The RPC verb that asks another node's agent to run probes."""
-TRIED = "mesh.tried"
+PROBE_RESULTS = "mesh.tried"
 """The RPC verb with which an agent returns probe results."""
 CALLS_MAX = 2000
 """Maximum number of calls waiting to be forwarded or read. Beyond it, the oldest are dropped."""
@@ -140,7 +140,7 @@ class AgentTraffic(_Row, frozen=True):
     """When the agent started recording, as Unix time."""
 
 
-class TrialRequest(_Row, frozen=True):
+class AgentProbeRequest(_Row, frozen=True):
     """Asks a node's agent to send probes from one of its instances."""
 
     node: str
@@ -159,21 +159,21 @@ class TrialRequest(_Row, frozen=True):
     """With ``listeners``: also perform a handshake as a client of this host would. It is never resolved."""
 
 
-class TrialReply(_Row, frozen=True):
+class AgentProbeReply(_Row, frozen=True):
     """Probe results, in the order of the callees; empty if no agent could run the probes."""
 
     id: str = ""
     tried: tuple[ProbeResult, ...] = ()
 
 
-class Wanted(_Row, frozen=True):
+class ReportInstructions(_Row, frozen=True):
     """A server's reply to a report: instructions for the agent."""
 
     every_s: float
     """How often the agent's sidecars should report."""
     taps: tuple[Tap, ...] = ()
     """Active taps, whose matching calls are forwarded as they happen."""
-    trials: tuple[TrialRequest, ...] = ()
+    trials: tuple[AgentProbeRequest, ...] = ()
     """Probes that the agent should run now."""
 
 

@@ -28,8 +28,8 @@ class MeshView:
         self._backend = backend
         self._value: dict[str, Any] = {}
         self._index = 0
-        self._asked_at = float("-inf")
-        self._asking = asyncio.Lock()
+        self._fetched_at = float("-inf")
+        self._fetching = asyncio.Lock()
 
     async def read(self, min_index: int = 0, wait_s: float = 0.0) -> tuple[int, dict[str, Any]]:
         """Return the index and the traffic, once the index exceeds ``min_index`` or the wait times out.
@@ -39,10 +39,10 @@ class MeshView:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + wait_s
         while True:
-            async with self._asking:
-                if loop.time() >= self._asked_at + POLL_INTERVAL_S:
+            async with self._fetching:
+                if loop.time() >= self._fetched_at + POLL_INTERVAL_S:
                     await self._refresh()
-                    self._asked_at = loop.time()
+                    self._fetched_at = loop.time()
             left_s = deadline - loop.time()
             if self._index > min_index or left_s <= 0:
                 return self._index, self._value
@@ -51,7 +51,7 @@ class MeshView:
     @property
     def is_fresh(self) -> bool:
         """Whether sidecars are reporting every two seconds because of a recent read."""
-        return asyncio.get_running_loop().time() < self._asked_at + WATCHED_S
+        return asyncio.get_running_loop().time() < self._fetched_at + WATCHED_S
 
     async def refresh(self) -> None:
         """Make all sidecars report, and wait until their traffic up to now has arrived. Raises NodeError."""

@@ -75,16 +75,16 @@ class RecentCalls(Wire, frozen=True):
     service: str
     calls: float = 0.0
     errors: float = 0.0
-    past: bool = False
+    is_past: bool = False
     """Whether there are no calls now, so that the counts cover the last few minutes."""
-    how: str = ""
+    last_error: str = ""
     """A description of the most recent failure, such as ``api-1 answered 500``."""
     limited: str = ""
     """A description of the rate limit that is currently rejecting requests."""
     token: str = ""
     """Why the last request was rejected, if its JWT was the reason."""
     failure_reason: str = ""
-    """The reason code for ``how``."""
+    """The reason code for ``last_error``."""
     limit_entry: tuple[str, ...] = ()
     """The kind and name of the entry that sets ``limited``."""
 
@@ -111,12 +111,12 @@ class Facts(Wire, frozen=True):
     """The subset that calls go to, if there is exactly one."""
     callees: tuple[Party, ...] = ()
     """Instances that calls may go to."""
-    is_outside: bool = False
+    is_external: bool = False
     """Whether the callees are terminating gateways for an external service."""
     shares: tuple[Share, ...] = ()
     """How the calls are split; empty if the query names a single instance."""
     verdict: Verdict = Verdict()
-    met: tuple[RecentCalls, ...] = ()
+    recent: tuple[RecentCalls, ...] = ()
     tested: str = ""
     """A description of the fault injection and mirroring at the callee's sidecars."""
     request: str = ""
@@ -149,7 +149,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason("not-registered", text, f"on its host: lictor gateway {facts.source}")
     if not facts.callers:
         yield _unregistered(facts.source, facts.services)
-    yield from _none_can_call(facts)
+    yield from _caller_problems(facts)
     if facts.route_error:
         yield Reason(
             "route",
@@ -172,7 +172,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             "upstream to its registration), and point the application at the address printed by `lictor connect "
             f"env -service-id {facts.callers[0].id}`",
         )
-    if facts.uses_envoy and facts.is_outside:
+    if facts.uses_envoy and facts.is_external:
         yield Reason(
             "upstream",
             f"the sidecar of {facts.source} is Envoy, which cannot reach external services",
@@ -185,17 +185,17 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             f"calls to {facts.destination} are routed to {where}, which has no instances",
             f"lictor config chain {facts.destination}",
         )
-    yield from _none_usable(facts, facts.callees)
+    yield from _callee_problems(facts, facts.callees)
     if not facts.verdict.allowed and not facts.verdict.audited:
         yield _denied(facts)
     if not facts.verdict.audited:
-        yield from _unchecked_tokens(facts)
+        yield from _cannot_verify_jwts(facts)
     yield from _failed_probes(facts, facts.callees)
-    yield from _lost_share(facts)
+    yield from _failing_splits(facts)
     yield from _errors(facts)
-    for met in facts.met:
-        if met.limited:
-            yield Reason("limited", f"429: {met.limited.rstrip('.')}", limit_remedy(met.limit_entry))
+    for recent in facts.recent:
+        if recent.limited:
+            yield Reason("limited", f"429: {recent.limited.rstrip('.')}", limit_remedy(recent.limit_entry))
     if facts.routed_to:
         yield Reason(
             "route",
@@ -215,45 +215,45 @@ def _unregistered(service: str, services: Sequence[str]) -> Reason:
     )
 
 
-def _none_can_call(facts: Facts) -> Iterator[Reason]:
+def _caller_problems(facts: Facts) -> Iterator[Reason]:
     """Yield the first caller's problem, if every caller has one."""
     found = [next(blockers(caller, facts.source), None) for caller in facts.callers]
     yield from _counted([reason for reason in found if reason is not None] if None not in found else [])
 
 
-def _lost_share(facts: Facts) -> Iterator[Reason]:
+def _failing_splits(facts: Facts) -> Iterator[Reason]:
     """Yield the problems of each failing part of a traffic split, such as a canary."""
     for share in facts.shares if len(facts.shares) > 1 else ():
         callees = [callee for callee in facts.callees if (callee.node, callee.id) in share.callees]
         routed = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
             yield Reason("route", f"{routed}, which has no instances", f"lictor config chain {facts.destination}")
-        for reason in (*_none_usable(facts, callees), *_failed_probes(facts, callees)):
+        for reason in (*_callee_problems(facts, callees), *_failed_probes(facts, callees)):
             yield Reason(reason.cause, f"{routed}: {reason.text}", reason.remedy)
 
 
 def _errors(facts: Facts) -> Iterator[Reason]:
     """Yield recent failures of real calls, which probes do not reveal."""
-    for met in facts.met:
-        if met.token:
-            text = f"{met.service} rejects requests from {facts.source}: {met.token.rstrip('.')}"
-            lacks_keys = "keys are unavailable" in met.token
+    for recent in facts.recent:
+        if recent.token:
+            text = f"{recent.service} rejects requests from {facts.source}: {recent.token.rstrip('.')}"
+            lacks_keys = "keys are unavailable" in recent.token
             remedy = (
                 "fix the jwt-provider that lictor status reports"
                 if lacks_keys
                 else "send a valid JWT with each request"
             )
             yield Reason("token", text, f"{remedy}; see docs/tasks/jwt.md")
-        if met.errors >= ERRORS_MIN * met.calls > 0:
-            share = f"{100 * met.errors / met.calls:.0f} %"
-            remedy = (
-                f"check the application's log, and watch the failing requests: lictor tap {met.service} -status 5xx"
-            )
+        if recent.errors >= ERRORS_MIN * recent.calls > 0:
+            share = f"{100 * recent.errors / recent.calls:.0f} %"
+            command = f"lictor tap {recent.service} -status 5xx"
+            remedy = f"check the application's log, and watch the failing requests: {command}"
+            when = "failed in the last few minutes" if recent.is_past else "are failing"
             yield Reason(
                 "errors",
-                f"{share} of the calls from {facts.source} to {met.service} "
-                f"{'failed in the last few minutes' if met.past else 'are failing'}; last error: {met.how}",
-                tests_remedy(met.service) if met.failure_reason == INJECTED_FAULT else remedy,
+                f"{share} of the calls from {facts.source} to {recent.service} "
+                f"{when}; last error: {recent.last_error}",
+                tests_remedy(recent.service) if recent.failure_reason == INJECTED_FAULT else remedy,
             )
 
 
@@ -268,7 +268,7 @@ def limit_remedy(entry: Sequence[str]) -> str:
     return f"if the limit is too low, raise it{command}"
 
 
-def _none_usable(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
+def _callee_problems(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
     """Yield the first callee's problem, if every callee has one that prevents calls."""
     found = []
     for callee in callees:
@@ -313,14 +313,14 @@ def _denied(facts: Facts) -> Reason:
     )
 
 
-def _unchecked_tokens(facts: Facts) -> Iterator[Reason]:
+def _cannot_verify_jwts(facts: Facts) -> Iterator[Reason]:
     """Yield the first callee that cannot verify JWTs, if none of them can."""
-    if all(callee.tokens for callee in facts.callees):
+    if all(callee.jwt_error for callee in facts.callees):
         description = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
         remedy = "upgrade Lictor on {}, and restart the sidecar"
         yield from _counted(
             [
-                Reason("denied", f"{callee.named} {description}: {callee.tokens}", remedy.format(callee.node))
+                Reason("denied", f"{callee.named} {description}: {callee.jwt_error}", remedy.format(callee.node))
                 for callee in facts.callees
             ]
         )
@@ -351,54 +351,54 @@ EGRESS_REMEDY = (
 _PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
 
 
-def _probe_reason(facts: Facts, one: Party, tried: ProbeResult) -> Reason:
-    clocks = next((side.clock for side in (*facts.callers, one) if side.clock), "")
+def _probe_reason(facts: Facts, callee: Party, tried: ProbeResult) -> Reason:
+    clocks = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
     if tried.cause in _CERTIFICATE and clocks:
         return Reason("clock", f"{clocks} ({tried.text})", CLOCK_REMEDY)
     if tried.cause in _CERTIFICATE:
         return Reason(
             "certificate",
-            f"certificate verification failed between {facts.source} and {one.named}: {tried.text}",
+            f"certificate verification failed between {facts.source} and {callee.named}: {tried.text}",
             "check that both agents can reach a server to renew certificates, and that their clocks agree: "
             "lictor check",
         )
     if tried.cause == "revoked":
-        return Reason("revoked", f"{one.named} does not accept the call: {tried.text}", "lictor identity list")
+        return Reason("revoked", f"{callee.named} does not accept the call: {tried.text}", "lictor identity list")
     if tried.cause in _PORT:
         return Reason(
             "port",
-            f"the sidecar of {one.named} cannot be reached at {tried.address}: {tried.text}",
+            f"the sidecar of {callee.named} cannot be reached at {tried.address}: {tried.text}",
             f"allow traffic to {tried.address} from the hosts of {facts.source}, and check that no other "
             "process listens there",
         )
-    if tried.cause == "app-down" and facts.is_outside:
+    if tried.cause == "app-down" and facts.is_external:
         return Reason(
             "outside",
-            f"the gateway {one.named} cannot reach {(facts.routed_to or (facts.destination,))[0]}: {tried.text}",
+            f"the gateway {callee.named} cannot reach {(facts.routed_to or (facts.destination,))[0]}: {tried.text}",
             EGRESS_REMEDY,
         )
     if tried.cause == "app-down":
         return Reason(
             "app",
-            f"the application {one.named} is not accepting connections: {tried.text}",
+            f"the application {callee.named} is not accepting connections: {tried.text}",
             "start the application, and check that it listens on the registered port: lictor catalog instances "
             f"{(facts.routed_to or (facts.destination,))[0]}",
         )
-    if tried.cause == "unusable-answer" and facts.is_outside:
+    if tried.cause == "unusable-answer" and facts.is_external:
         return Reason("outside", f"{facts.destination} is reachable, but {tried.text}", EGRESS_REMEDY)
     if tried.cause == "unusable-answer":
         service = (facts.routed_to or (facts.destination,))[0]
         return Reason(
             "app",
-            f"the application {one.named} sent {facts.source} no valid response: {tried.text}",
+            f"the application {callee.named} sent {facts.source} no valid response: {tried.text}",
             "check the application's log, and that it uses the declared protocol: lictor config read -kind "
             f"service-defaults -name {service}",
         )
     if tried.cause == "denied":
         return Reason(
-            "denied", f"denied by {one.named}: {tried.text}", f"lictor intentions match {facts.destination}"
+            "denied", f"denied by {callee.named}: {tried.text}", f"lictor intentions match {facts.destination}"
         )
-    return Reason("unclear", f"{one.named} does not accept the call: {tried.text}", "check the log of its sidecar")
+    return Reason("unclear", f"{callee.named} does not accept the call: {tried.text}", "check the log of its sidecar")
 
 
 def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
@@ -414,9 +414,9 @@ def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
             party.sidecar,
             party.revoked,
             party.failing,
-            party.tokens,
+            party.jwt_error,
             tried,
-            party.left_out,
+            party.ejected,
             party.clock,
         )
         if text := next(filter(None, known), ""):

@@ -13,7 +13,7 @@ from typing import Any
 
 import msgspec
 
-from node.mesh.reports import TrialReply, TrialRequest, read
+from node.mesh.reports import AgentProbeReply, AgentProbeRequest, read
 
 PROBE_TIMEOUT_S = 10.0
 """How long to wait for an agent; its probes time out sooner."""
@@ -25,11 +25,11 @@ class Probes:
 
     def __init__(self, notify: Callable[[str], None]) -> None:
         self._notify = notify
-        self._pending: dict[str, list[TrialRequest]] = {}
+        self._pending: dict[str, list[AgentProbeRequest]] = {}
         """By node."""
-        self._in_flight: dict[str, asyncio.Future[TrialReply]] = {}
+        self._in_flight: dict[str, asyncio.Future[AgentProbeReply]] = {}
 
-    def pop_pending(self, node: str) -> tuple[TrialRequest, ...]:
+    def pop_pending(self, node: str) -> tuple[AgentProbeRequest, ...]:
         """Return and clear an agent's pending probes."""
         return tuple(self._pending.pop(node, ()))
 
@@ -37,13 +37,13 @@ class Probes:
         """Whether an agent has a probe pending."""
         return node in self._pending
 
-    async def run(self, request: TrialRequest) -> TrialReply:
+    async def run(self, request: AgentProbeRequest) -> AgentProbeReply:
         """Run a probe on one of this server's agents. The reply is empty if the agent does not respond in time, or if
         too many probes are in flight."""
         if len(self._in_flight) >= IN_FLIGHT_MAX:
-            return TrialReply()
+            return AgentProbeReply()
         request = msgspec.structs.replace(request, id=uuid.uuid4().hex)
-        response: asyncio.Future[TrialReply] = asyncio.get_running_loop().create_future()
+        response: asyncio.Future[AgentProbeReply] = asyncio.get_running_loop().create_future()
         self._in_flight[request.id] = response
         self._pending.setdefault(request.node, []).append(request)
         self._notify(request.node)
@@ -51,7 +51,7 @@ class Probes:
             async with asyncio.timeout(PROBE_TIMEOUT_S):
                 return await response
         except TimeoutError:
-            return TrialReply()
+            return AgentProbeReply()
         finally:
             del self._in_flight[request.id]
             remaining = [item for item in self._pending.pop(request.node, ()) if item is not request]
@@ -60,7 +60,7 @@ class Probes:
 
     async def record_result(self, params: dict[str, Any]) -> None:
         """Record an agent's probe result."""
-        reply = read(params.get("reply"), TrialReply)
+        reply = read(params.get("reply"), AgentProbeReply)
         response = self._in_flight.get(reply.id)
         if response is not None and not response.done():
             response.set_result(reply)

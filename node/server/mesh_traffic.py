@@ -21,16 +21,16 @@ from node.mesh.history import History, HistoryPart, ServiceHistory, service_hist
 from node.mesh.merge import seen_of, traffic_of
 from node.mesh.reports import (
     HISTORY,
+    PROBE,
     TAP,
     TRAFFIC,
-    TRY,
+    AgentProbeReply,
+    AgentProbeRequest,
     AgentTraffic,
+    ReportInstructions,
     RouteTraffic,
     TapReply,
     TapRequest,
-    TrialReply,
-    TrialRequest,
-    Wanted,
     read,
     read_report,
 )
@@ -114,7 +114,7 @@ class MeshTraffic:
         self.taps.close()
         await self._tasks.close()
 
-    async def report(self, params: dict[str, Any]) -> Wanted:
+    async def report(self, params: dict[str, Any]) -> ReportInstructions:
         """Record an agent's report; return when its next one is due."""
         node = str(params.get("node") or self._node)
         if node not in self._reports and len(self._reports) >= AGENTS_MAX:
@@ -134,7 +134,7 @@ class MeshTraffic:
         finally:
             if self._waiting.get(node) is changed:
                 del self._waiting[node]
-        return Wanted(self._report_interval_s(), self.taps.active(), self.probes.pop_pending(node))
+        return ReportInstructions(self._report_interval_s(), self.taps.active(), self.probes.pop_pending(node))
 
     def _report_interval_s(self) -> float:
         if self._now() >= self._watched_until:
@@ -234,11 +234,11 @@ class MeshTraffic:
             tuple(sorted(calls, key=lambda call: call.time)), after if request.own else request.after | after
         )
 
-    async def probe(self, params: dict[str, Any]) -> TrialReply:
+    async def probe(self, params: dict[str, Any]) -> AgentProbeReply:
         """Ask the agent of any node to send probes. The reply is empty if no server can reach it."""
-        request = read(params.get("request"), TrialRequest)
+        request = read(params.get("request"), AgentProbeRequest)
         existing = self._reports.get(request.node)
-        requests: list[asyncio.Task[TrialReply | None]] = []
+        requests: list[asyncio.Task[AgentProbeReply | None]] = []
         if existing is not None and self._now() - existing.at < STALE_AFTER_S:
             requests.append(self._tasks.spawn(self.probes.run(request)))
         if not request.own:
@@ -246,7 +246,9 @@ class MeshTraffic:
             body = to_msgpack(msgspec.structs.replace(request, own=True))
             requests += [
                 self._tasks.spawn(
-                    self._query_server(*server, TRY, {"request": body}, TrialReply, PROBE_TIMEOUT_S + PEER_TIMEOUT_S)
+                    self._query_server(
+                        *server, PROBE, {"request": body}, AgentProbeReply, PROBE_TIMEOUT_S + PEER_TIMEOUT_S
+                    )
                 )
                 for server in self._other_servers()
             ]
@@ -254,7 +256,7 @@ class MeshTraffic:
             for completed in asyncio.as_completed(requests):
                 if (reply := await completed) is not None and reply.tried:
                     return reply
-            return TrialReply()
+            return AgentProbeReply()
         finally:
             for item in requests:
                 item.cancel()

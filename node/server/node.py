@@ -20,7 +20,7 @@ from node.config import SERVER, ClusterConfig, NodeConfig
 from node.errors import NodeError, OlderRelease, PkiError
 from node.external.verbs import GetAssignedChecks, ListExternal, RemoveInstance, ReportResult
 from node.host.data_dir import node_id
-from node.mesh.reports import CALLS, HISTORY, REPORT, ROUTES, SEEN, TAP, TRAFFIC, TRIED, TRY
+from node.mesh.reports import CALLS, HISTORY, PROBE, PROBE_RESULTS, REPORT, ROUTES, SEEN, TAP, TRAFFIC
 from node.protocol import CERTIFICATE, OPERATOR, CertificateReply, Heartbeat
 from node.rpc.listener import JoinEndpoint, Listener
 from node.server.acl_writes import AclWrites
@@ -311,8 +311,8 @@ class ServerNode:
         verbs.add_raw(ROUTES, mesh.routes)
         verbs.add_raw(HISTORY, mesh.history)
         verbs.add_raw(TAP, mesh.tap)
-        verbs.add_raw(TRY, mesh.probe)
-        verbs.add_raw(TRIED, mesh.probes.record_result)
+        verbs.add_raw(PROBE, mesh.probe)
+        verbs.add_raw(PROBE_RESULTS, mesh.probes.record_result)
         return mesh
 
     def _make_external(self, verbs: OperatorVerbs) -> ExternalChecks:

@@ -75,7 +75,7 @@ class SpanExporter:
         self.dropped_by: Counter[str] = Counter()
         """Dropped spans by reason."""
         self._url = endpoint
-        self._shown = without_password(self._url)
+        self._display_url = without_password(self._url)
         self._resource = resource
         self._headers = {**dict(headers), "Content-Type": "application/json", "User-Agent": "lictor"}
         self._tasks = tasks
@@ -84,13 +84,13 @@ class SpanExporter:
         self._export_task: asyncio.Task[None] | None = None
         self._session: aiohttp.ClientSession | None = None
         self._closing = asyncio.Event()
-        self._hurry = asyncio.Event()
+        self._flush_now = asyncio.Event()
         """Set when a batch is full, or the exporter is closing."""
         self._failures = 0
         """Failures in a row."""
         self._not_before = 0.0
         """When the next request may be sent, by the loop's clock."""
-        self._told_to_wait = False
+        self._has_retry_after = False
         """Whether that time comes from the collector's ``Retry-After``."""
         self._log = LimitedLog(log, interval_s=60.0)
 
@@ -116,12 +116,12 @@ class SpanExporter:
         if self._export_task is None:
             self._export_task = self._tasks.spawn(self._export())
         elif len(self._waiting) >= SPANS_PER_BATCH:
-            self._hurry.set()
+            self._flush_now.set()
 
     async def close(self, timeout_s: float = EXIT_S) -> None:
         """Send the queued spans for at most ``timeout_s``, then drop and count the rest. Idempotent."""
         self._closing.set()
-        self._hurry.set()
+        self._flush_now.set()
         task = self._export_task
         if task is not None:
             await asyncio.wait([task], timeout=timeout_s)
@@ -139,8 +139,8 @@ class SpanExporter:
             # Nothing is awaited between the last check and the exit, so that no span is left behind.
             while self._waiting:
                 if len(self._waiting) < SPANS_PER_BATCH:
-                    self._hurry.clear()
-                    await _until(self._closing if self._closing.is_set() else self._hurry, EXPORT_S)
+                    self._flush_now.clear()
+                    await _wait_for(self._closing if self._closing.is_set() else self._flush_now, EXPORT_S)
                 batch = [self._waiting.popleft() for _ in range(min(SPANS_PER_BATCH, len(self._waiting)))]
                 self._buffered_bytes -= sum(map(len, batch))
                 await self._deliver(batch)
@@ -164,8 +164,8 @@ class SpanExporter:
         left = True
         try:
             while left:
-                await _until(self._closing, self._not_before - clock())
-                if self._closing.is_set() and self._told_to_wait and clock() < self._not_before:
+                await _wait_for(self._closing, self._not_before - clock())
+                if self._closing.is_set() and self._has_retry_after and clock() < self._not_before:
                     break
                 if not await self._send(batch):
                     left = False
@@ -189,13 +189,13 @@ class SpanExporter:
             async with send as response:
                 status = response.status
                 if status < 300:
-                    self._handle_response(len(batch), await _read_some(response.content))
+                    self._handle_response(len(batch), await _read_bounded(response.content))
                     return False
                 if status not in RETRYABLE:
                     self.dropped_by[REFUSED] += len(batch)
                     self._failures = 0
                     self._log.warning(
-                        "refused", f"the collector at {self._shown} rejects spans: HTTP status {status}"
+                        "refused", f"the collector at {self._display_url} rejects spans: HTTP status {status}"
                     )
                     return False
                 wait_s = read_retry_after(response.headers.get("Retry-After", ""), time.time())
@@ -203,26 +203,26 @@ class SpanExporter:
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             problem = str(error) or type(error).__name__
         self._failures += 1
-        self._told_to_wait = wait_s is not None
+        self._has_retry_after = wait_s is not None
         if wait_s is None:
             wait_s = min(BACKOFF_S_MAX, BACKOFF_S * 2 ** min(self._failures - 1, 16)) * random.uniform(0.5, 1.0)
         self._not_before = asyncio.get_running_loop().time() + wait_s
-        self._log.warning("away", f"cannot export spans to the collector at {self._shown}: {problem}")
+        self._log.warning("away", f"cannot export spans to the collector at {self._display_url}: {problem}")
         return True
 
     def _handle_response(self, count: int, answer: bytes) -> None:
         self._failures = 0
-        self._told_to_wait = False
+        self._has_retry_after = False
         rejected, reason = read_rejected(answer)
         rejected = min(rejected, count)
         self.exported += count - rejected
         if rejected:
             self.dropped_by[REFUSED] += rejected
-            text = f"the collector at {self._shown} rejected {rejected} of {count} spans: {reason[:200]!r}"
+            text = f"the collector at {self._display_url} rejected {rejected} of {count} spans: {reason[:200]!r}"
             self._log.warning("rejected", text)
 
 
-async def _until(event: asyncio.Event, timeout_s: float) -> None:
+async def _wait_for(event: asyncio.Event, timeout_s: float) -> None:
     """Wait for the event, or until the timeout."""
     if timeout_s <= 0:
         return
@@ -233,7 +233,7 @@ async def _until(event: asyncio.Event, timeout_s: float) -> None:
         return
 
 
-async def _read_some(content: aiohttp.StreamReader) -> bytes:
+async def _read_bounded(content: aiohttp.StreamReader) -> bytes:
     """Read the response body, up to a limit."""
     pieces: list[bytes] = []
     size = 0

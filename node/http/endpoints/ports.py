@@ -11,7 +11,7 @@ from node.errors import NodeError
 from node.http.context import AGENT_READ, Context, Routes
 from node.http.respond import json_response
 from node.http.responses.mesh import PortProbe
-from node.mesh.reports import TRY, TrialReply, TrialRequest
+from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from raftstate.model.catalog import KIND_CONNECT_PROXY, PASSING, Check, Node
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 from raftstate.model.wire import to_msgpack
@@ -52,9 +52,9 @@ async def _other_nodes(ctx: Context) -> list[str]:
     return sorted(node.node for node in nodes if node.node in alive and node.node != local.node)[:NODES_MAX]
 
 
-async def _probe_from(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> TrialReply:
-    request = TrialRequest(node, "", "", tuple(callees))
+async def _probe_from(ctx: Context, node: str, callees: list[tuple[str, str, str]]) -> AgentProbeReply:
+    request = AgentProbeRequest(node, "", "", tuple(callees))
     try:
-        return msgspec.convert(await ctx.backend.operator(TRY, {"request": to_msgpack(request)}), TrialReply)
+        return msgspec.convert(await ctx.backend.operator(PROBE, {"request": to_msgpack(request)}), AgentProbeReply)
     except NodeError:
-        return TrialReply()  # the server runs an older release, or has just gone down
+        return AgentProbeReply()  # the server runs an older release, or has just gone down

@@ -32,7 +32,7 @@ from node.mesh.older import older_sidecars
 from node.mesh.pairs import errors_per_s, failure_reason, refusal_of, refusals_per_s
 from node.mesh.parties import Party, Reason, gateways_among, party_of, proxied_id
 from node.mesh.problems import RECENT_S
-from node.mesh.reports import TRY, TrialReply, TrialRequest
+from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
 from node.mesh.why import CAUSES, NOTHING, Facts, RecentCalls, Share, Verdict, explain, instance_problems
 from node.queries.gateways import entries_of
 from proxy.authz import JwtVerifier, Policy, Request, compile_policy
@@ -236,7 +236,7 @@ class _FactCollector:
             routed_by=routed_by,
             subset=targets[0].subset if len(targets) == 1 else "",
             callees=tuple(callees),
-            is_outside=any(endpoint.gateway for endpoint in endpoints.values()),
+            is_external=any(endpoint.gateway for endpoint in endpoints.values()),
             shares=tuple(
                 Share(
                     split.percent,
@@ -270,8 +270,8 @@ class _FactCollector:
         callees = [
             msgspec.structs.replace(
                 callee,
-                left_out=ejected.get(callee.id, ""),
-                tokens=unavailable if (callee.node, callee.id) in older else "",
+                ejected=ejected.get(callee.id, ""),
+                jwt_error=unavailable if (callee.node, callee.id) in older else "",
             )
             for callee in facts.callees
         ]
@@ -281,7 +281,7 @@ class _FactCollector:
         recent_calls = [_recent_calls(row) for row in rows]
         if not include_jwt:
             recent_calls = [msgspec.structs.replace(item, token="") for item in recent_calls]
-        return msgspec.structs.replace(facts, met=tuple(recent_calls), callees=tuple(callees), tested=tested)
+        return msgspec.structs.replace(facts, recent=tuple(recent_calls), callees=tuple(callees), tested=tested)
 
     async def _rows(self, query: str, kind: Any, **params: Any) -> Any:
         return (await self._ctx.backend.query(query, params)).decode(kind)
@@ -320,7 +320,7 @@ class _FactCollector:
         if rows and revoked.reason(Identity(service=rows[0].service.service)):
             parties = [msgspec.structs.replace(party, service_revoked=True) for party in parties]
         if not rows and not instance and await self._has_destination(service):
-            parties = [Party(service, "", outside=True, external=True)]
+            parties = [Party(service, "", lacks_gateway=True, external=True)]
         return parties, proxies, apps
 
     async def _has_destination(self, service: str) -> bool:
@@ -444,14 +444,14 @@ class _FactCollector:
     async def _probe(self, caller: Party, callees: Sequence[tuple[str, str, str]]) -> Sequence[ProbeResult]:
         """Ask the caller's agent to probe the instances. Return no results if it cannot be asked."""
         agent, backend = self._ctx.agent, self._ctx.backend
-        request = TrialRequest(caller.node, self._source[0], caller.id, tuple(callees))
+        request = AgentProbeRequest(caller.node, self._source[0], caller.id, tuple(callees))
         if caller.node == agent.options.node:
             return await agent.mesh_reports.run_probes(request)
         try:
-            reply = await backend.operator(TRY, {"request": to_msgpack(request)})
+            reply = await backend.operator(PROBE, {"request": to_msgpack(request)})
         except BadRequestFromServer:
             return ()  # a server of an older release
-        return msgspec.convert(reply, TrialReply).tried
+        return msgspec.convert(reply, AgentProbeReply).tried
 
 
 def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int]) -> bool:

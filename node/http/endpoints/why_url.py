@@ -11,7 +11,7 @@ from node.http.context import Context
 from node.http.endpoints.mesh_status import report_of
 from node.http.evidence import run_probes
 from node.mesh.parties import Reason
-from node.mesh.reports import TrialRequest
+from node.mesh.reports import AgentProbeRequest
 from node.mesh.why import CAUSES, NOTHING, Facts
 from raftstate.chain.listener_name import listener_service
 from raftstate.model.plan import Plan
@@ -94,7 +94,9 @@ async def _handshakes(
     """Perform a handshake with each running instance of the gateway. Return the first failure."""
     running = [instance for instance in gateway.details["Instances"] if instance["Healthy"]][:PROBE_TARGETS_MAX]
     requests = [
-        TrialRequest(instance["Node"], gateway.name, instance["ID"], (), listeners=(listener.name,), host=url.host)
+        AgentProbeRequest(
+            instance["Node"], gateway.name, instance["ID"], (), listeners=(listener.name,), host=url.host
+        )
         for instance in running
     ]
     replies = await asyncio.gather(*(run_probes(ctx, request) for request in requests))

@@ -36,7 +36,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
         "connect",
     ),
     ("sidecar", {"callees": _api(sidecar="it has ended")}, "api-1 on n2 has no running sidecar", "-name api"),
-    ("upstream", {"uses_envoy": True, "is_outside": True}, "Envoy, which cannot reach external", "connect proxy"),
+    ("upstream", {"uses_envoy": True, "is_external": True}, "Envoy, which cannot reach external", "connect proxy"),
     ("upstream", {"has_upstream": False}, "no upstream for api", "-upstreams api"),
     ("not-registered", {"is_gateway": True, "callers": ()}, "gateway web is not running", "lictor gateway web"),
     ("route", {"is_gateway": True, "has_upstream": False}, "gateway web has no route to api", "http-route"),
@@ -70,7 +70,7 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ),
     (
         "denied",
-        {"callees": _tried("denied", tokens="its sidecar is older"), "verdict": Verdict(True, "web => api")},
+        {"callees": _tried("denied", jwt_error="its sidecar is older"), "verdict": Verdict(True, "web => api")},
         "api-1 on n2 rejects requests because intention web => api requires a JWT: its sidecar is older",
         "upgrade Lictor on n2",
     ),
@@ -87,20 +87,20 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ("app", {"callees": _tried("unusable-answer", "it reset")}, "sent web no valid response: it reset", "-name api"),
     (
         "errors",
-        {"met": (RecentCalls("api", 50.0, 49.0, how="api-1 answered 500"),)},
+        {"recent": (RecentCalls("api", 50.0, 49.0, last_error="api-1 answered 500"),)},
         "98 % of the calls from web to api are failing; last error: api-1 answered 500",
         "lictor tap api -status 5xx",
     ),
     (
         "errors",
-        {"met": (RecentCalls("api", 4.0, 2.0, past=True, how="api-1 answered 500"),)},
+        {"recent": (RecentCalls("api", 4.0, 2.0, is_past=True, last_error="api-1 answered 500"),)},
         "50 % of the calls from web to api failed in the last few minutes; last error: api-1 answered 500",
         "lictor tap api -status 5xx",
     ),
     (
         "limited",
         {
-            "met": (
+            "recent": (
                 RecentCalls(
                     "api",
                     50.0,
@@ -114,26 +114,26 @@ BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
     ),
     (
         "token",
-        {"met": (RecentCalls("api", 50.0, token="its token has expired."),)},
+        {"recent": (RecentCalls("api", 50.0, token="its token has expired."),)},
         "api rejects requests from web: its token has expired",
         "docs/tasks/jwt.md",
     ),
     (
         "token",
-        {"met": (RecentCalls("api", 50.0, token="cannot verify the token: its issuer's keys are unavailable"),)},
+        {"recent": (RecentCalls("api", 50.0, token="cannot verify the token: its issuer's keys are unavailable"),)},
         "keys are unavailable",
         "fix the jwt-provider",
     ),
     ("unclear", {"callees": _tried("draining")}, "does not accept the call", "log"),
     (
         "outside",
-        {"callees": _api(outside=True)},
+        {"callees": _api(lacks_gateway=True)},
         "no running terminating gateway serves it",
         "add api to a terminating-gateway",
     ),
     (
         "outside",
-        {"callees": _tried("app-down", "db.example:5432: its certificate has expired"), "is_outside": True},
+        {"callees": _tried("app-down", "db.example:5432: its certificate has expired"), "is_external": True},
         "the gateway api-1 on n2 cannot reach api: db.example:5432: its certificate has expired",
         "-forward-proxy flags; see docs/tasks/egress.md",
     ),

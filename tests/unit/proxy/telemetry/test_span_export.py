@@ -169,7 +169,7 @@ async def test_a_collector_that_asks_to_be_left_alone_is_so_at_the_end_too() -> 
     collector.answers = [(429, {"Retry-After": "30"}, b"")]
     async with exporting(collector) as exporter:
         exporter.take(recorded())
-        await until(lambda: exporter._told_to_wait)
+        await until(lambda: exporter._has_retry_after)
         began = asyncio.get_running_loop().time()
         await exporter.close(5.0)
         assert asyncio.get_running_loop().time() - began < 2.0, "there is nothing to wait for"
