@@ -24,6 +24,7 @@ DETAILS = (
     "/ui/services/catalog", "/ui/nodes/client-4", "/ui/mesh?pick=payments", "/ui/mesh?as=list", "/ui/nowhere",
     "/ui/gateways/edge",
     "/ui/keys?new=app/", "/ui/configuration?new", "/ui/configuration?kind=service-router&name=catalog",
+    "/ui/configuration?new=http-route",
 )  # fmt: skip
 
 

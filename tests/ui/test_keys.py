@@ -75,7 +75,7 @@ async def test_a_value_is_edited_and_nobodys_change_is_lost(empty: Node, page: P
     await page.get_by_role("button", name="Save").click()
     await expect(page.get_by_text("Someone else has changed this key.")).to_be_visible()
     assert await value(empty, "app/limit") == b"25"
-    await told.get_by_role("button", name="Keep my text").click()
+    await told.get_by_role("button", name="Keep my version").click()
     await page.get_by_role("button", name="Save").click()
     await expect(page.get_by_text("Key app/limit saved")).to_be_visible()
     await expect(told).to_be_hidden()

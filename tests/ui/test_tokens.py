@@ -127,7 +127,7 @@ async def test_a_policys_change_by_another_is_not_overwritten(node: Node, manage
     await page.get_by_role("button", name="Save").click()
     await expect(page.get_by_role("alert").filter(has_text=re.compile("."))).to_be_visible()
     assert (await known(node, f"/v1/acl/policy/{id}"))["Description"] == "theirs"
-    await page.get_by_role("button", name="Keep my text").click()
+    await page.get_by_role("button", name="Keep my version").click()
     await page.get_by_role("button", name="Save").click()
     await expect(page.get_by_text("Policy p saved")).to_be_visible()
     assert (await known(node, f"/v1/acl/policy/{id}"))["Description"] == "mine"
@@ -171,9 +171,8 @@ async def test_login_reloads_everything_on_the_page(browser: Browser, node: Node
 async def test_login_for_a_write_keeps_the_form(browser: Browser, node: Node) -> None:
     async with await browser.new_context(base_url=node.url) as context:
         page = await context.new_page()
-        await page.goto("/ui/configuration?new=tcp-route")
+        await page.goto("/ui/configuration?new=tcp-route&gateway=edge")
         await page.get_by_label("Name", exact=True).fill("db")
-        await page.get_by_label("Name", exact=True).press("Tab")
         await log_in(page)  # validation needs a token
         await expect(page.get_by_text("Token in use")).to_be_visible()
         await expect(page.get_by_label("Name", exact=True)).to_have_value("db")

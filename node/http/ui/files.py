@@ -17,6 +17,8 @@ from aiohttp import web
 from node.http.context import OPEN, Context, Routes
 from node.http.errors import HttpError
 from raftstate.chain import KINDS
+from raftstate.chain.key_material import SECRET_FIELDS
+from raftstate.chain.kinds.record import Kind
 
 routes = Routes("ui", read=OPEN)
 
@@ -69,18 +71,19 @@ def _file(body: bytes, suffix: str) -> File:
 
 def _kinds() -> bytes:
     """Return the editor's description of each kind of configuration entry."""
-    return msgspec.json.encode(
-        {
-            name: {
-                "label": kind.page.label,
-                "what": kind.page.description,
-                "fields": kind.page.fields,
-                "fresh": kind.page.template,
-                "name": kind.only_name,
-            }
-            for name, kind in KINDS.items()
-        }
-    )
+    return msgspec.json.encode({name: _described(kind) for name, kind in KINDS.items()})
+
+
+def _described(kind: Kind) -> dict[str, object]:
+    return {
+        "label": kind.page.label,
+        "description": kind.page.description,
+        "fields": kind.page.fields,
+        "template": kind.page.template,
+        "name": kind.only_name,
+        "alwaysIncluded": kind.always_included,
+        "secrets": SECRET_FIELDS.get(kind.name, ()),
+    }
 
 
 async def _send(request: web.Request, name: str) -> web.StreamResponse:

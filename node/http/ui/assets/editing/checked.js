@@ -1,23 +1,24 @@
 // A text area that the server validates as the user types, with the result shown next to it.
 import { fill, h, uid } from "../dom.js";
+import { plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 
 const PAUSE_MS = 400;
 
 /**
- * Return `{element, input, verdict, valid, check}`. `validate(text)` resolves to a success message or throws an
- * error. The error may have a `place`, its offset in the text.
+ * Return `{element, input, verdict, valid, check}`. `validate(text)` resolves to a success message, or to
+ * `{text, warnings}`, or throws an error. The error may have a `place`, its offset in the text.
  */
 export function checkedText({ label, lines = 18, validate, value = "", hint }) {
   const id = uid("text");
   const input = h("textarea", {
     id, class: "code", rows: lines, dir: "ltr", spellcheck: "false", autocomplete: "off", autocapitalize: "off", value, "aria-describedby": `${id}-hint`, oninput: later,
   });
-  const said = h("div", { class: "verdict-text", role: "status" });
-  const verdict = h("section", { class: "card verdict-card", "aria-label": "Validation" }, said);
+  const result = h("div", { class: "verdict-text", role: "status" });
+  const verdict = h("section", { class: "card verdict-card", "aria-label": "Validation" }, result);
   const element = h("div", { class: "field" }, h("label", { for: id }, label), input, hint && h("p", { class: "hint", id: `${id}-hint` }, hint));
   let timer = 0;
-  let asked = 0;
+  let latest = 0;
   let last = "";
 
   function later() {
@@ -25,29 +26,32 @@ export function checkedText({ label, lines = 18, validate, value = "", hint }) {
     timer = setTimeout(check, PAUSE_MS);
   }
 
-  function tell(tone, sign, title, text, place) {
-    const mark = JSON.stringify([title, text]);
+  function report(tone, sign, title, text, place, warnings = []) {
+    const mark = JSON.stringify([title, text, warnings]);
     input.setAttribute("aria-invalid", tone === "bad" ? "true" : "false");
     if (mark === last) return;
     last = mark;
-    said.className = `verdict-text ${tone}`;
+    result.className = `verdict-text ${tone}`;
     const jump = () => {
       input.focus();
       input.setSelectionRange(place, place + 1);
     };
-    fill(said, h("h2", {}, icon(sign), title), text && h("p", { dir: "auto" }, text), place !== undefined && h("button", { class: "link", type: "button", onclick: jump }, "Go to error"));
+    const list = warnings.length > 0 && h("ul", { tabindex: "0" }, warnings.map((one) => h("li", { dir: "auto" }, one)));
+    fill(result, h("h2", {}, icon(sign), title), text && h("p", { dir: "auto" }, text), list, place !== undefined && h("button", { class: "link", type: "button", onclick: jump }, "Go to error"));
   }
 
   /** Validate the current text. */
   async function check() {
     clearTimeout(timer);
-    const number = ++asked;
+    const number = ++latest;
     try {
       const found = await validate(input.value);
-      if (number === asked) tell("good", "check", "Valid", found);
+      const { text = found, warnings = [] } = found;
+      const heading = warnings.length ? ["warn", "warning", `Valid, with ${plural(warnings.length, "warning")}`] : ["good", "check", "Valid"];
+      if (number === latest) report(...heading, text, undefined, warnings);
       return true;
     } catch (error) {
-      if (number === asked) tell(...(error.status === 0 || error.status >= 500 ? ["note", "info", "Not validated"] : ["bad", "cross", "Invalid"]), error.message, error.place);
+      if (number === latest) report(...(error.status === 0 || error.status === 403 || error.status >= 500 ? ["note", "info", "Not validated"] : ["bad", "cross", "Invalid"]), error.message, error.place);
       return false;
     }
   }
@@ -58,6 +62,11 @@ export function checkedText({ label, lines = 18, validate, value = "", hint }) {
     load(text) {
       if (input.value !== text) input.value = text;
       check();
+    },
+    /** Replace the text as if the user had typed it. */
+    edit(text) {
+      input.value = text;
+      later();
     },
     valid: () => true, // the server decides when it is saved
   };

@@ -33,7 +33,7 @@ export function draft({ what, load, content, current }) {
       icon("warning"),
       h("p", {}, now ? `Someone else has changed this ${what} since you started editing.` : `Someone else has deleted this ${what}. Saving will recreate it.`),
       now && h("button", { class: "button small", type: "button", onclick: () => (load(now), settle(now)) }, "Show the change"),
-      now && h("button", { class: "button small", type: "button", onclick: () => settle(now) }, "Keep my text"),
+      now && h("button", { class: "button small", type: "button", onclick: () => settle(now) }, "Keep my version"),
     );
   }
 

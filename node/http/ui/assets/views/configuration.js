@@ -1,6 +1,7 @@
 // Configuration entries by kind: /ui/configuration, ?kind=KIND&name=NAME, ?new=KIND.
 import { create, edit } from "../configuration/editor.js";
-import { KINDS, entryLink, said } from "../configuration/kinds.js";
+import { FORMS } from "../configuration/forms/index.js";
+import { KINDS, entryLink, summary } from "../configuration/kinds.js";
 import { h } from "../dom.js";
 import { icon } from "../parts/icon.js";
 import { empty } from "../parts/states.js";
@@ -9,9 +10,9 @@ import { table } from "../parts/table.js";
 const INTENTIONS = "service-intentions";
 
 export async function show(page) {
-  const asked = new URLSearchParams(location.search);
-  if (asked.has("new")) return create(page, asked.get("new"));
-  if (asked.has("name")) return edit(page, asked.get("kind"), asked.get("name"));
+  const query = new URLSearchParams(location.search);
+  if (query.has("new")) return create(page, query);
+  if (query.has("name")) return edit(page, query.get("kind"), query.get("name"));
   return list(page);
 }
 
@@ -23,7 +24,7 @@ async function list(page) {
     columns: [
       { title: "Name", cell: (row) => row.Name, sort: (row) => row.Name },
       { title: "Kind", cell: (row) => KINDS[row.Kind]?.label ?? row.Kind, sort: (row) => row.Kind },
-      { title: "Summary", cell: (row) => h("span", { class: "faint" }, said(row)), wide: true },
+      { title: "Summary", cell: (row) => h("span", { class: "faint" }, summary(row)), wide: true },
     ],
     key: (row) => `${row.Kind}/${row.Name}`,
     text: (row) => JSON.stringify(row),
@@ -31,7 +32,8 @@ async function list(page) {
     filters: Object.entries(KINDS).map(([kind, { label }]) => [label, (row) => row.Kind === kind]),
     empty: () => empty("No configuration entries yet", "Entries set a service's protocol, and route its traffic by path, by weight, or to a failover service."),
   });
-  page.root.append(entries.element);
+  const shortcuts = [...FORMS.keys()].map((kind) => h("a", { href: `/ui/configuration?new=${kind}` }, KINDS[kind].label));
+  page.root.append(h("div", { class: "shortcuts", role: "group", "aria-label": "Create an entry" }, h("span", { class: "faint" }, "Create:"), shortcuts), entries.element);
   const draw = () => found.others && entries.update([...found.others, ...found.intentions]);
   await Promise.all([
     page.follow("/v1/config/", (rows) => {

@@ -1,0 +1,177 @@
+"""The web UI's forms for gateways, routes, certificates and rate limits."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+import pytest
+from playwright.async_api import Locator, Page, expect
+
+from tests.support.gateways import certificate_for
+from tests.support.http_api import Node
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+GATEWAY = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8080, "Protocol": "http"}]}
+MARKUP = "<img src=x>"
+ROUTE: dict[str, Any] = {
+    "Kind": "http-route",
+    "Name": "shop",
+    "Meta": {"team": "web"},
+    "Parents": [{"Name": "edge", "Port": 8080}],
+    "Rules": [
+        {"Name": "old", "Services": [{"Name": "legacy"}]},
+        {
+            "Matches": [{"Path": {"Match": "prefix", "Value": "/api"}, "Method": "get"}],
+            "Filters": {
+                "CORS": {"AllowOrigins": ["https://shop.example"]},
+                "URLRewrite": {"Path": {"Type": "ReplaceFullPath", "ReplaceFullPath": "/"}},
+                "TimeoutFilter": {"RequestTimeout": "5s", "IdleTimeout": "9s"},
+            },
+            "Services": [{"Name": "api", "Weight": 3}, {"Name": MARKUP, "Weight": 0}],
+        },
+    ],
+}
+
+
+def control(scope: Page | Locator, label: str) -> Locator:
+    """Return a form's input by its label."""
+    return scope.get_by_label(re.compile(f"^{label}( optional)?$"))
+
+
+async def click(scope: Page | Locator, name: str) -> None:
+    await scope.get_by_role("button", name=name, exact=True).click()
+
+
+async def submit(page: Page, action: str) -> None:
+    """Create or save the entry, and wait for the confirmation."""
+    await click(page, action)
+    await expect(page.locator("#toasts")).to_contain_text(f" {action.lower()}d")
+
+
+async def stored(node: Node, path: str) -> dict[str, Any]:
+    """Return an entry's own fields."""
+    entry = await node.get(f"/v1/config/{path}")
+    return {key: value for key, value in entry.items() if not key.endswith(("Index", "Status", "Kind", "Name"))}
+
+
+async def test_create_a_gateway_and_a_route(empty: Node, page: Page) -> None:
+    await page.goto("/ui/configuration")
+    await page.get_by_role("link", name="API gateway").click()
+    await click(page, "Add listener")
+    second = page.get_by_role("group", name="Listener 2")
+    await expect(control(second, "Listener name")).to_be_focused()
+    await control(second, "Listener name").fill("https")
+    await control(second, "TLS").select_option("terminate")
+    await control(second, "Certificate").fill("shop")
+    await control(page, "Name").press_sequentially("edge")
+    await click(page, "Create")
+    await expect(second).to_contain_text("Port is required.")
+    await control(second, "Port").fill("443")
+    await submit(page, "Create")
+    tls = {"Certificates": [{"Kind": "acme-certificate", "Name": "shop"}]}
+    listener = {"Name": "https", "Port": 443, "Protocol": "http", "TLS": tls}
+    assert (await stored(empty, "api-gateway/edge"))["Listeners"][1] == listener
+
+    await page.goto("/ui/configuration?new=http-route&gateway=edge")
+    await control(page, "Name").fill("shop")
+    await control(page, "Hostnames").fill("a.example, b.example")
+    await control(page, "Listener").fill("htps")
+    await expect(page.get_by_role("region", name="Validation")).to_contain_text("did you mean 'https'?")
+    await control(page, "Action").select_option("redirect")
+    await click(page, "Add header")
+    await control(page, "Header").fill("x-beta")
+    await control(page, "Condition").select_option("present")
+    await submit(page, "Create")  # a warning does not prevent it
+    match = {"Path": {"Match": "prefix", "Value": "/"}, "Headers": [{"Match": "present", "Name": "x-beta"}]}
+    assert await stored(empty, "http-route/shop") == {
+        "Hostnames": ["a.example", "b.example"],
+        "Parents": [{"Kind": "api-gateway", "Name": "edge", "SectionName": "htps"}],
+        "Rules": [{"Matches": [match], "Filters": {"RequestRedirect": {"Scheme": "https"}}}],
+    }
+
+
+async def test_form_keeps_the_fields_that_it_does_not_show(empty: Node, page: Page) -> None:
+    await empty.put("/v1/config", ROUTE)
+    expected = await stored(empty, "http-route/shop")
+    await page.goto("/ui/configuration?kind=http-route&name=shop")
+    await click(page, "Remove rule 1")
+    rule = page.get_by_role("group", name="Rule 1")
+    await expect(rule).to_contain_text("Also set: Filters.CORS, Filters.URLRewrite, Filters.TimeoutFilter.Idle")
+    await control(rule, "Timeout").fill("")
+    await expect(page.get_by_role("region", name="Validation")).to_contain_text(f"service '{MARKUP}' is not")
+    await expect(page.locator("#main img")).to_have_count(0)
+
+    await page.get_by_role("radio", name="JSON").check()
+    text = control(page, "Entry")
+    entry = json.loads(await text.input_value())
+    await text.fill("{")
+    await page.get_by_role("radio", name="Form").click()
+    await expect(text).to_have_value("{")
+    await text.fill(json.dumps(entry | {"Hostnames": ["shop.example"]}))
+    await page.get_by_role("radio", name="Form").check()
+    await expect(control(page, "Hostnames")).to_have_value("shop.example")
+    await submit(page, "Save")
+    del expected["Rules"][0], expected["Rules"][0]["Filters"]["TimeoutFilter"]["RequestTimeout"]
+    assert await stored(empty, "http-route/shop") == expected | {"Hostnames": ["shop.example"]}
+
+
+async def test_form_does_not_overwrite_a_concurrent_change(empty: Node, page: Page) -> None:
+    await empty.put("/v1/config", GATEWAY)
+    limits = {"Kind": "request-limits", "Name": "edge", "Limits": [{"RequestsPerSecond": 1}]}
+    await empty.put("/v1/config", limits)
+    await page.goto("/ui/configuration?kind=request-limits&name=edge")
+    await control(page, "Requests per second").fill("0.5")
+    await control(page, "Applies to").select_option("header")
+    await control(page, "Header").fill("x-api-key")
+    await empty.put("/v1/config", limits | {"Limits": [{"RequestsPerSecond": 7}]})
+    await click(page, "Save")
+    await expect(page.get_by_role("alert").filter(has_text="Someone else has changed")).to_be_visible()
+    assert await stored(empty, "request-limits/edge") == {"Limits": [{"RequestsPerSecond": 7}]}
+    await click(page, "Keep my version")
+    await submit(page, "Save")
+    limit = {"RequestsPerSecond": 0.5, "Per": "header", "Header": "x-api-key"}
+    assert await stored(empty, "request-limits/edge") == {"Limits": [limit]}
+
+
+async def test_stored_private_key_is_neither_shown_nor_erased(empty: Node, page: Page) -> None:
+    async def sealed_key() -> str:
+        query = {"kind": "inline-certificate", "name": "site"}
+        return str((await empty.backend.query("config.get", query)).value["PrivateKey"])
+
+    first, second = certificate_for("a.example"), certificate_for("b.example")
+    await page.goto("/ui/configuration?new=inline-certificate")
+    await control(page, "Name").fill("site")
+    await control(page, "Certificate chain").fill(first.certificate)
+    async with page.expect_file_chooser() as chooser:
+        await click(page, "Load private key from a file")
+    await (await chooser.value).set_files(
+        {"name": "key.pem", "mimeType": "text/plain", "buffer": first.private_key.encode()}
+    )
+    await expect(control(page, "Private key")).to_have_value(first.private_key)
+    await submit(page, "Create")
+    key = await sealed_key()
+
+    await expect(page.get_by_placeholder("Leave empty to keep the stored key")).to_have_value("")
+    await submit(page, "Save")
+    assert await sealed_key() == key
+
+    await page.reload()
+    await control(page, "Certificate chain").fill(second.certificate)
+    await control(page, "Private key").fill(second.private_key)
+    await submit(page, "Save")
+    assert await sealed_key() != key
+    await expect(control(page, "Private key")).to_have_value("")
+    assert "PRIVATE KEY" not in await control(page, "Entry").input_value()
+
+
+async def test_acme_form_keeps_an_empty_dns_block(empty: Node, page: Page) -> None:
+    entry = {"Hosts": ["*.example.com"], "TermsAgreed": True, "DNS": {}}
+    await empty.put("/v1/config", {"Kind": "acme-certificate", "Name": "all", **entry})
+    await page.goto("/ui/configuration?kind=acme-certificate&name=all")
+    await expect(page.get_by_role("checkbox")).to_be_checked()
+    await control(page, "Contact email").fill("ops@example.com")
+    await submit(page, "Save")
+    assert await stored(empty, "acme-certificate/all") == entry | {"Email": "ops@example.com"}
