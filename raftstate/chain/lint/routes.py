@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import chain, islice
@@ -20,8 +20,10 @@ from raftstate.chain.lint.view import ClusterView, EntryChanges, did_you_mean
 from raftstate.chain.references import EntryKey
 from raftstate.model.plan import Match, precedence
 
-Scope = frozenset[tuple[str, str, str]]
-"""Where a route is served: (gateway, listener, hostname)."""
+Binding = tuple[str, str, str]
+"""(gateway, listener, hostname)"""
+Scope = frozenset[Binding]
+"""Where a route is served."""
 AFFECTED_MAX = 1000
 """The number of stored routes that are checked again after a write."""
 _ROUTE_KINDS = frozenset(kind.name for kind in ROUTES.values())
@@ -36,6 +38,17 @@ class _RankedMatch:
     """The gateway uses the match with the lowest rank."""
 
 
+PathTable = dict[tuple[str, str], list[_RankedMatch]]
+"""Matches by exact path and prefix, in order of rank. Regular expressions have neither."""
+
+
+def _by_path(matches: Iterable[_RankedMatch]) -> PathTable:
+    table: PathTable = {}
+    for item in sorted(matches, key=lambda item: item.rank):
+        table.setdefault((item.match.path_exact, item.match.path_prefix), []).append(item)
+    return table
+
+
 class GatewayRoutes:
     """Finds the problems of the ``http-route`` and ``tcp-route`` entries in a view."""
 
@@ -43,6 +56,7 @@ class GatewayRoutes:
         self._view = view
         self._scopes: dict[EntryKey, Scope] = {}
         self._matches: dict[str, list[_RankedMatch]] = {}
+        self._tables: dict[Binding, PathTable] = {}
 
     def problems(self, key: EntryKey) -> Problems:
         """Yield the problems of a route; none for other kinds."""
@@ -64,8 +78,8 @@ class GatewayRoutes:
         """Return the other routes that share a hostname with a changed route, or whose gateway changes."""
         gateways = {name for kind, name in changes if kind == API_GATEWAY.name}
         found = {key for key in self._routes if gateways and any(p.name in gateways for p in self._parents(key))}
-        for place in {place for key in self._routes if key in changes for place in self._scope(key)}:
-            found.update(self._by_place[place])
+        for binding in {binding for key in self._routes if key in changes for binding in self._scope(key)}:
+            found.update(self._by_binding[binding])
         return sorted(found - changes.keys())[:AFFECTED_MAX]
 
     def _parent_problems(self, kind: str, parent: Parent, at: str) -> Problems:
@@ -105,10 +119,8 @@ class GatewayRoutes:
             yield f"Hostnames[{number}]", f"can never match: {text}"
 
     def _unreachable_matches(self, key: EntryKey) -> Problems:
-        by_path: dict[tuple[str, str], list[_RankedMatch]] = {}
-        rivals = chain.from_iterable(self._ranked(name) for _, name in (key, *self._rivals(key)))
-        for item in sorted(rivals, key=lambda item: item.rank):
-            by_path.setdefault((item.match.path_exact, item.match.path_prefix), []).append(item)
+        scope = self._scope(key)
+        by_path = self._table(min(scope)) if scope else _by_path(self._ranked(key[1]))
         regexes = by_path.get(("", ""), [])
         for own in self._ranked(key[1]):
             if reason := contradiction(own.match):
@@ -117,10 +129,18 @@ class GatewayRoutes:
             # A more specific path has precedence, so only the same path or a regex can take all its requests.
             same_path = by_path[own.match.path_exact, own.match.path_prefix]
             for other in islice(chain(same_path, regexes), EARLIER_MAX):
-                if other.rank < own.rank and includes(other.match, own.match):
+                if other.rank >= own.rank or not scope <= self._scope((key[0], other.route)):
+                    continue
+                if includes(other.match, own.match):
                     named = other.at if other.route == own.route else f"{other.at} of {key[0]} {other.route!r}"
                     yield own.at, f"can never match: {named} takes precedence and matches all of its requests"
                     break
+
+    def _table(self, binding: Binding) -> PathTable:
+        if binding not in self._tables:
+            matches = chain.from_iterable(self._ranked(name) for _, name in self._by_binding[binding])
+            self._tables[binding] = _by_path(matches)
+        return self._tables[binding]
 
     def _ranked(self, route: str) -> list[_RankedMatch]:
         if route not in self._matches:
@@ -135,7 +155,7 @@ class GatewayRoutes:
     def _rivals(self, key: EntryKey) -> list[EntryKey]:
         """Return the other routes that are served wherever this one is."""
         scope = self._scope(key)
-        sharing = self._by_place[min(scope)] if scope else ()
+        sharing = self._by_binding[min(scope)] if scope else ()
         return [other for other in sharing if other != key and scope <= self._scope(other)]
 
     @cached_property
@@ -143,19 +163,19 @@ class GatewayRoutes:
         return sorted(key for key in self._view.entries if key[0] in _ROUTE_KINDS)
 
     @cached_property
-    def _by_place(self) -> dict[tuple[str, str, str], list[EntryKey]]:
-        found: dict[tuple[str, str, str], list[EntryKey]] = {}
+    def _by_binding(self) -> dict[Binding, list[EntryKey]]:
+        found: dict[Binding, list[EntryKey]] = {}
         for key in self._routes:
-            for place in self._scope(key):
-                found.setdefault(place, []).append(key)
+            for binding in self._scope(key):
+                found.setdefault(binding, []).append(key)
         return found
 
     def _scope(self, key: EntryKey) -> Scope:
         if key not in self._scopes:
-            self._scopes[key] = frozenset(self._places(key))
+            self._scopes[key] = frozenset(self._bindings(key))
         return self._scopes[key]
 
-    def _places(self, key: EntryKey) -> Iterator[tuple[str, str, str]]:
+    def _bindings(self, key: EntryKey) -> Iterator[Binding]:
         route = self._view.form(key)
         if key[0] == TCP_ROUTE.name and not route.services:
             return
@@ -181,11 +201,12 @@ class GatewayRoutes:
 
     def _hosts_at(self, gateway: str, listener: Listener, hostnames: tuple[str, ...]) -> list[str]:
         """Return the hostnames that reach a listener, and not a more specific one on its port."""
+        if not (hosts := common_hosts(listener.hostname, hostnames)):
+            return []
         narrower = [
             other.host_pattern
             for other in self._view.form((API_GATEWAY.name, gateway)).listeners
             if other.port == listener.port and other.host_pattern not in ("", listener.host_pattern)
             if covers(listener.host_pattern or "*", other.host_pattern)
         ]
-        hosts = common_hosts(listener.hostname, hostnames)
         return [host for host in hosts if not any(covers(pattern, host) for pattern in narrower)]
