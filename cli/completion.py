@@ -10,7 +10,7 @@ from cli.errors import UsageError
 from cli.flags import Args, Command, Commands, Flag
 from cli.main import FAMILIES as ALL
 from cli.main import load
-from cli.output import say
+from cli.output import echo
 
 Choice = tuple[str, str]
 """A completion candidate and its description."""
@@ -52,7 +52,7 @@ def choices(families: Mapping[str, Mapping[str, Command]]) -> dict[str, Completi
                 if parts[length] not in [word for word, _ in words]:
                     words.append((parts[length], command.summary if length == len(parts) - 1 else ""))
             completions.setdefault(name, Completions()).flags.extend(command.flags)
-            completions[name].takes_services = bool(_SERVICE.search(command.words))
+            completions[name].takes_services = bool(_SERVICE.search(command.arguments))
     return completions
 
 
@@ -194,7 +194,7 @@ def fish(completions: Mapping[str, Completions]) -> str:
 SHELLS = {"bash": bash, "zsh": zsh, "fish": fish}
 
 
-@commands.add("completion", words="bash|zsh|fish", example="bash")
+@commands.add("completion", arguments="bash|zsh|fish", example="bash")
 def completion(args: Args) -> None:
     """Print a shell completion script for commands, flags and service names.
 
@@ -205,16 +205,18 @@ def completion(args: Args) -> None:
     Service names come from the agent that the command would use. If it does not respond within a second, none are
     offered.
     """
-    shell = args.words[0].lower()
+    shell = args.positional[0].lower()
     if shell not in SHELLS:
-        raise UsageError(f"lictor completion: unsupported shell {args.words[0]!r}; use one of {', '.join(SHELLS)}")
-    say(SHELLS[shell](choices({word: load(word) for word in ALL})), end="")
+        raise UsageError(
+            f"lictor completion: unsupported shell {args.positional[0]!r}; use one of {', '.join(SHELLS)}"
+        )
+    echo(SHELLS[shell](choices({word: load(word) for word in ALL})), end="")
 
 
-@commands.add("completion services", words="[LINE]", example="'lictor why -http-addr 10.0.0.11:8500'")
+@commands.add("completion services", arguments="[LINE]", example="'lictor why -http-addr 10.0.0.11:8500'")
 def services(args: Args) -> None:
     """Print the service names to offer for a partial command line. The completion scripts call this."""
     from cli.completion_names import service_names  # generating a script does not need the API client
 
-    for name in service_names(" ".join(args.words)):
-        say(name)
+    for name in service_names(" ".join(args.positional)):
+        echo(name)

@@ -90,26 +90,26 @@ class Flag:
 class Args:
     """The parsed arguments of one command."""
 
-    def __init__(self, values: Mapping[str, Any], words: Sequence[str], rest: Sequence[str]) -> None:
+    def __init__(self, values: Mapping[str, Any], positional: Sequence[str], rest: Sequence[str]) -> None:
         self._values = values
-        self.words = list(words)
+        self.positional = list(positional)
         """The positional arguments."""
         self.rest = list(rest)
         """The program to run and its arguments."""
 
-    def with_words(self, *words: str) -> Args:
+    def with_positional(self, *positional: str) -> Args:
         """Return the same flags with different positional arguments."""
-        return Args(self._values, words, self.rest)
+        return Args(self._values, positional, self.rest)
 
     def with_defaults(self, values: Mapping[str, Any]) -> Args:
         """Return the same arguments, with these values for flags that were not given."""
-        return Args({**values, **self._values}, self.words, self.rest)
+        return Args({**values, **self._values}, self.positional, self.rest)
 
     def given(self, name: str) -> bool:
         """Return whether the flag was given."""
         return name in self._values
 
-    def refuse(self, flags: Iterable[Flag], reason: str) -> None:
+    def reject(self, flags: Iterable[Flag], reason: str) -> None:
         """Raise :class:`UsageError` if any of these flags was given; ``reason`` explains why they do not apply."""
         if given_flags := [f"-{flag.name}" for flag in flags if flag.name in self._values]:
             raise UsageError(f"{', '.join(given_flags)}: {reason}")
@@ -130,7 +130,7 @@ class Args:
         """Return a flag's duration in seconds."""
         return float(self._values.get(name, default))
 
-    def share(self, name: str) -> float:
+    def ratio(self, name: str) -> float:
         """Return a flag's number from 0 to 1."""
         return float(self._values.get(name, 0.0))
 
@@ -168,10 +168,8 @@ class Command:
     run: Callable[[Args], int | None]
     """Returns the exit code; None means 0."""
     flags: tuple[Flag, ...] = ()
-    words: str = ""
-    """How the usage line shows the positional arguments, such as ``SOURCE [DESTINATION]``; `argument_count_range`
-    counts them.
-    """
+    arguments: str = ""
+    """How the usage line shows the positional arguments, such as ``SOURCE [DESTINATION]``."""
     rest: bool = False
     """Whether a program to run may follow, after ``--``."""
     program_after: int | None = None
@@ -194,7 +192,7 @@ class Commands(dict[str, Command]):
         self,
         name: str,
         *flags: Flag,
-        words: str = "",
+        arguments: str = "",
         rest: bool = False,
         program_after: int | None = None,
         details: str = "",
@@ -209,7 +207,7 @@ class Commands(dict[str, Command]):
             summary, _, doc_details = inspect.cleandoc(run.__doc__ or "").partition("\n\n")
             rendered = " ".join(summary.split()).removesuffix(".")
             self[name] = Command(
-                rendered, run, flags, words, rest, program_after, doc_details + details, example, data_after
+                rendered, run, flags, arguments, rest, program_after, doc_details + details, example, data_after
             )
             return run
 
@@ -243,45 +241,45 @@ def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
     """Parse ``argv`` for ``command``. Raises :class:`UsageError` or :class:`HelpRequested`."""
     known = {spelling: flag for flag in command.flags for spelling in (flag.name, *flag.aliases)}
     values: dict[str, Any] = {}
-    words: list[str] = []
+    positional: list[str] = []
     rest: list[str] = []
     where = f"lictor {name}"
-    arguments = list(argv)
-    while arguments:
-        argument = arguments.pop(0)
+    remaining = list(argv)
+    while remaining:
+        argument = remaining.pop(0)
         if argument == "--":
             if command.rest:
-                rest = arguments
+                rest = remaining
             else:
-                words += arguments
+                positional += remaining
             break
-        if len(words) == command.data_after and _is_data(argument, arguments, known, values):
+        if len(positional) == command.data_after and _is_data(argument, remaining, known, values):
             if _is_flag(argument, known) or argument in HELP:
                 warn(f"{where}: the last argument looks like a flag, but is used as the value. Put flags first")
-            words.append(argument)
+            positional.append(argument)
             continue
         if argument in HELP:
             raise HelpRequested
         if not _FLAG.match(argument):
-            if len(words) == command.program_after:
-                rest = [argument, *arguments]  # later flags belong to the program
+            if len(positional) == command.program_after:
+                rest = [argument, *remaining]  # later flags belong to the program
                 break
-            words.append(argument)
+            positional.append(argument)
             continue
         given_name, has_value, text = argument.removeprefix("-").removeprefix("-").partition("=")
         flag = known.get(given_name) or (_FORMAT if given_name == "format" and "json" in known else None)
         if flag is None:
-            advice = f" If {argument} is not a flag, put -- before it." if command.words else ""
+            advice = f" If {argument} is not a flag, put -- before it." if command.arguments else ""
             raise UsageError(f"{where}: {_unknown(name, given_name, known, advice)}")
         if not has_value:
-            if not flag.switch and not arguments:
+            if not flag.switch and not remaining:
                 raise UsageError(f"{where}: flag -{given_name} needs a value ({flag.value})")
-            if not flag.switch and _is_flag(arguments[0], known):
+            if not flag.switch and _is_flag(remaining[0], known):
                 raise UsageError(
-                    f"{where}: flag -{given_name} needs a value ({flag.value}), and {arguments[0]} is a flag. To use "
-                    f"it as the value, write -{given_name}={arguments[0]}"
+                    f"{where}: flag -{given_name} needs a value ({flag.value}), and {remaining[0]} is a flag. To use "
+                    f"it as the value, write -{given_name}={remaining[0]}"
                 )
-            text = "true" if flag.switch else arguments.pop(0)
+            text = "true" if flag.switch else remaining.pop(0)
         try:
             value = go_bool(text) if flag.switch else flag.parse(text if flag.parse is str else text.strip())
         except ValueError as error:
@@ -292,8 +290,8 @@ def parse(command: Command, name: str, argv: Sequence[str]) -> Args:
             if values.get(flag.name, value) != value:
                 warn(f"{where}: flag -{given_name} is given more than once; the last value is used")
             values[flag.name] = value
-    _check(command, where, values, words)
-    return Args(values, words, rest)
+    _check(command, where, values, positional)
+    return Args(values, positional, rest)
 
 
 def _is_json(text: str) -> bool:
@@ -335,20 +333,20 @@ def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag],
     return not following or (argument not in HELP and _is_flag(following[0], known))
 
 
-def _check(command: Command, where: str, values: Mapping[str, Any], words: list[str]) -> None:
+def _check(command: Command, where: str, values: Mapping[str, Any], positional: list[str]) -> None:
     missing = [f"-{flag.name}" for flag in command.flags if flag.required and flag.name not in values]
     if missing:
         raise UsageError(f"{where}: missing {' and '.join(missing)}. See: {where} -help")
-    minimum, maximum = argument_count_range(command.words)
-    if len(words) < minimum:
-        raise UsageError(f"{where}: expects {command.words}. See: {where} -help")
-    if maximum is not None and len(words) > maximum:
-        raise UsageError(f"{where}: unexpected argument {words[maximum]!r}. See: {where} -help")
+    minimum, maximum = argument_count_range(command.arguments)
+    if len(positional) < minimum:
+        raise UsageError(f"{where}: expects {command.arguments}. See: {where} -help")
+    if maximum is not None and len(positional) > maximum:
+        raise UsageError(f"{where}: unexpected argument {positional[maximum]!r}. See: {where} -help")
 
 
 def synopsis(command: Command, name: str) -> str:
     """Return a command's synopsis, such as ``lictor kv get [flags] [KEY]``."""
-    parts = [f"lictor {name}", "[flags]" if command.flags else "", command.words]
+    parts = [f"lictor {name}", "[flags]" if command.flags else "", command.arguments]
     if command.rest:
         parts.append("[-- CMD ARGS]" if command.program_after is None else "CMD ARGS")
     return " ".join(filter(None, parts))

@@ -25,7 +25,7 @@ from cli.flags import (
     suggest,
     usage,
 )
-from cli.output import called_as_consul, note, say, warning_printer
+from cli.output import called_as_consul, echo, note, warning_printer
 from cli.standard_streams import StdoutError, discard_stdout, prepare_streams
 from cli.unsupported import command_reason
 from raftstate.model.input_warnings import WarningsTo
@@ -186,7 +186,7 @@ def run(argv: Sequence[str]) -> int:
     if not argv or argv[0] in HELP_WORDS:
         if len(argv) > 1 and argv[0] == "help":
             return run([*argv[1:], "-help"])
-        say(overview())
+        echo(overview())
         return 0 if argv else CONSUL_UNKNOWN if called_as_consul() else EXIT_USAGE
     if list(argv[:2]) == ["connect", "ca"]:
         argv = argv[1:]  # Consul nests these under `connect`
@@ -203,16 +203,16 @@ def run(argv: Sequence[str]) -> int:
     try:
         name, arguments = find(commands, word, argv[1:])
     except HelpRequested:
-        say(family_usage(word, FAMILIES[word][1], commands))
+        echo(family_usage(word, FAMILIES[word][1], commands))
         return 0 if argv[-1] in HELP_WORDS else CONSUL_ERROR if called_as_consul() else EXIT_USAGE
     command = commands[name]
     try:
         args = parse(command, name, arguments)
     except HelpRequested:
-        say(usage(command, name))
+        echo(usage(command, name))
         if name == word and len(commands) > 1:
-            say("\nCommands:")
-            say("\n".join(command_lines(word, commands)))
+            echo("\nCommands:")
+            echo("\n".join(command_lines(word, commands)))
         return 0
     try:
         return command.run(args) or 0

@@ -62,7 +62,7 @@ def _render(part: object, stream: TextIO) -> str:
     return f"\x1b[{_CODES[part.style]}m{text}\x1b[0m" if isinstance(part, Styled) and has_colours(stream) else text
 
 
-def say(*parts: object, end: str = "\n") -> None:
+def echo(*parts: object, end: str = "\n") -> None:
     """Print parts separated by spaces, and flush so that a pipe's reader sees progress."""
     print(*(_render(part, sys.stdout) for part in parts), end=end, flush=True)
 
@@ -129,7 +129,7 @@ def unicode_escaped(text: str) -> str:
 def print_value(value: bytes, prefix: str = "") -> None:
     """Print a stored value and a newline: raw to a file or pipe, escaped on a terminal."""
     if sys.stdout.isatty():
-        say(prefix + value.decode("utf-8", "backslashreplace"))
+        echo(prefix + value.decode("utf-8", "backslashreplace"))
     else:
         sys.stdout.flush()
         sys.stdout.buffer.write(prefix.encode() + value + b"\n")

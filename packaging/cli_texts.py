@@ -39,7 +39,7 @@ def man_page(word: str, family: Mapping[str, Command]) -> str:
     ]
     for full, command in family.items():
         rest = " [\\-\\- CMD ARGS]" if command.rest else ""
-        lines.append(f".SS lictor {_roff(full)} [flags] {_roff(command.words)}{rest}".rstrip())
+        lines.append(f".SS lictor {_roff(full)} [flags] {_roff(command.arguments)}{rest}".rstrip())
         lines.append(_roff(command.summary))
         if command.example:
             lines.append(f".PP\n.nf\nlictor {_roff(full)} {_roff(command.example)}\n.fi")

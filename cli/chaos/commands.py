@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from cli.chaos.history import READ
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import say
+from cli.output import echo
 
 if TYPE_CHECKING:
     from cli.chaos.runner import Options
@@ -99,10 +99,10 @@ def _run_on_new_cluster(args: Args, directory: Path, options: Options, out: Path
     else:
         _generate_file(layout, args)
     supervisor = Supervisor(layout)
-    disks, mesh = SmallDisks(supervisor), Mesh(supervisor, lambda text: say(f"  {text}"))
+    disks, mesh = SmallDisks(supervisor), Mesh(supervisor, lambda text: echo(f"  {text}"))
     if "disk-full" in options.faults:
         disks.mount(supervisor.servers)
-    say(f"Starting {', '.join(supervisor.names)} …")
+    echo(f"Starting {', '.join(supervisor.names)} …")
     code = 1
     try:
         supervisor.start(supervisor.names)
@@ -152,7 +152,7 @@ def _save_artifacts(directory: Path, destination: Path) -> None:
     """Copy logs and data, without keys, for the analysis of a failure."""
     shutil.rmtree(destination, ignore_errors=True)
     shutil.copytree(directory, destination, ignore=shutil.ignore_patterns("tls", "leaves", "*.sock", "cluster.json"))
-    say(f"The nodes' logs and data are in {destination}.")
+    echo(f"The nodes' logs and data are in {destination}.")
 
 
 def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
@@ -163,19 +163,19 @@ def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
     from cli.chaos.timeline import draw
     from cli.cluster.mesh import Mesh
 
-    report = asyncio.run(run_chaos(supervisor, options, say))
+    report = asyncio.run(run_chaos(supervisor, options, echo))
     lines = text.lines(report)
-    failing = Mesh(supervisor, say).unhealthy(RECOVERY_S)
+    failing = Mesh(supervisor, echo).unhealthy(RECOVERY_S)
     lines += [f"FAILED: {status.name} is {status.state}, and its health is {status.health}." for status in failing]
     if (workloads := supervisor.layout.workloads) and not failing:
         lines.append(f"Still running and healthy: {', '.join(workload.name for workload in workloads)}.")
     (out / "report.txt").write_text("\n".join(lines) + "\n")
     (out / "timeline.svg").write_text(draw(report.history, supervisor.servers))
     (out / "history.json").write_bytes(msgspec.json.format(msgspec.json.encode(report.history)))
-    say("\n".join(lines))
-    say(f"Timeline: {out / 'timeline.svg'}   history: {out / 'history.json'}")
+    echo("\n".join(lines))
+    echo(f"Timeline: {out / 'timeline.svg'}   history: {out / 'history.json'}")
     acknowledged = sum(1 for op in report.history.operations if op.kind != READ and op.completed)
     if not acknowledged:
-        say("FAILED: no write was acknowledged, so the run proves nothing.")
+        echo("FAILED: no write was acknowledged, so the run proves nothing.")
         return 1
     return 0 if report.passed and not failing else 1

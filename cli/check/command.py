@@ -15,7 +15,7 @@ from cli.client import API_FLAGS, Api
 from cli.connection import setting
 from cli.errors import EXIT_FAILED, EXIT_NO_AGENT, CliError, NoAgent, NoLeader, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import Styled, one_line, print_json, say
+from cli.output import Styled, echo, one_line, print_json
 from node.config import ANY_ADDRESS, ClusterConfig, NodeConfig
 from node.state_ownership import load_config_of
 from node.version import LICTOR_VERSION
@@ -60,7 +60,7 @@ def check(args: Args) -> int:
         print_json({"Status": code, "Findings": rows})
         return code
     counts = [f"{sum(item.status == status for item in findings)} {status}" for status in (OK, WARNING, FAILED)]
-    say(Styled(", ".join(counts), "bold"))
+    echo(Styled(", ".join(counts), "bold"))
     return code
 
 
@@ -82,9 +82,9 @@ def _load_config(args: Args) -> tuple[ClusterConfig | None, NodeConfig | None]:
 
 def _print_finding(finding: Finding) -> None:
     style = _STYLES[finding.status]
-    say(Styled(finding.status.ljust(8), style), finding.name.ljust(13), one_line(finding.text))
+    echo(Styled(finding.status.ljust(8), style), finding.name.ljust(13), one_line(finding.text))
     if finding.hint:
-        say(" " * 22, one_line(finding.hint))
+        echo(" " * 22, one_line(finding.hint))
 
 
 def _run_checks(api: Api, config: ClusterConfig | None, node: NodeConfig | None) -> Iterator[Finding]:

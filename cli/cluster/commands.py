@@ -16,7 +16,7 @@ from cli.cluster.supervisor import STOP_TIMEOUT_S, Supervisor, remove
 from cli.connection import CONNECTION_FLAGS, resolve_token, setting
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import escape_controls, has_colours, note, print_json, print_table, say
+from cli.output import echo, escape_controls, has_colours, note, print_json, print_table
 
 DEFAULT_SERVERS, DEFAULT_CLIENTS = 3, 2
 _FOLLOW_POLL_S = 0.2
@@ -64,7 +64,7 @@ def up(args: Args) -> None:
     try:
         started = supervisor.start(supervisor.names)
         if not started:
-            say(f"The cluster in {layout.directory} is already running: {', '.join(supervisor.names)}.")
+            echo(f"The cluster in {layout.directory} is already running: {', '.join(supervisor.names)}.")
         else:
             _wait(supervisor, started)
         if args.given("config"):
@@ -79,13 +79,13 @@ def up(args: Args) -> None:
     _note_stopped(supervisor.layout, {name: supervisor.state(name) for name in supervisor.names})
     clients = [name for name in supervisor.names if name not in supervisor.servers]
     first = supervisor.http_addr((clients or supervisor.names)[0])
-    say(f"Leader: {supervisor.leader() or '(none yet)'}.  Agent: {first}")
+    echo(f"Leader: {supervisor.leader() or '(none yet)'}.  Agent: {first}")
     if first != "127.0.0.1:8500":
-        say(f"  export LICTOR_HTTP_ADDR={first}")
+        echo(f"  export LICTOR_HTTP_ADDR={first}")
     if token_file := supervisor.config.acl_token_file:
-        say(f"  export LICTOR_HTTP_TOKEN_FILE={shlex.quote(token_file)}")
+        echo(f"  export LICTOR_HTTP_TOKEN_FILE={shlex.quote(token_file)}")
     where = _where(layout)
-    say(f"Next: lictor members; lictor cluster status{where}; lictor cluster down{where}")
+    echo(f"Next: lictor members; lictor cluster status{where}; lictor cluster down{where}")
 
 
 def _from_file(args: Args) -> Supervisor:
@@ -120,7 +120,7 @@ def _from_flags(args: Args) -> Supervisor:
 
 
 def _mesh(supervisor: Supervisor) -> Mesh:
-    return Mesh(supervisor, lambda text: say(f"  {text}"))
+    return Mesh(supervisor, lambda text: echo(f"  {text}"))
 
 
 def _print_workloads(workloads: Sequence[WorkloadStatus]) -> None:
@@ -138,9 +138,9 @@ def _print_workloads(workloads: Sequence[WorkloadStatus]) -> None:
         for workload in workloads
     ]
     if rows:
-        say()
+        echo()
         print_table(("Instance", "Role", "Pid", "State", "Health", "Node", "Port", "Upstreams"), rows)
-        say()
+        echo()
 
 
 def _plan(args: Args) -> Plan:
@@ -199,13 +199,13 @@ def _wait(supervisor: Supervisor, names: list[str]) -> None:
     if missing and not supervisor.leader():
         verb = "start" if any(supervisor.state(name) == DEAD for name in missing) else "resume"
         next_ = f"lictor cluster {verb} {' '.join(missing)}{_where(supervisor.layout)}"
-        say(f"No leader yet: a majority of the servers must be running. Next: {next_}")
+        echo(f"No leader yet: a majority of the servers must be running. Next: {next_}")
 
 
 def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) -> None:
     if not has_colours():
-        say(f"Starting {', '.join(names)} …")
-        supervisor.wait_ready(names, lambda text: say(f"  {text}"), leader=leader)
+        echo(f"Starting {', '.join(names)} …")
+        supervisor.wait_ready(names, lambda text: echo(f"  {text}"), leader=leader)
         return
     from rich.console import Console
 
@@ -244,13 +244,13 @@ _ON_NODES = (cluster_dir_flag, *TOKEN_FLAGS)
     "cluster start",
     Flag("no-wait", "do not wait until they are ready", switch=True),
     *_ON_NODES,
-    words="NAME…",
+    arguments="NAME…",
     example="leader",
 )
 def start(args: Args) -> None:
     """Start stopped nodes, services or gateways."""
     supervisor, wait = _supervisor(args), not args.on("no-wait")
-    names = supervisor.find_all(args.words)
+    names = supervisor.find_all(args.positional)
     try:
         started = supervisor.start(name for name in names if name in supervisor.names)
         if started and wait:
@@ -261,51 +261,51 @@ def start(args: Args) -> None:
         forget_children()
     for name in names:
         if name not in started:
-            say(f"{name} is already running.")
+            echo(f"{name} is already running.")
 
 
 def _each(args: Args, do: Callable[[Supervisor, str], None], done: str) -> None:
     """Apply an action to each process that is named."""
     supervisor = _supervisor(args)
-    for name in supervisor.find_all(args.words):
+    for name in supervisor.find_all(args.positional):
         do(supervisor, name)
-        say(f"{done} {name}")
+        echo(f"{done} {name}")
 
 
-@commands.add("cluster kill", *_ON_NODES, words="NAME…", example="leader")
+@commands.add("cluster kill", *_ON_NODES, arguments="NAME…", example="leader")
 def kill(args: Args) -> None:
     """Kill nodes, services or gateways (SIGKILL)."""
     _each(args, Supervisor.kill, "Killed")
 
 
-@commands.add("cluster pause", *_ON_NODES, words="NAME…", example="leader")
+@commands.add("cluster pause", *_ON_NODES, arguments="NAME…", example="leader")
 def pause(args: Args) -> None:
     """Pause nodes, services or gateways (SIGSTOP)."""
     _each(args, Supervisor.pause, "Paused")
 
 
-@commands.add("cluster resume", *_ON_NODES, words="NAME…", example="leader")
+@commands.add("cluster resume", *_ON_NODES, arguments="NAME…", example="leader")
 def resume(args: Args) -> None:
     """Resume paused nodes, services or gateways (SIGCONT)."""
     _each(args, Supervisor.resume, "Resumed")
 
 
-@commands.add("cluster partition", *_ON_NODES, words="NODE…", example="leader")
+@commands.add("cluster partition", *_ON_NODES, arguments="NODE…", example="leader")
 def partition(args: Args) -> None:
     """Partition these nodes from all others."""
     supervisor = _supervisor(args)
-    names = [supervisor.find(word) for word in args.words]
+    names = [supervisor.find(word) for word in args.positional]
     if workloads := [name for name in names if name not in supervisor.names]:
         raise UsageError(f"{workloads[0]} is not a node: only nodes can be partitioned")
     supervisor.partition(names)
-    say(f"Partitioned: {', '.join(names)}")
+    echo(f"Partitioned: {', '.join(names)}")
 
 
 @commands.add("cluster heal", cluster_dir_flag, *TOKEN_FLAGS, example="-dir lictor-data")
 def heal(args: Args) -> None:
     """Undo every partition."""
     _supervisor(args).heal()
-    say("Healed: all nodes can reach each other")
+    echo("Healed: all nodes can reach each other")
 
 
 @commands.add(
@@ -314,23 +314,23 @@ def heal(args: Args) -> None:
     Flag("f", "follow the log", switch=True),
     Flag("n", "how many lines (default 40)", "N", parse=whole_number),
     *TOKEN_FLAGS,
-    words="NAME",
+    arguments="NAME",
     example="-f server-1",
 )
 def logs(args: Args) -> None:
     """Print the end of the log of a node, a service instance or a gateway."""
     supervisor = _supervisor(args)
-    name = supervisor.find(args.words[0])
+    name = supervisor.find(args.positional[0])
     path = supervisor.layout.log(name)
     position = path.stat().st_size if path.exists() else 0
-    say(supervisor.log_end(name, args.number("n", 40)))
+    echo(supervisor.log_end(name, args.number("n", 40)))
     while args.on("f"):
         if path.exists() and path.stat().st_size > position:
             with path.open("rb") as file:
                 file.seek(position)
                 added = file.read()
             position += len(added)
-            say(escape_controls(added.decode("utf-8", "replace")), end="")
+            echo(escape_controls(added.decode("utf-8", "replace")), end="")
         time.sleep(_FOLLOW_POLL_S)
 
 
@@ -343,10 +343,10 @@ def down(args: Args) -> None:
     for names in _stop_order(layout):
         forced += stop_all({name: layout.pid(name) for name in names}, STOP_TIMEOUT_S)
     if forced:
-        say(f"Killed after a timeout: {', '.join(forced)}")
+        echo(f"Killed after a timeout: {', '.join(forced)}")
     if args.on("remove"):
         remove(layout)
-    say(f"The cluster in {layout.directory} is down" + (", its data removed." if args.on("remove") else "."))
+    echo(f"The cluster in {layout.directory} is down" + (", its data removed." if args.on("remove") else "."))
 
 
 def _stop_order(layout: Layout) -> list[list[str]]:

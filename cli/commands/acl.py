@@ -13,7 +13,7 @@ from cli.commands.rows import Columns
 from cli.commands.template_file import templated_policies
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import called_as_consul, say
+from cli.output import called_as_consul, echo
 
 commands = Commands()
 
@@ -21,7 +21,7 @@ commands = Commands()
 @commands.add(
     "acl bootstrap",
     *WRITE_FLAGS,
-    words="[SECRET | @FILE | -]",
+    arguments="[SECRET | @FILE | -]",
     example="-json",
 )
 def bootstrap(args: Args) -> None:
@@ -29,14 +29,14 @@ def bootstrap(args: Args) -> None:
 
     This works only once, and only on an agent's host. Save the SecretID: you need it to create other tokens.
     """
-    body = {"BootstrapSecret": resolve_text_argument(args.words[0]).strip()} if args.words else {}
+    body = {"BootstrapSecret": resolve_text_argument(args.positional[0]).strip()} if args.positional else {}
     print_row(Api.of(args).put("/v1/acl/bootstrap", body).json(), args)
 
 
 @commands.add(
     "acl set-agent-token",
     *API_FLAGS,
-    words="default|dns TOKEN",
+    arguments="default|dns TOKEN",
     data_after=1,
     example="dns 1f0d9a2e-7a0c-4f0e-9f0c-5a5a8d3b7c11",
 )
@@ -45,12 +45,12 @@ def set_agent_token(args: Args) -> None:
 
     The default token is for HTTP requests, and the dns token for DNS queries. An empty TOKEN clears it.
     """
-    kind, token = args.words
+    kind, token = args.positional
     Api.of(args).put(f"/v1/agent/token/{quote(kind)}", {"Token": token})
     if called_as_consul():
-        say(f'ACL token "{kind}" set successfully')
+        echo(f'ACL token "{kind}" set successfully')
         return
-    say(f"ACL token {kind!r} set" if token else f"ACL token {kind!r} cleared")
+    echo(f"ACL token {kind!r} set" if token else f"ACL token {kind!r} cleared")
 
 
 commands |= acl_tokens.commands | acl_families.COMMANDS

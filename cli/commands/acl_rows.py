@@ -12,7 +12,7 @@ from cli.commands.acl_consul import format_object, format_objects
 from cli.commands.template_file import templated_policies
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Flag
-from cli.output import as_text, called_as_consul, one_line, say
+from cli.output import as_text, called_as_consul, echo, one_line
 from raftstate.model.input_warnings import warn
 
 
@@ -21,17 +21,17 @@ def print_row(row: dict[str, Any], args: Args) -> None:
     if rows.print_if_json(args, row):
         return
     if called_as_consul() and (text := format_object(row)) is not None:
-        say(text)
+        echo(text)
         return
     for name, value in row.items():
         if name in ("Rules", "Hash") or name.startswith("Expanded"):
             continue
         if isinstance(value, list):
             value = ", ".join(link_text(item) for item in value) or "-"
-        say(f"{name + ':':<19} {one_line(as_text(value)) if value not in ('', None) else '-'}")
+        echo(f"{name + ':':<19} {one_line(as_text(value)) if value not in ('', None) else '-'}")
     if "Rules" in row:
-        say("Rules:")
-        say("\n".join(f"  {line}" for line in row["Rules"].splitlines()))
+        echo("Rules:")
+        echo("\n".join(f"  {line}" for line in row["Rules"].splitlines()))
 
 
 def print_rows(args: Args, objects: list[dict[str, Any]], columns: rows.Columns, *, policies: bool = False) -> None:
@@ -40,12 +40,12 @@ def print_rows(args: Args, objects: list[dict[str, Any]], columns: rows.Columns,
     if text is None:
         rows.print_rows(args, objects, columns)
     else:
-        say(text, end="\n" if text else "")
+        echo(text, end="\n" if text else "")
 
 
 def print_deleted(what: str, id: str, default_message: str) -> None:
     """Report a deletion. When run as ``consul``, use Consul's wording, which scripts match."""
-    say(f'{what} "{id}" deleted successfully' if called_as_consul() else default_message)
+    echo(f'{what} "{id}" deleted successfully' if called_as_consul() else default_message)
 
 
 def link_text(link: Any) -> str:

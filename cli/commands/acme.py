@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from cli.client import API_FLAGS, Api, quote
 from cli.flags import Args, Commands
-from cli.output import say
+from cli.output import echo
 
 commands = Commands()
 
 
-@commands.add("acme renew", *API_FLAGS, words="NAME", example="shop")
+@commands.add("acme renew", *API_FLAGS, arguments="NAME", example="shop")
 def renew(args: Args) -> None:
     """Order the certificate of an acme-certificate entry now, instead of at its next renewal or retry."""
-    name = args.words[0]
+    name = args.positional[0]
     started = Api.of(args).put(f"/v1/operator/acme/renew/{quote(name)}").json()["Started"]
-    say(f"Ordering the certificate {name}." if started else f"An order for {name} is already in flight.")
-    say(f"For the result, see Status in: lictor config read -kind acme-certificate -name {name}")
+    echo(f"Ordering the certificate {name}." if started else f"An order for {name} is already in flight.")
+    echo(f"For the result, see Status in: lictor config read -kind acme-certificate -name {name}")

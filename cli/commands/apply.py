@@ -17,7 +17,7 @@ from cli.commands.entry_warnings import print_warnings
 from cli.commands.files import HCL, expand_paths, source_name
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import Styled, note, output_name, print_json, say
+from cli.output import Styled, echo, note, output_name, print_json
 
 EXIT_DIFFERENT = 2
 _COLOURS = {"+": "green", "~": "yellow", "-": "red"}
@@ -33,12 +33,12 @@ commands = Commands()
     Flag("prune", "delete objects that are not in the files (only of the kinds that the files contain)", switch=True),
     Flag("json", "print the changes as JSON", switch=True),
     *API_FLAGS,
-    words="[FILE…]",
+    arguments="[FILE…]",
     example="-f mesh.hcl --dry-run",
 )
 def apply(args: Args) -> int:
     """Apply intentions, configuration entries, policies, roles and keys from files, atomically."""
-    sources = [*args.many("f"), *args.words]
+    sources = [*args.many("f"), *args.positional]
     if not sources:
         raise UsageError("lictor apply: no files given; for example: -f mesh.hcl")
     if args.on("detailed-exitcode") and not args.on("dry-run"):
@@ -57,7 +57,7 @@ def apply(args: Args) -> int:
     elif changes:
         write(api, changes)
         if not args.on("json"):
-            say("Applied.")
+            echo("Applied.")
     if args.on("json"):
         print_json({"Changes": [_json(change) for change in changes], "Applied": not args.on("dry-run")})
     return EXIT_DIFFERENT if changes and args.on("detailed-exitcode") else 0
@@ -135,14 +135,14 @@ def _warn(api: Api, desired: DesiredState, changes: list[Change]) -> None:
 def print_changes(changes: list[Change]) -> None:
     """Print each change with its diff."""
     if not changes:
-        say("Nothing to do: the cluster matches the files.")
+        echo("Nothing to do: the cluster matches the files.")
         return
     for change in changes:
         first, *others = diff_lines(change)
-        say(Styled(first, _COLOURS[change.sign]))
+        echo(Styled(first, _COLOURS[change.sign]))
         for line in others:
-            say(line)
-    say(f"{summary(changes)}.")
+            echo(line)
+    echo(f"{summary(changes)}.")
 
 
 def _json(change: Change) -> dict[str, Any]:
@@ -187,7 +187,7 @@ def _with_hint(error: Rejected) -> CliError:
     Flag("o", "output file (default: stdout)", "FILE"),
     Flag("format", "hcl, yaml or json (default: from the output file's extension, else hcl)", "FORMAT"),
     *QUERY_FLAGS,
-    words="[KIND…]",
+    arguments="[KIND…]",
     example="-o mesh.yaml intentions config",
 )
 def export(args: Args) -> None:
@@ -195,16 +195,16 @@ def export(args: Args) -> None:
 
     Kinds: intentions, config, policies, roles, kv. The default is all of them.
     """
-    if unknown := [word for word in args.words if word not in EXPORTED]:
+    if unknown := [word for word in args.positional if word not in EXPORTED]:
         raise UsageError(f"lictor export: unknown kind {unknown[0]!r}; known: {', '.join(EXPORTED)}")
     target = args.text("o", "-")
     kind = args.text("format") or SUFFIXES.get(Path(output_name() if target == "-" else target).suffix, HCL)
     if kind not in SUFFIXES.values():
         raise UsageError(f"lictor export: -format must be hcl, yaml or json, not {kind!r}")
-    rows = export_rows(Api.of(args), args.words)
+    rows = export_rows(Api.of(args), args.positional)
     text = write_document(to_document(rows), kind)
     if target == "-":
-        say(text, end="")
+        echo(text, end="")
         return
     try:
         Path(target).write_text(text, encoding="utf-8")

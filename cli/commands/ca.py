@@ -6,7 +6,7 @@ from cli.client import API_FLAGS, QUERY_FLAGS, READ_FLAGS, Api
 from cli.commands.files import read_object
 from cli.commands.rows import print_if_json
 from cli.flags import Args, Commands, Flag
-from cli.output import print_json, print_table, say
+from cli.output import echo, print_json, print_table
 
 CONFIGURATION = "/v1/connect/ca/configuration"
 
@@ -20,9 +20,9 @@ def roots(args: Args) -> None:
     if print_if_json(args, found):
         return
     if args.on("pem"):
-        say("".join(root["RootCert"].rstrip() + "\n" for root in found["Roots"]), end="")
+        echo("".join(root["RootCert"].rstrip() + "\n" for root in found["Roots"]), end="")
         return
-    say(f"Trust domain: {found['TrustDomain']}")
+    echo(f"Trust domain: {found['TrustDomain']}")
     rows = [
         (r["ID"], r["Name"], "yes" if r["Active"] else "no", (r.get("NotAfter") or "-")[:10]) for r in found["Roots"]
     ]
@@ -33,7 +33,7 @@ def roots(args: Args) -> None:
 def rotate(args: Args) -> None:
     """Rotate to a new root certificate without interrupting traffic."""
     new = Api.of(args).put("/v1/connect/ca/rotate").json()
-    say(
+    echo(
         f"Rotated: the active root is {new.get('ID', '?')}. Certificates are renewed under it; the old root"
         " stays trusted until the last certificate that it has signed expires."
     )
@@ -54,4 +54,4 @@ def get_config(args: Args) -> None:
 def set_config(args: Args) -> None:
     """Set the CA configuration from a JSON or HCL file."""
     Api.of(args).put(CONFIGURATION, read_object(args.text("config-file"), "the configuration of the CA"))
-    say("Configuration updated!")
+    echo("Configuration updated!")

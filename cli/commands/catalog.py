@@ -9,7 +9,7 @@ from cli.client import READ_FLAGS, Api, quote
 from cli.commands.files import resolve_text_argument
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.flags import Args, Commands, Flag
-from cli.output import note, say
+from cli.output import echo, note
 
 _META = Flag("node-meta", "only nodes with this metadata; may be repeated", "KEY=VALUE", many=True)
 _FILTER = Flag("filter", "only rows that match this expression, such as 'Meta.rack == \"r1\"'", "EXPRESSION")
@@ -88,7 +88,7 @@ def services(args: Args) -> None:
     if not found:
         note("No services match the given query - try expanding your search.")
     for name, tags in sorted(found.items()):
-        say(f"{name}  {','.join(sorted(set(tags)))}" if tags and args.on("tags") else name)
+        echo(f"{name}  {','.join(sorted(set(tags)))}" if tags and args.on("tags") else name)
 
 
 def not_registered(service: str) -> str:
@@ -96,17 +96,19 @@ def not_registered(service: str) -> str:
     return f"Nothing is registered as {service!r}. To list the services: lictor catalog services"
 
 
-@commands.add("catalog instances", _NEAR, _META, _FILTER, *READ_FLAGS, words="SERVICE", example="-near _agent web")
+@commands.add(
+    "catalog instances", _NEAR, _META, _FILTER, *READ_FLAGS, arguments="SERVICE", example="-near _agent web"
+)
 def instances(args: Args) -> None:
     """List a service's instances."""
-    found = Api.of(args).rows(f"/v1/catalog/service/{quote(args.words[0])}", filter_params(args))
+    found = Api.of(args).rows(f"/v1/catalog/service/{quote(args.positional[0])}", filter_params(args))
     columns: Columns = {
         "ID": "ServiceID",
         "Node": "Node",
         "Address": lambda row: row["ServiceAddress"] or row["Address"],
         "Port": "ServicePort",
     }
-    print_rows(args, found, columns, empty=not_registered(args.words[0]))
+    print_rows(args, found, columns, empty=not_registered(args.positional[0]))
 
 
 @commands.add("catalog external", *READ_FLAGS, example="-json")
@@ -138,4 +140,4 @@ def datacenters(args: Args) -> None:
     found = Api.of(args).get("/v1/catalog/datacenters").json()
     if print_if_json(args, found):
         return
-    say("\n".join(found))
+    echo("\n".join(found))

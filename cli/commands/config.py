@@ -12,7 +12,7 @@ from cli.commands.entry_warnings import print_warnings
 from cli.commands.files import read_object
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import print_json, print_table, say
+from cli.output import echo, print_json, print_table
 
 _KIND = Flag("kind", "service-defaults, service-resolver, service-splitter, service-router, …", "KIND")
 _NAME = Flag("name", "entry name: the service, or global for proxy-defaults", "NAME")
@@ -40,15 +40,15 @@ def _field(entry: dict[str, Any], field: str) -> str:
     return found
 
 
-@commands.add("config write", *_CAS, *API_FLAGS, words="FILE", example="canary.hcl")
+@commands.add("config write", *_CAS, *API_FLAGS, arguments="FILE", example="canary.hcl")
 def write(args: Args) -> None:
     """Write the entry in FILE (HCL or JSON; - for stdin). An entry that conflicts with another is rejected."""
-    entry = read_object(args.words[0], "one entry: an object with Kind and Name")
+    entry = read_object(args.positional[0], "one entry: an object with Kind and Name")
     kind, name = _field(entry, "kind"), _field(entry, "name")
     api = Api.of(args)
     succeeded = api.put("/v1/config", json.dumps(entry).encode(), cas_params(args)).json()
     require_cas_success(args, succeeded, f"{kind}/{name}", "written")
-    say(f"Config entry written: {kind}/{name}")
+    echo(f"Config entry written: {kind}/{name}")
     print_warnings(api, [{"ConfigEntry": entry}])
 
 
@@ -83,7 +83,7 @@ def list_names(args: Args) -> None:
         print_table(("Kind", "Name"), rows, empty="There are no configuration entries.")
     else:
         for entry in entries:
-            say(entry["Name"])
+            echo(entry["Name"])
 
 
 @commands.add(
@@ -106,14 +106,14 @@ def delete(args: Args) -> None:
         kind, name = _required(args, "kind"), _required(args, "name")
     succeeded = Api.of(args).write("DELETE", _path(kind, name), params=cas_params(args)).json()
     require_cas_success(args, succeeded or not args.on("cas"), f"{kind}/{name}", "deleted")
-    say(f"Config entry deleted: {kind}/{name}")
+    echo(f"Config entry deleted: {kind}/{name}")
 
 
-@commands.add("config chain", *READ_FLAGS, words="SERVICE", example="web")
+@commands.add("config chain", *READ_FLAGS, arguments="SERVICE", example="web")
 def chain(args: Args) -> None:
     """Show a service's discovery chain: the routes, splits and targets that result from all entries."""
-    response = Api.of(args).get(f"/v1/discovery-chain/{quote(args.words[0])}").json()
+    response = Api.of(args).get(f"/v1/discovery-chain/{quote(args.positional[0])}").json()
     if args.on("json"):
         print_json(response)
     else:
-        say("\n".join(format_chain(response["Chain"])))
+        echo("\n".join(format_chain(response["Chain"])))

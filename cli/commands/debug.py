@@ -18,7 +18,7 @@ from cli.client import API_FLAGS, Api
 from cli.commands.monitor import log_lines
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration
-from cli.output import note, say
+from cli.output import echo, note
 
 DURATION_S, INTERVAL_S = 30.0, 10.0
 STATIC = {
@@ -188,7 +188,7 @@ def debug(args: Args) -> int:
         archive.add("index.json", _json(index, capture.secrets))
     finally:
         archive.close()
-    say(f"Saved debug archive: {archive.path}")
+    echo(f"Saved debug archive: {archive.path}")
     return 1 if capture.missing else 0
 
 
@@ -198,7 +198,7 @@ def _json(value: Any, secrets: tuple[str, ...]) -> str:
 
 def _collect(capture: _Capture, duration_s: float, interval_s: float, *, metrics: bool) -> None:
     """Sample the metrics now and after each interval until the time is up. Another thread reads the log."""
-    say(f"Collecting for {duration_s:g} s. Ctrl-C stops early and keeps the data collected so far.")
+    echo(f"Collecting for {duration_s:g} s. Ctrl-C stops early and keeps the data collected so far.")
     started, number = time.monotonic(), 0
     try:
         while True:

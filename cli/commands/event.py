@@ -7,7 +7,7 @@ import re
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import say
+from cli.output import echo
 
 commands = Commands()
 
@@ -19,7 +19,7 @@ commands = Commands()
     Flag("service", "only for nodes with a service whose name matches", "REGEXP"),
     Flag("tag", "with -service, only for services with a tag that matches", "REGEXP"),
     *API_FLAGS,
-    words="[PAYLOAD]",
+    arguments="[PAYLOAD]",
     example="-name deploy -service web v2.1",
 )
 def event(args: Args) -> None:
@@ -32,6 +32,6 @@ def event(args: Args) -> None:
             raise UsageError(f"lictor event: -{flag} is not a regular expression: {error}") from None
     if "tag" in params and "service" not in params:
         raise UsageError("lictor event: -tag needs -service")
-    payload = args.words[0].encode(errors="surrogateescape") if args.words else None
+    payload = args.positional[0].encode(errors="surrogateescape") if args.positional else None
     sent = Api.of(args).put(f"/v1/event/fire/{quote(args.text('name'))}", payload, params).json()
-    say(f"Event ID: {sent['ID']}")
+    echo(f"Event ID: {sent['ID']}")

@@ -21,13 +21,13 @@ commands = Commands()
     "health",
     Flag("passing", "only instances whose checks all pass", switch=True),
     *READ_FLAGS,
-    words="[SERVICE]",
+    arguments="[SERVICE]",
     example="-passing web",
 )
 def show(args: Args) -> None:
     """Show the health of a service's instances, or all health checks."""
     api = Api.of(args)
-    if not args.words:
+    if not args.positional:
         columns: Columns = {
             "Node": "Node",
             "Check": "CheckID",
@@ -37,7 +37,7 @@ def show(args: Args) -> None:
         }
         print_rows(args, api.rows("/v1/health/state/any"), columns)
         return
-    name = args.words[0]
+    name = args.positional[0]
     found = api.rows(f"/v1/health/service/{quote(name)}", {"passing": "1"} if args.on("passing") else {})
     if print_if_json(args, found):
         return

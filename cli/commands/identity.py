@@ -6,7 +6,7 @@ from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.rows import print_rows
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import note, say
+from cli.output import echo, note
 
 REVOCATIONS = "/v1/connect/revocations"
 UNREGISTERED_HEADER = "X-Lictor-Unregistered"
@@ -46,7 +46,7 @@ def revoke(args: Args) -> None:
     """Revoke an identity: its calls are rejected and its open connections are closed."""
     subject = _subject(args, "revoke")
     response = Api.of(args).put(REVOCATIONS, {**subject, "Reason": args.text("reason")})
-    say(f"Revoked: {_name(subject)}")
+    echo(f"Revoked: {_name(subject)}")
     if response.headers.get(UNREGISTERED_HEADER):
         note(
             f"Note: no {subject['Kind']} is registered as {subject['Value']!r}, so no calls are affected. If this "
@@ -63,7 +63,7 @@ def restore(args: Args) -> None:
         params["service"] = subject["Service"]
     if Api.of(args).write("DELETE", REVOCATIONS, params=params, allow_404=True).status == 404:
         raise CliError(f"{_name(subject)} is not revoked. See: lictor identity list")
-    say(f"Restored: {_name(subject)}")
+    echo(f"Restored: {_name(subject)}")
 
 
 @commands.add("identity list", *READ_FLAGS, example="-json")
@@ -71,7 +71,7 @@ def list_revocations(args: Args) -> None:
     """List the revoked identities."""
     rows = Api.of(args).rows(REVOCATIONS)
     if not rows and not args.on("json"):
-        say("Nothing is revoked.")
+        echo("Nothing is revoked.")
         return
     columns = {name: name for name in ("Kind", "Value", "Service")}
     print_rows(args, rows, {**columns, "Since": "CreatedAt", "Reason": "Reason"})

@@ -14,7 +14,7 @@ from cli.commands.files import lower_keys, read_object
 from cli.commands.rows import print_if_json
 from cli.errors import EXIT_USAGE, CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import Styled, called_as_consul, note, print_table, say
+from cli.output import Styled, called_as_consul, echo, note, print_table
 
 _UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}", re.IGNORECASE)
 EXACT = "/v1/connect/intentions/exact"
@@ -40,15 +40,15 @@ commands = Commands()
 def _source_and_destination(args: Args, command: str) -> tuple[str, str]:
     """Return (source, destination) from ``-from``/``-to`` or from two words."""
     from_flags = args.text("from").strip(), args.text("to").strip()
-    if args.words and any(from_flags):
+    if args.positional and any(from_flags):
         raise UsageError(f"lictor intentions {command}: give either -from and -to, or SOURCE DESTINATION, not both")
     if any(from_flags):
         if not all(from_flags):
             raise UsageError(f"lictor intentions {command}: missing {'-to' if from_flags[0] else '-from'}")
         return from_flags
-    if len(args.words) != 2:
+    if len(args.positional) != 2:
         raise UsageError(f"lictor intentions {command}: expects -from SOURCE -to DESTINATION, or SOURCE DESTINATION")
-    return args.words[0].strip(), args.words[1].strip()
+    return args.positional[0].strip(), args.positional[1].strip()
 
 
 def _pair(source: str, destination: str) -> dict[str, str]:
@@ -86,9 +86,9 @@ def _intentions_to_create(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
     """Return (source, destination, body) for each intention to create, from flags or files."""
     if not args.on("file"):
         return [(*_source_and_destination(args, "create"), body_from_flags(args))]
-    args.refuse(_DEFINITION_FLAGS, "set this in the file, or omit -file")
+    args.reject(_DEFINITION_FLAGS, "set this in the file, or omit -file")
     found = []
-    for path in args.words:
+    for path in args.positional:
         row = lower_keys(read_object(path, "an intention"), path)
         source, destination = (str(row.pop(side, "")).strip() for side in ("sourcename", "destinationname"))
         if not source or not destination:
@@ -103,7 +103,7 @@ def _intentions_to_create(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
     Flag("file", "treat the arguments as files, each with one intention in JSON or HCL", switch=True),
     Flag("replace", "overwrite an existing intention for the same source and destination", switch=True),
     *API_FLAGS,
-    words=f"{_PAIR} | FILE…",
+    arguments=f"{_PAIR} | FILE…",
     example="-verb GET,POST web api",
 )
 def create(args: Args) -> None:
@@ -129,7 +129,7 @@ def _create(api: Api, source: str, destination: str, body: dict[str, Any], *, re
                 ) from None
             raise
     action = body.get("Action") or body.get("action") or "allow"
-    say(f"Created: {source} => {destination} ({action})")
+    echo(f"Created: {source} => {destination} ({action})")
     _note_unknown_services(api, source, destination)
 
 
@@ -150,13 +150,13 @@ def _note_unknown_services(api: Api, source: str, destination: str) -> None:
 
 def _lookup(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
     """Return the intention that an id or a pair of names selects, and its name for messages."""
-    if len(args.words) == 1 and not args.given("from"):
-        if not _UUID.fullmatch(args.words[0]):
+    if len(args.positional) == 1 and not args.given("from"):
+        if not _UUID.fullmatch(args.positional[0]):
             raise UsageError(
-                f"lictor intentions {command}: {args.words[0]!r} is not an intention's id; give two names"
+                f"lictor intentions {command}: {args.positional[0]!r} is not an intention's id; give two names"
             )
-        response = api.get(f"/v1/connect/intentions/{quote(args.words[0])}", allow_404=True)
-        label = args.words[0]
+        response = api.get(f"/v1/connect/intentions/{quote(args.positional[0])}", allow_404=True)
+        label = args.positional[0]
     else:
         source, destination = _source_and_destination(args, command)
         response = api.get(EXACT, _pair(source, destination), allow_404=True)
@@ -166,13 +166,15 @@ def _lookup(api: Api, args: Args, command: str) -> tuple[dict[str, Any], str]:
     return response.json(), label
 
 
-@commands.add("intentions delete", *_SOURCE_DESTINATION_FLAGS, *API_FLAGS, words=f"{_PAIR} | ID", example="web api")
+@commands.add(
+    "intentions delete", *_SOURCE_DESTINATION_FLAGS, *API_FLAGS, arguments=f"{_PAIR} | ID", example="web api"
+)
 def delete(args: Args) -> None:
     """Delete an intention."""
     api = Api.of(args)
     row, label = _lookup(api, args, "delete")
     api.write("DELETE", f"/v1/connect/intentions/{quote(row['ID'])}")
-    say(f"Intention deleted: {label}")
+    echo(f"Intention deleted: {label}")
 
 
 def format_action(row: dict[str, Any]) -> str:
@@ -202,7 +204,7 @@ def list_intentions(args: Args) -> int:
         if called_as_consul():
             note("There are no intentions.")
             return EXIT_USAGE
-        say("There are no intentions.")
+        echo("There are no intentions.")
         return 0
     rows.sort(key=lambda row: -row.get("Precedence", 0))
     rendered = [
@@ -224,30 +226,30 @@ def list_intentions(args: Args) -> int:
     return 0
 
 
-@commands.add("intentions get", *_SOURCE_DESTINATION_FLAGS, *READ_FLAGS, words=f"{_PAIR} | ID", example="web api")
+@commands.add("intentions get", *_SOURCE_DESTINATION_FLAGS, *READ_FLAGS, arguments=f"{_PAIR} | ID", example="web api")
 def get(args: Args) -> None:
     """Show an intention."""
     row, _ = _lookup(Api.of(args), args, "get")
     if print_if_json(args, row):
         return
-    say(f"Source:       {format_side(row, 'Source')}")
-    say(f"Destination:  {format_side(row, 'Destination')}")
-    say(f"Action:       {format_action(row)}")
+    echo(f"Source:       {format_side(row, 'Source')}")
+    echo(f"Destination:  {format_side(row, 'Destination')}")
+    echo(f"Action:       {format_action(row)}")
     for key in ("Description", "ID", "Precedence", "CreatedAt", "UpdatedAt"):
         if row.get(key):
-            say(f"{key + ':':<13} {row[key]}")
+            echo(f"{key + ':':<13} {row[key]}")
     for key, value in (row.get("Meta") or {}).items():
-        say(f"Meta[{key}]:   {value}")
+        echo(f"Meta[{key}]:   {value}")
 
 
-@commands.add("intentions check", *_SOURCE_DESTINATION_FLAGS, *READ_FLAGS, words=_PAIR, example="web api")
+@commands.add("intentions check", *_SOURCE_DESTINATION_FLAGS, *READ_FLAGS, arguments=_PAIR, example="web api")
 def check(args: Args) -> int:
     """Check whether a connection would be allowed (exit code 1 if not)."""
     source, destination = _source_and_destination(args, "check")
     found = Api.of(args).get("/v1/connect/intentions/check", _pair(source, destination)).json()
     if print_if_json(args, found):
         return 0 if found["Allowed"] else 1
-    say(Styled("Allowed", "green") if found["Allowed"] else Styled("Denied", "red"))
+    echo(Styled("Allowed", "green") if found["Allowed"] else Styled("Denied", "red"))
     if found.get("Reason"):
         note(found["Reason"])
     return 0 if found["Allowed"] else 1
@@ -258,21 +260,21 @@ def check(args: Args) -> int:
     Flag("source", "SERVICE is the source", switch=True),
     Flag("destination", "SERVICE is the destination (the default)", switch=True),
     *READ_FLAGS,
-    words="SERVICE",
+    arguments="SERVICE",
     example="-destination api",
 )
 def match(args: Args) -> None:
     """List the intentions that apply to a service."""
     if args.on("source") and args.on("destination"):
         raise UsageError("lictor intentions match: give -source or -destination, not both")
-    by, name = "source" if args.on("source") else "destination", args.words[0]
+    by, name = "source" if args.on("source") else "destination", args.positional[0]
     found = Api.of(args).get("/v1/connect/intentions/match", {"by": by, "name": name}).json()
     if print_if_json(args, found):
         return
     if not found.get(name):
         note(f"No intention names {name!r} as its {by}, or *. To list all intentions: lictor intentions list")
     for row in found.get(name) or ():
-        say(f"{format_side(row, 'Source')} => {format_side(row, 'Destination')} ({format_action(row)})")
+        echo(f"{format_side(row, 'Source')} => {format_side(row, 'Destination')} ({format_action(row)})")
 
 
 commands |= intentions_seen.commands

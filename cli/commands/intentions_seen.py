@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from cli.client import API_FLAGS, Api
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag, duration
-from cli.output import Styled, name_list, note, print_json, print_table, say
+from cli.output import Styled, echo, name_list, note, print_json, print_table
 
 if TYPE_CHECKING:  # a slow import that the family's other commands do not need
     from cli.commands.apply_rows import Row
@@ -74,7 +74,7 @@ def learn(args: Args) -> None:
     rows = [intention_from_api(msgspec.to_builtins(item)) for item in found]
     existing = [intention_from_api(row) for row in stored]
     if kind:
-        say(write_document(to_document(rows) or {"Intentions": []}, kind), end="")
+        echo(write_document(to_document(rows) or {"Intentions": []}, kind), end="")
     elif not args.on("apply"):
         _print_learned(rows, existing, observed)
     for text in _notes(observed, since, rows, existing, pruned=args.on("prune")):
@@ -84,12 +84,12 @@ def learn(args: Args) -> None:
         print_changes(changes)
         if changes:
             write(api, changes)
-            say("Applied.")
+            echo("Applied.")
 
 
 def _print_learned(rows: list[Row], stored_rows: list[Row], observed: Mapping[str, Any]) -> None:
     if not rows:
-        say("No calls were observed, so there is nothing to allow.")
+        echo("No calls were observed, so there is nothing to allow.")
         return
     existing = {row.name: row for row in stored_rows}
     calls = {f"{pair['Source']} => {pair['Destination']}": pair for pair in observed["Pairs"]}
@@ -152,7 +152,7 @@ def _notes(
     Flag("detailed-exitcode", "exit with code 2 if a call would be blocked", switch=True),
     Flag("json", "print the effects as JSON", switch=True),
     *API_FLAGS,
-    words="[FILE…]",
+    arguments="[FILE…]",
     example="mesh.hcl",
 )
 def simulate(args: Args) -> int:
@@ -168,12 +168,12 @@ def simulate(args: Args) -> int:
     default = args.text("default")
     if default not in ("", "allow", "deny"):
         raise UsageError(f"lictor intentions simulate: -default must be allow or deny, not {default!r}")
-    if not args.words and not default:
+    if not args.positional and not default:
         raise UsageError("lictor intentions simulate: name a file with intentions, or give -default deny")
     api = Api.of(args)
-    desired = read_desired_state(args.words, api, prune=args.on("prune"))
-    if args.words and INTENTION not in desired.kinds:
-        raise UsageError(f"{', '.join(args.words)} has no intentions")
+    desired = read_desired_state(args.positional, api, prune=args.on("prune"))
+    if args.positional and INTENTION not in desired.kinds:
+        raise UsageError(f"{', '.join(args.positional)} has no intentions")
     _request_fresh_reports(api)
     desired.rows = [row for row in desired.rows if row.kind == INTENTION]
     changes = plan(desired, intentions(api), prune=args.on("prune"))
@@ -186,7 +186,7 @@ def simulate(args: Args) -> int:
     if args.on("json"):
         print_json(effects)
     elif not effects:
-        say("No observed call would be blocked or newly allowed.")
+        echo("No observed call would be blocked or newly allowed.")
     else:
         print_table(
             ("Effect", "Source", "Destination", "Request", "Last call", "Reason"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from cli.client import API_FLAGS, Api
 from cli.commands.rows import print_if_json
 from cli.flags import Args, Commands, Flag
-from cli.output import note, say
+from cli.output import echo, note
 
 commands = Commands()
 
@@ -25,7 +25,7 @@ def create(args: Args) -> None:
     issued = api.put("/v1/operator/join-token", body).json()
     if print_if_json(args, issued):
         return
-    say(issued["Token"])
+    echo(issued["Token"])
     note(
         f"Valid for new {issued['Role']}s until {issued['ExpirationTime']}. "
         "Save it to a file on the new host, then run:"

@@ -12,7 +12,7 @@ from cli.commands.files import JSON, lower_keys, parse_text, read_bytes, resolve
 from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import called_as_consul, note, one_line, print_json, print_value, say
+from cli.output import called_as_consul, echo, note, one_line, print_json, print_value
 from raftstate.model.input_warnings import warn
 
 _CAS = cas_flags("key")
@@ -35,12 +35,12 @@ def _format_value(row: dict[str, Any], args: Args) -> bytes:
     Flag("detailed", "print indexes and flags too", switch=True),
     Flag("base64", "print values in base64", switch=True),
     *READ_FLAGS,
-    words="[KEY]",
+    arguments="[KEY]",
     example="config/web/timeout",
 )
 def get(args: Args) -> None:
     """Print a key's value."""
-    key = args.words[0] if args.words else ""
+    key = args.positional[0] if args.positional else ""
     api = Api.of(args)
     if not key and not (args.on("recurse") or args.on("keys")):
         raise UsageError("lictor kv get: expects KEY (or -recurse, -keys). See: lictor kv get -help")
@@ -59,9 +59,9 @@ def get(args: Args) -> None:
     elif args.on("detailed"):
         for position, row in enumerate(rows):
             if position:
-                say("")
+                echo("")
             for field in ("CreateIndex", "Flags", "Key", "LockIndex", "ModifyIndex", "Session"):
-                say(f"{field:<16} {one_line(row.get(field, '-'))}")
+                echo(f"{field:<16} {one_line(row.get(field, '-'))}")
             print_value(_format_value(row, args), f"{'Value':<16} ")
     elif args.on("recurse"):
         for row in rows:
@@ -77,7 +77,7 @@ def _print_names(api: Api, prefix: str, args: Args) -> None:
     if not names:
         note(f"No key begins with {prefix!r}." if prefix else "There are no keys.")
     for name in names:
-        say(one_line(name))
+        echo(one_line(name))
 
 
 def _separator(args: Args) -> dict[str, str]:
@@ -96,7 +96,7 @@ def _separator(args: Args) -> dict[str, str]:
     Flag("acquire", "acquire the key's lock for the session", switch=True, required_by=("session",)),
     Flag("release", "release the key's lock", switch=True, required_by=("session",)),
     *API_FLAGS,
-    words="KEY [DATA]",
+    arguments="KEY [DATA]",
     data_after=1,
     example="config/web/java-options -Xmx512m",
 )
@@ -105,7 +105,7 @@ def put(args: Args) -> None:
 
     A single argument after KEY is the value, even if it begins with a dash.
     """
-    key, text = args.words[0], args.words[1] if len(args.words) > 1 else ""
+    key, text = args.positional[0], args.positional[1] if len(args.positional) > 1 else ""
     if text == "-":
         value = read_bytes(text)
     elif text.startswith("@"):
@@ -128,7 +128,7 @@ def put(args: Args) -> None:
     if not succeeded and params.keys() & {"acquire", "release"}:
         raise CliError(f"{key} was not written: another session holds its lock, or it was released a moment ago")
     require_cas_success(args, succeeded, key, "written")
-    say(f"Success! {_SUCCESS_MESSAGES[next((verb for verb in _SUCCESS_MESSAGES if args.on(verb)), '')]}: {key}")
+    echo(f"Success! {_SUCCESS_MESSAGES[next((verb for verb in _SUCCESS_MESSAGES if args.on(verb)), '')]}: {key}")
 
 
 _SUCCESS_MESSAGES = {"acquire": "Lock acquired on", "release": "Lock released on", "": "Data written to"}
@@ -146,23 +146,23 @@ def _decoded(value: bytes | str, key: str) -> bytes:
     Flag("recurse", "delete all keys with this prefix, or all keys if there is no prefix", switch=True),
     *_CAS,
     *API_FLAGS,
-    words="[KEY]",
+    arguments="[KEY]",
     example="-recurse config/web/",
 )
 def delete(args: Args) -> None:
     """Delete a key."""
-    if not args.words and not args.on("recurse"):
+    if not args.positional and not args.on("recurse"):
         raise UsageError("lictor kv delete: expects KEY (or -recurse: all keys). See: lictor kv delete -help")
-    key = args.words[0] if args.words else ""
+    key = args.positional[0] if args.positional else ""
     params = cas_params(args) | ({"recurse": ""} if args.on("recurse") else {})
     require_cas_success(args, Api.of(args).write("DELETE", key_path(key), params=params).json(), key, "deleted")
-    say(f"Success! Deleted key{'s with prefix' if args.on('recurse') else ''}: {key}")
+    echo(f"Success! Deleted key{'s with prefix' if args.on('recurse') else ''}: {key}")
 
 
-@commands.add("kv export", *QUERY_FLAGS, words="[PREFIX]", example="config/ > config.json")
+@commands.add("kv export", *QUERY_FLAGS, arguments="[PREFIX]", example="config/ > config.json")
 def export(args: Args) -> None:
     """Print the keys with this prefix, and their values, as JSON."""
-    prefix = args.words[0] if args.words else ""
+    prefix = args.positional[0] if args.positional else ""
     rows = Api.of(args).rows(key_path(prefix), {"recurse": ""}, allow_404=True)
     print_json([{"key": row["Key"], "flags": row["Flags"], "value": row["Value"] or ""} for row in rows])
 
@@ -171,13 +171,13 @@ def export(args: Args) -> None:
     "kv import",
     Flag("prefix", "prefix to add to each key", "PREFIX"),
     *API_FLAGS,
-    words="DATA | @FILE | -",
+    arguments="DATA | @FILE | -",
     example="@config.json",
 )
 def import_(args: Args) -> None:
     """Import keys from the output of lictor kv export or consul kv export."""
     entries = [
-        _entry(entry, position) for position, entry in enumerate(_entries(resolve_text_argument(args.words[0])))
+        _entry(entry, position) for position, entry in enumerate(_entries(resolve_text_argument(args.positional[0])))
     ]
     _warn_duplicates(entries)
     prefix = args.text("prefix")
@@ -185,7 +185,7 @@ def import_(args: Args) -> None:
     for key, flags, value in entries:
         target = f"{prefix.rstrip('/')}/{key.lstrip('/')}" if prefix else key
         api.put(key_path(target), value, {"flags": str(flags)})
-        say(f"Imported: {one_line(target)}")
+        echo(f"Imported: {one_line(target)}")
 
 
 def _warn_duplicates(entries: list[tuple[str, int, bytes]]) -> None:

@@ -134,7 +134,7 @@ def _retries(text: str) -> int:
     Flag("pass-stdin", "pass stdin to CMD (default true)", switch=True),
     Flag("verbose", "report waiting for, acquiring and releasing the lock", switch=True),
     *API_FLAGS,
-    words="PREFIX",
+    arguments="PREFIX",
     rest=True,
     program_after=1,
     example="-timeout 10s jobs/backup ./backup.sh --full",
@@ -144,7 +144,7 @@ def lock(args: Args) -> int:
 
     If the lock is lost, CMD gets SIGTERM, then SIGKILL after 5 s, and the exit code is 1.
     """
-    prefix, command = args.words[0].strip("/"), program(args)
+    prefix, command = args.positional[0].strip("/"), program(args)
     if not prefix:
         raise UsageError("lictor lock: PREFIX must be a key. See: lictor lock -help")
     if not command:

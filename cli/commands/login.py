@@ -15,7 +15,7 @@ from cli.client import API_FLAGS, Api
 from cli.commands.files import read_text
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import note, one_line, say
+from cli.output import echo, note, one_line
 from node.host.files import write_private
 
 DEFAULT_CALLBACK_ADDRESS = "localhost:8550"
@@ -129,7 +129,7 @@ def _login_with_oidc(args: Args, api: Api) -> Any:
         address = api.write("POST", "/v1/acl/oidc/auth-url", auth_request).json()["AuthURL"]
         server.state = parse_qs(urlsplit(address).query)["state"][0]
         note("Complete the login with your provider. If no browser opens, go to:")
-        say(address)
+        echo(address)
         webbrowser.open(address)
         deadline = time.monotonic() + BROWSER_TIMEOUT_S
         while not server.code and not server.failure:
@@ -147,4 +147,4 @@ def _login_with_oidc(args: Args, api: Api) -> Any:
 def logout(args: Args) -> None:
     """Delete a token created by lictor login."""
     Api.of(args).write("POST", "/v1/acl/logout")
-    say("Logged out: the token is deleted")
+    echo("Logged out: the token is deleted")

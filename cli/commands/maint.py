@@ -5,7 +5,7 @@ from __future__ import annotations
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import note, one_line, say
+from cli.output import echo, note, one_line
 
 NODE_CHECK, SERVICE_CHECK = "_node_maintenance", "_service_maintenance:"
 
@@ -42,7 +42,7 @@ def maint(args: Args) -> None:
     params = {"enable": str(enable).lower()} | ({"reason": args.text("reason")} if args.text("reason") else {})
     api.put(path, params=params)
     what, state = "Service" if service else "Node", "enabled" if enable else "disabled"
-    say(f"{what} maintenance is now {state}" + (f' for "{service}"' if service else ""))
+    echo(f"{what} maintenance is now {state}" + (f' for "{service}"' if service else ""))
 
 
 def _print_status(api: Api) -> None:
@@ -55,6 +55,6 @@ def _print_status(api: Api) -> None:
         note("Neither this agent's node nor any of its services is in maintenance mode.")
     for check in checks:
         if check["CheckID"] == NODE_CHECK:
-            say(f"Node:\n  Name:   {one_line(check['Node'])}\n  Reason: {one_line(check['Notes'])}\n")
+            echo(f"Node:\n  Name:   {one_line(check['Node'])}\n  Reason: {one_line(check['Notes'])}\n")
         else:
-            say(f"Service:\n  ID:     {one_line(check['ServiceID'])}\n  Reason: {one_line(check['Notes'])}\n")
+            echo(f"Service:\n  ID:     {one_line(check['ServiceID'])}\n  Reason: {one_line(check['Notes'])}\n")

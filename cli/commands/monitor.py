@@ -8,7 +8,7 @@ from collections.abc import Iterable, Iterator
 from cli.client import API_FLAGS, Api
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import say
+from cli.output import echo
 
 LEVELS = ("trace", "debug", "info", "warn", "err")
 
@@ -41,7 +41,7 @@ def monitor(args: Args) -> int:
     """Stream the agent's log until Ctrl-C."""
     format_params = {"logjson": "true"} if args.on("log-json") else {}
     for line in log_lines(Api.of(args), args.text("log-level", "info"), **format_params):
-        say(line)
+        echo(line)
     raise CliError("the agent closed the log stream: it stopped or restarted")
 
 
@@ -51,7 +51,7 @@ def monitor(args: Args) -> int:
     Flag("lines", "how many lines, up to 1000 (default 100)", "N", parse=whole_number),
     _LEVEL,
     *API_FLAGS,
-    words="[NAME]",
+    arguments="[NAME]",
     example="-follow -log-level warn edge",
 )
 def logs(args: Args) -> None:
@@ -61,9 +61,9 @@ def logs(args: Args) -> None:
     lines of each proxy, even after it has exited, until the agent restarts.
     """
     follow, follow_params = args.on("follow"), {} if args.on("follow") else {"follow": "false"}
-    proxy = {"proxy": args.words[0]} if args.words else {}
+    proxy = {"proxy": args.positional[0]} if args.positional else {}
     lines = str(args.number("lines", 100))
     for line in log_lines(Api.of(args), args.text("log-level", "info"), recent=lines, **follow_params, **proxy):
-        say(line)
+        echo(line)
     if follow:
         raise CliError("the agent closed the log stream: it stopped or restarted")

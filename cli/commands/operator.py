@@ -9,7 +9,7 @@ from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, go_bool, whole_number
-from cli.output import print_json, print_table, say
+from cli.output import echo, print_json, print_table
 
 if TYPE_CHECKING:
     from node.config import ClusterConfig, NodeConfig
@@ -71,7 +71,7 @@ def remove_peer(args: Args) -> None:
         raise UsageError("lictor operator raft remove-peer: give one of -id ID, -address HOST:PORT")
     Api.of(args).write("DELETE", "/v1/operator/raft/peer", params=params)
     (key, value), *_ = params.items()
-    say(f'Removed peer with {key} "{value}"')
+    echo(f'Removed peer with {key} "{value}"')
 
 
 @commands.add(
@@ -88,7 +88,7 @@ def add_peer(args: Args) -> None:
     """
     params = {"id": args.text("id"), "address": args.text("address")}
     Api.of(args).write("PUT", "/v1/operator/raft/peer", params=params)
-    say(f'Added peer with id "{params["id"]}": it is a voter')
+    echo(f'Added peer with id "{params["id"]}": it is a voter')
 
 
 @commands.add(
@@ -111,9 +111,9 @@ def recover(args: Args) -> None:
         return
     backup_dir = prepare(config, node)
     if backup_dir is not None:
-        say(f"Kept the old Raft data in {backup_dir}: delete it when you no longer need it")
-    say(f"{node.name} rejoins when it starts: its peers remove it, then add it again as a non-voter until it has")
-    say("caught up. Start it, and see: lictor operator raft list-peers")
+        echo(f"Kept the old Raft data in {backup_dir}: delete it when you no longer need it")
+    echo(f"{node.name} rejoins when it starts: its peers remove it, then add it again as a non-voter until it has")
+    echo("caught up. Start it, and see: lictor operator raft list-peers")
 
 
 def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
@@ -122,13 +122,13 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
 
     recovered = force_members(config, node, parse_peers(peers, config))
     state, recovery = recovered.state, recovered.recovery
-    say(f"{node.name} keeps its own state, up to log index {state.index} (term {state.last_term}).")
-    say(f"Members: {', '.join(recovery.members.voters)}. New cluster id: {recovery.cluster_id}")
+    echo(f"{node.name} keeps its own state, up to log index {state.index} (term {state.last_term}).")
+    echo(f"Members: {', '.join(recovery.members.voters)}. New cluster id: {recovery.cluster_id}")
     own_name = certified_name(node.data_dir) or node.name
     others = [name for name in recovery.members.voters if name != own_name]
     if others:
-        say(f"Run the same command on {' and '.join(others)} before you start any of them.")
-    say(f"Then start {node.name}, and see: lictor operator raft list-peers")
+        echo(f"Run the same command on {' and '.join(others)} before you start any of them.")
+    echo(f"Then start {node.name}, and see: lictor operator raft list-peers")
 
 
 @commands.add(
@@ -141,7 +141,7 @@ def transfer(args: Args) -> None:
     """Transfer leadership to another server."""
     params = {"id": args.text("id")} if args.text("id") else {}
     Api.of(args).write("POST", "/v1/operator/raft/transfer-leader", params=params, once=not params)
-    say("Success" + (f": {args.text('id')} is now the leader" if args.text("id") else ""))
+    echo("Success" + (f": {args.text('id')} is now the leader" if args.text("id") else ""))
 
 
 @commands.add("operator autopilot health", *READ_FLAGS, example="-json")
@@ -151,8 +151,8 @@ def autopilot(args: Args) -> int:
     if args.on("json"):
         print_json(response)
     else:
-        say(f"Healthy:           {_lower(response['Healthy'])}")
-        say(f"Failure tolerance: {response['FailureTolerance']}")
+        echo(f"Healthy:           {_lower(response['Healthy'])}")
+        echo(f"Failure tolerance: {response['FailureTolerance']}")
         columns: Columns = {
             "Node": "Name",
             "Address": "Address",
@@ -170,11 +170,11 @@ def state(args: Args) -> None:
     response = Api.of(args).get("/v1/operator/autopilot/state").json()
     if print_if_json(args, response):
         return
-    say(f"Healthy:           {_lower(response['Healthy'])}")
-    say(f"Failure tolerance: {response['FailureTolerance']}")
+    echo(f"Healthy:           {_lower(response['Healthy'])}")
+    echo(f"Failure tolerance: {response['FailureTolerance']}")
     names = {id_: row["Name"] for id_, row in response["Servers"].items()}
-    say(f"Leader:            {names.get(response['Leader'], response['Leader'])}")
-    say(f"Voters:            {', '.join(names.get(voter, voter) for voter in response['Voters'])}")
+    echo(f"Leader:            {names.get(response['Leader'], response['Leader'])}")
+    echo(f"Voters:            {', '.join(names.get(voter, voter) for voter in response['Voters'])}")
     columns: Columns = {"Node": "Name", "Address": "Address", "Status": "Status", "Node Status": "NodeStatus"}
     print_rows(
         args, list(response["Servers"].values()), {**columns, "Healthy": _healthy, "Stable Since": "StableSince"}
@@ -189,7 +189,7 @@ def get_config(args: Args) -> None:
         return
     for name, value in found.items():
         if not name.endswith("Index"):
-            say(f"{name} = {json.dumps(value) if name.endswith('Tag') else str(value).lower()}")
+            echo(f"{name} = {json.dumps(value) if name.endswith('Tag') else str(value).lower()}")
 
 
 @commands.add(
@@ -217,7 +217,7 @@ def set_config(args: Args) -> None:
     found = api.get(_AUTOPILOT).json()
     if not api.put(_AUTOPILOT, {**found, **settings}, {"cas": str(found["ModifyIndex"])}).json():
         raise CliError("the configuration was changed concurrently: review it and try again")
-    say("Configuration updated!")
+    echo("Configuration updated!")
 
 
 @commands.add("operator usage", *READ_FLAGS, example="-json")

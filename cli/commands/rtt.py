@@ -8,7 +8,7 @@ from typing import Any
 from cli.client import QUERY_FLAGS, Api
 from cli.errors import CliError
 from cli.flags import Args, Commands
-from cli.output import say
+from cli.output import echo
 
 UNMEASURED = 1.5
 """The error value of a coordinate that has never been measured."""
@@ -23,15 +23,15 @@ def distance_s(first: dict[str, Any], second: dict[str, Any]) -> float:
     return adjusted if adjusted > 0 else distance
 
 
-@commands.add("rtt", *QUERY_FLAGS, words="NODE [NODE]", example="web-1 db-1")
+@commands.add("rtt", *QUERY_FLAGS, arguments="NODE [NODE]", example="web-1 db-1")
 def rtt(args: Args) -> None:
     """Estimate the round-trip time between two nodes from their stored network coordinates.
 
     The second node defaults to the agent's own.
     """
     api = Api.of(args)
-    local_node = [] if len(args.words) > 1 else [str(api.get("/v1/agent/self").json()["Config"]["NodeName"])]
-    names = [*args.words, *local_node]
+    local_node = [] if len(args.positional) > 1 else [str(api.get("/v1/agent/self").json()["Config"]["NodeName"])]
+    names = [*args.positional, *local_node]
     coordinates = {str(row["Node"]).lower(): row["Coord"] for row in api.rows("/v1/coordinate/nodes")}
     for name in names:
         if name.lower() not in coordinates:
@@ -42,4 +42,6 @@ def rtt(args: Args) -> None:
                 "with PUT /v1/coordinate/update, or use ping"
             )
     first, second = (coordinates[name.lower()] for name in names)
-    say(f"Estimated {names[0]} <-> {names[1]} rtt: {distance_s(first, second) * 1000:.3f} ms (using LAN coordinates)")
+    echo(
+        f"Estimated {names[0]} <-> {names[1]} rtt: {distance_s(first, second) * 1000:.3f} ms (using LAN coordinates)"
+    )

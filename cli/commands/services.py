@@ -14,7 +14,7 @@ from cli.commands.overview import problem_lines
 from cli.commands.rows import print_if_json
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
-from cli.output import Styled, note, one_line, print_json, print_table, say
+from cli.output import Styled, echo, note, one_line, print_json, print_table
 
 _DEFINITION_FLAGS = (
     Flag("name", "the service's name", "NAME"),
@@ -97,43 +97,43 @@ def _address(text: str) -> dict[str, Any]:
 
 
 @commands.add(
-    "services register", *_DEFINITION_FLAGS, *API_FLAGS, words="[FILE…]", example="-name web -port 8080 -tag v2"
+    "services register", *_DEFINITION_FLAGS, *API_FLAGS, arguments="[FILE…]", example="-name web -port 8080 -tag v2"
 )
 def register(args: Args) -> None:
     """Register services with the agent, from flags or from definition files (JSON or HCL)."""
-    if bool(args.words) == args.given("name"):
+    if bool(args.positional) == args.given("name"):
         raise UsageError("lictor services register: give either -name NAME or definition files")
-    if args.words:
-        args.refuse(_DEFINITION_FLAGS, f"set this in {args.words[0]}, or use -name without a file")
+    if args.positional:
+        args.reject(_DEFINITION_FLAGS, f"set this in {args.positional[0]}, or use -name without a file")
     from node.agent.definition_files import duplicate_warnings, from_file
     from node.agent.definitions import ServiceDefinition
 
-    from_files = [from_file(item, ServiceDefinition) for path in args.words for item in read_definitions(path)]
+    from_files = [from_file(item, ServiceDefinition) for path in args.positional for item in read_definitions(path)]
     for warning in duplicate_warnings((f"service {service_id(item)!r}", item) for item, _ in from_files):
         note(f"Warning: {warning}")
     api = Api.of(args)
     for definition, token in from_files or [(definition_from_flags(args), "")]:
         client = replace(api, token=token) if token else api
         client.put("/v1/agent/service/register", definition)
-        say(f"Registered service: {service_name(definition)}")
+        echo(f"Registered service: {service_name(definition)}")
 
 
 @commands.add(
-    "services deregister", Flag("id", "the instance's id", "ID"), *API_FLAGS, words="[FILE…]", example="-id web"
+    "services deregister", Flag("id", "the instance's id", "ID"), *API_FLAGS, arguments="[FILE…]", example="-id web"
 )
 def deregister(args: Args) -> None:
     """Deregister a service and its sidecar."""
-    if bool(args.words) == args.given("id"):
+    if bool(args.positional) == args.given("id"):
         raise UsageError("lictor services deregister: give either -id ID or definition files")
-    if missing := next((path for path in args.words if path != "-" and not os.path.exists(path)), None):
+    if missing := next((path for path in args.positional if path != "-" and not os.path.exists(path)), None):
         raise UsageError(
             f"there is no definition file {missing}. To deregister by id: lictor services deregister -id {missing}"
         )
-    ids = [service_id(d) for path in args.words for d in read_definitions(path)] or [args.text("id")]
+    ids = [service_id(d) for path in args.positional for d in read_definitions(path)] or [args.text("id")]
     api = Api.of(args)
     for item in ids:
         api.put(f"/v1/agent/service/deregister/{quote(item)}")
-        say(f"Deregistered service: {item}")
+        echo(f"Deregistered service: {item}")
 
 
 _NO_LOCAL_SERVICES = (
@@ -170,10 +170,10 @@ def list_services(args: Args) -> None:
 _TRAFFIC_COLUMNS = ("Service", "Calls/s", "Errors", "Rejected/s", "p99 ms")
 
 
-@commands.add("services show", *READ_FLAGS, words="SERVICE", example="web")
+@commands.add("services show", *READ_FLAGS, arguments="SERVICE", example="web")
 def show(args: Args) -> None:
     """Show a service across the cluster: its instances, callers, upstreams and problems."""
-    api, name = Api.of(args), args.words[0]
+    api, name = Api.of(args), args.positional[0]
     instances = api.rows(f"/v1/health/service/{quote(name)}")
     if not instances:
         raise CliError(not_registered(name))
@@ -195,13 +195,13 @@ def show(args: Args) -> None:
         return
     count = len(instances)
     protocol = entry.get("Protocol") or "tcp (none is declared)"
-    say(one_line(f"{name}: {count} instance{'' if count == 1 else 's'}, protocol {protocol}"))
+    echo(one_line(f"{name}: {count} instance{'' if count == 1 else 's'}, protocol {protocol}"))
     for line, colour in problem_lines(problems):
-        say(Styled(line, colour) if colour else line)
-    say("")
+        echo(Styled(line, colour) if colour else line)
+    echo("")
     print_table(INSTANCE_COLUMNS, instance_rows(api, name, instances))
     for title, pairs, side in (("Called by", callers, "Source"), ("Calls", callees, "Destination")):
-        say(f"\n{title}" + ("" if pairs else ": none observed"))
+        echo(f"\n{title}" + ("" if pairs else ": none observed"))
         if pairs:
             print_table(_TRAFFIC_COLUMNS, [_row(pair, side) for pair in pairs])
 

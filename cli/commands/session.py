@@ -8,7 +8,7 @@ from cli.client import API_FLAGS, READ_FLAGS, Api, quote
 from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag
-from cli.output import say
+from cli.output import echo
 
 _ID = "9fa8c1b6-4c24-1a4f-bd1f-4a9f1d8a2f07"
 
@@ -40,10 +40,10 @@ def _require_session(api: Api, session_id: str) -> dict[str, Any]:
     return rows[0]
 
 
-@commands.add("session info", *READ_FLAGS, words="ID", example=_ID)
+@commands.add("session info", *READ_FLAGS, arguments="ID", example=_ID)
 def info(args: Args) -> None:
     """Show one session."""
-    session = _require_session(Api.of(args), args.words[0])
+    session = _require_session(Api.of(args), args.positional[0])
     if print_if_json(args, session):
         return
     checks = [*(session.get("NodeChecks") or ()), *(item["ID"] for item in session.get("ServiceChecks") or ())]
@@ -53,7 +53,7 @@ def info(args: Args) -> None:
         ("Checks", ", ".join(checks)), ("CreateIndex", session["CreateIndex"]),
         ("ModifyIndex", session["ModifyIndex"]),
     ):  # fmt: skip
-        say(f"{name:<12} {value or '-'}")
+        echo(f"{name:<12} {value or '-'}")
 
 
 @commands.add(
@@ -82,24 +82,24 @@ def create(args: Args) -> None:
         body["LockDelay"] = args.text("lock-delay")
     if args.given("check"):
         body["NodeChecks"] = [check for check in args.many("check") if check]
-    say(Api.of(args).put("/v1/session/create", body).json()["ID"])
+    echo(Api.of(args).put("/v1/session/create", body).json()["ID"])
 
 
-@commands.add("session renew", *API_FLAGS, words="ID", example=_ID)
+@commands.add("session renew", *API_FLAGS, arguments="ID", example=_ID)
 def renew(args: Args) -> None:
     """Renew a session's TTL."""
-    response = Api.of(args).write("PUT", f"/v1/session/renew/{quote(args.words[0])}", allow_404=True)
+    response = Api.of(args).write("PUT", f"/v1/session/renew/{quote(args.positional[0])}", allow_404=True)
     if response.status == 404:
         raise CliError(
-            f"no session {args.words[0]!r}: it has ended, and its locks are free. See: lictor session create"
+            f"no session {args.positional[0]!r}: it has ended, and its locks are free. See: lictor session create"
         )
-    say(f"Session renewed: {args.words[0]}")
+    echo(f"Session renewed: {args.positional[0]}")
 
 
-@commands.add("session destroy", *API_FLAGS, words="ID", example=_ID)
+@commands.add("session destroy", *API_FLAGS, arguments="ID", example=_ID)
 def destroy(args: Args) -> None:
     """Destroy a session and release its locks."""
     api = Api.of(args)
-    _require_session(api, args.words[0])
-    api.put(f"/v1/session/destroy/{quote(args.words[0])}")
-    say(f"Session destroyed: {args.words[0]}")
+    _require_session(api, args.positional[0])
+    api.put(f"/v1/session/destroy/{quote(args.positional[0])}")
+    echo(f"Session destroyed: {args.positional[0]}")

@@ -15,7 +15,7 @@ from cli.client import API_FLAGS, Api
 from cli.commands.snapshot_consul import Contents, print_consul_snapshot
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, duration, whole_number
-from cli.output import called_as_consul, note, print_json, print_table, say
+from cli.output import called_as_consul, echo, note, print_json, print_table
 from proxy.logs.serving_output import serving_output
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ def prune(directory: Path, keep: int) -> None:
     """Remove all but the newest snapshots that this command has written; 0 keeps all."""
     for old in sorted(directory.glob("lictor-*Z.snap"))[:-keep] if keep else ():
         old.unlink(missing_ok=True)
-        say(f"Removed: {old}")
+        echo(f"Removed: {old}")
 
 
 _READ_BYTES = 1 << 20
@@ -95,15 +95,15 @@ def _write_atomically(path: Path, chunks: Iterable[bytes]) -> SnapshotSummary:
     Flag("data-dir", "read the state of a stopped server from its data directory", "DIR"),
     Flag("stale", "accepted for Consul compatibility; the leader always takes the snapshot", switch=True),
     *API_FLAGS,
-    words="FILE",
+    arguments="FILE",
     example="backup.snap",
 )
 def save(args: Args) -> None:
     """Save a snapshot of a running cluster, or of a stopped server."""
-    path = Path(args.words[0])
+    path = Path(args.positional[0])
     chunks = _snapshot_from_data_dir(args) if args.text("data-dir") else Api.of(args).read_stream("/v1/snapshot")
     summary = _write_atomically(path, chunks)
-    say(f"Saved and verified snapshot to index {summary.header.index}: {path}")
+    echo(f"Saved and verified snapshot to index {summary.header.index}: {path}")
 
 
 def _snapshot_from_data_dir(args: Args) -> Iterator[bytes]:
@@ -122,16 +122,16 @@ def _snapshot_from_data_dir(args: Args) -> Iterator[bytes]:
     "snapshot restore",
     Flag("foreign", "allow a snapshot from another cluster, including its identities and CA roots", switch=True),
     *API_FLAGS,
-    words="FILE",
+    arguments="FILE",
     example="backup.snap",
 )
 def restore(args: Args) -> None:
     """Restore the cluster's state from a snapshot."""
-    path = Path(args.words[0])
+    path = Path(args.positional[0])
     summary = _verify(path)
     with path.open("rb") as file:
         Api.of(args).put_file("/v1/snapshot" + ("?foreign=true" if args.on("foreign") else ""), file)
-    say(f"Restored snapshot of index {summary.header.index}")
+    echo(f"Restored snapshot of index {summary.header.index}")
 
 
 @commands.add(
@@ -157,7 +157,7 @@ def agent(args: Args) -> None:
     while not stopped.is_set():
         wait_s = interval_s
         try:
-            save(args.with_words(str(directory / f"lictor-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}.snap")))
+            save(args.with_positional(str(directory / f"lictor-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}.snap")))
             prune(directory, args.number("retain", RETAIN))
         except CliError as error:
             if not interval_s:
@@ -169,12 +169,12 @@ def agent(args: Args) -> None:
         stopped.wait(wait_s)
 
 
-@commands.add("snapshot inspect", Flag("json", "print JSON", switch=True), words="FILE", example="backup.snap")
+@commands.add("snapshot inspect", Flag("json", "print JSON", switch=True), arguments="FILE", example="backup.snap")
 def inspect(args: Args) -> None:
     """Verify a snapshot file and show its metadata."""
     from raftstate.state.snapshot import trust_domain_in
 
-    path = Path(args.words[0])
+    path = Path(args.positional[0])
     if called_as_consul():
         contents = Contents()
         header = _read(path, contents.count).header

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from cli.output import one_line, print_json, say
+from cli.output import echo, one_line, print_json
 
 if TYPE_CHECKING:
     from raftstate.storage.snapshot_format import SnapshotHeader
@@ -49,11 +49,11 @@ def print_consul_snapshot(header: SnapshotHeader, size: int, contents: Contents,
     rows = [("Type", "Count", "Size"), line, *((name, count, _format_bytes(size)) for name, (count, size) in found)]
     rows += [line, ("Total", "", _format_bytes(total))]
     for name, value in meta.items():
-        say(f" {name:<12}{value}")
-    say("")
+        echo(f" {name:<12}{value}")
+    echo("")
     width = max(len(name) for name, *_ in rows) + 6
     for name, count, formatted_size in rows:
-        say(f" {one_line(name):<{width}}{count:<12}{formatted_size}".rstrip())
+        echo(f" {one_line(name):<{width}}{count:<12}{formatted_size}".rstrip())
 
 
 def _format_bytes(size: int) -> str:

@@ -12,7 +12,7 @@ from cli.commands.rows import Columns, print_if_json, print_rows
 from cli.errors import EXIT_FAILED, EXIT_NO_LEADER, EXIT_USAGE, CliError, UsageError
 from cli.flags import Args, Commands, Flag
 from cli.member_versions import mixed_versions, version_of
-from cli.output import Styled, as_text, called_as_consul, note, one_line, print_json, print_table, say
+from cli.output import Styled, as_text, called_as_consul, echo, note, one_line, print_json, print_table
 from raftstate.model.address import host_port
 
 _COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
@@ -97,14 +97,14 @@ def status(args: Args) -> int:
     leader, peers = api.get("/v1/status/leader").json(), api.get("/v1/status/peers").json()
     wants_mesh = args.on("check") or args.on("all") or not (args.on("json") or called_as_consul())
     if not args.on("json"):
-        say(f"Leader: {leader or '(none)'}")
-        say(f"Peers:  {', '.join(peers)}")
+        echo(f"Leader: {leader or '(none)'}")
+        echo(f"Peers:  {', '.join(peers)}")
     found = mesh_status(api, objects=args.on("all")) if wants_mesh else {}
     if args.on("json"):
         print_json({"Leader": leader, "Peers": peers} | found)
     elif wants_mesh:
         for line, colour in status_lines(found):
-            say(Styled(line, colour) if colour else line)
+            echo(Styled(line, colour) if colour else line)
         if rows := [(item["ID"], item["State"], one_line(item["Text"]) or "-") for item in found.get("Objects", ())]:
             print_table(("Object", "State", "Details"), rows)
     if not leader:
@@ -147,20 +147,20 @@ def info(args: Args) -> None:
         return
     config = found.get("Config", {})
     for key in () if called_as_consul() else ("NodeName", "NodeID", "Datacenter", "Server", "Version"):
-        say(f"{key} = {as_text(config.get(key, '-'))}")
+        echo(f"{key} = {as_text(config.get(key, '-'))}")
     for section, values in sorted((found.get("Stats") or {}).items()):
-        say(f"{section}:")
+        echo(f"{section}:")
         for key, value in sorted(values.items()):
-            say(f"\t{key} = {as_text(value)}")
+            echo(f"\t{key} = {as_text(value)}")
 
 
 @commands.add("reload", *API_FLAGS, example="-token-file operator.token")
 def reload(args: Args) -> None:
     """Reload the agent's configuration."""
     headers = Api.of(args).put("/v1/agent/reload").headers
-    say(f"Configuration reloaded. Changed: {headers.get('X-Lictor-Applied') or 'nothing'}")
+    echo(f"Configuration reloaded. Changed: {headers.get('X-Lictor-Applied') or 'nothing'}")
     if need_restart := headers.get("X-Lictor-Need-Restart"):
-        say(f"These changes need a restart of the agent: {need_restart}")
+        echo(f"These changes need a restart of the agent: {need_restart}")
 
 
 @commands.add("leave", *API_FLAGS, example="-wait 30s")
@@ -170,7 +170,7 @@ def leave(args: Args) -> None:
     A server also leaves Raft, unless that would cost the others their quorum. It rejoins when it is started again.
     """
     headers = Api.of(args).put("/v1/agent/leave").headers
-    say("Graceful leave complete")
+    echo("Graceful leave complete")
     if reason := headers.get("X-Lictor-Still-Member"):
         note(
             f"Note: this server remains a Raft peer and counts as failed: {reason}. If it will not come back, run "
@@ -182,7 +182,7 @@ def leave(args: Args) -> None:
     "force-leave",
     Flag("prune", "accepted for Consul compatibility; removed nodes are always pruned", switch=True),
     *API_FLAGS,
-    words="NODE",
+    arguments="NODE",
     example="web-17",
 )
 def force_leave(args: Args) -> None:
@@ -191,12 +191,12 @@ def force_leave(args: Args) -> None:
     If the node's agent is still running, stop it first. To also remove a failed server from Raft, run:
     lictor operator raft remove-peer -id NODE
     """
-    name = args.words[0]
+    name = args.positional[0]
     Api.of(args).put(f"/v1/agent/force-leave/{quote(name)}", params={"prune": ""} if args.on("prune") else {})
-    say(f"Removed from the cluster: {name}")
+    echo(f"Removed from the cluster: {name}")
 
 
-@commands.add("join", *API_FLAGS, words="ADDRESS…", example="10.0.0.11")
+@commands.add("join", *API_FLAGS, arguments="ADDRESS…", example="10.0.0.11")
 def join(args: Args) -> None:
     """Join a waiting agent to a cluster, or confirm that the agents are already in the same one.
 
@@ -207,8 +207,10 @@ def join(args: Args) -> None:
     api = Api.of(args)
     member_addresses = {row["Addr"] for row in api.rows("/v1/agent/members")}
     # An agent without members is still waiting to join a cluster.
-    non_members = [address for address in args.words if member_addresses and not member_addresses & _resolve(address)]
-    for address in args.words:
+    non_members = [
+        address for address in args.positional if member_addresses and not member_addresses & _resolve(address)
+    ]
+    for address in args.positional:
         if address not in non_members:
             api.put(f"/v1/agent/join/{quote(address)}")
     if non_members:
@@ -216,7 +218,7 @@ def join(args: Args) -> None:
             f"no member of this agent's cluster has the address {', '.join(non_members)}. An agent joins when it"
             " starts: lictor agent -join HOST:PORT -token-file FILE"
         )
-    say(f"Successfully joined cluster by contacting {len(args.words)} nodes.")
+    echo(f"Successfully joined cluster by contacting {len(args.positional)} nodes.")
 
 
 def _resolve(address: str) -> set[str]:

@@ -9,7 +9,7 @@ from cli.client import API_FLAGS, Api, quote
 from cli.commands.monitor import split_lines
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag
-from cli.output import Styled, note, one_line, say
+from cli.output import Styled, echo, note, one_line
 
 commands = Commands()
 
@@ -22,13 +22,13 @@ commands = Commands()
     Flag("status", "only this HTTP status, or a status class such as 5xx", "STATUS"),
     Flag("json", "print one JSON line per call", switch=True),
     *API_FLAGS,
-    words="SERVICE|GATEWAY",
+    arguments="SERVICE|GATEWAY",
     example="api -status 5xx",
 )
 def tap(args: Args) -> int:
     """Stream live calls to a service, or through a gateway, from all its instances until Ctrl-C."""
     api = Api.of(args)
-    service = args.words[0]
+    service = args.positional[0]
     if not api.get(f"/v1/health/connect/{quote(service)}").json():
         raise CliError(
             f"no instance of {service!r} has a sidecar, so there is nothing to tap. See: lictor catalog services"
@@ -39,7 +39,7 @@ def tap(args: Args) -> int:
         if not line:
             continue
         if args.on("json"):
-            say(line)
+            echo(line)
             continue
         call = json.loads(line)
         if call["Missed"]:
@@ -47,7 +47,7 @@ def tap(args: Args) -> int:
                 f"({call['Missed']} calls were dropped because there are too many. Filter with -from, -path, "
                 "-method or -status)"
             )
-        say(*format_call(call))
+        echo(*format_call(call))
     raise CliError("the agent closed the stream: it stopped or restarted")
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from cli.client import API_FLAGS, READ_FLAGS, Api
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import print_json, say
+from cli.output import echo, print_json
 
 DEFAULT_DIR = "tls"
 
@@ -23,17 +23,17 @@ def create_ca(args: Args) -> None:
 
     directory = Path(args.text("dir", DEFAULT_DIR))
     files, cluster_key = create_node_ca(directory), create_cluster_key(directory)
-    say(f"Created {files.ca} and {files.ca_key} (secret; a server that has it issues and renews certificates)")
-    say(f"Created {cluster_key} (servers only: it encrypts the mesh CA's private key)")
+    echo(f"Created {files.ca} and {files.ca_key} (secret; a server that has it issues and renews certificates)")
+    echo(f"Created {cluster_key} (servers only: it encrypts the mesh CA's private key)")
 
 
 @commands.add("tls ca rotate", *API_FLAGS)
 def rotate_ca(args: Args) -> None:
     """Rotate the node CA of a running cluster, without restarts."""
     Api.of(args).put("/v1/operator/node-ca/rotate")
-    say("Rotation started. Every node gets a certificate from the new CA without a restart; nodes that are down")
-    say("can rejoin with a certificate from the old CA until `liveness.deregister_after` has passed.")
-    say("To follow its progress: lictor tls ca status")
+    echo("Rotation started. Every node gets a certificate from the new CA without a restart; nodes that are down")
+    echo("can rejoin with a certificate from the old CA until `liveness.deregister_after` has passed.")
+    echo("To follow its progress: lictor tls ca status")
 
 
 @commands.add("tls ca status", *READ_FLAGS, example="-json")
@@ -43,19 +43,19 @@ def ca_status(args: Args) -> None:
     if args.on("json"):
         print_json(status)
     elif not status["Step"]:
-        say("One CA signs the nodes' certificates. No rotation is in progress.")
+        echo("One CA signs the nodes' certificates. No rotation is in progress.")
     else:
         step = (
             "1 of 2: distributing the new CA certificate to all nodes"
             if status["Step"] == "trust"
             else "2 of 2: issuing certificates from the new CA"
         )
-        say(f"A rotation is in progress, step {step}.")
+        echo(f"A rotation is in progress, step {step}.")
         if status["WaitsFor"]:
-            say(f"Waiting for: {', '.join(status['WaitsFor'])}")
+            echo(f"Waiting for: {', '.join(status['WaitsFor'])}")
         elif until := status["OldTrustedUntil"]:
-            say(f"Every live node has its new certificate. The old CA stays trusted until {until}, so that nodes")
-            say("that are down can come back.")
+            echo(f"Every live node has its new certificate. The old CA stays trusted until {until}, so that nodes")
+            echo("that are down can come back.")
 
 
 def create_https_cert(args: Args) -> None:
@@ -65,8 +65,8 @@ def create_https_cert(args: Args) -> None:
     directory, node = Path(args.text("dir", DEFAULT_DIR)), args.text("node")
     names = (*args.many("additional-dnsname"), *args.many("additional-ipaddress"))
     cert, key = issue_https_cert(directory, node, names)
-    say(f"Created {cert} and {key}: copy them to the node, and set https_cert_file and https_key_file")
-    say(f"Clients need {directory / 'ca.pem'}: CONSUL_CACERT, or -ca-file")
+    echo(f"Created {cert} and {key}: copy them to the node, and set https_cert_file and https_key_file")
+    echo(f"Clients need {directory / 'ca.pem'}: CONSUL_CACERT, or -ca-file")
 
 
 @commands.add(
@@ -101,4 +101,4 @@ def create_cert(args: Args) -> None:
         role = given_flags[0]
     directory = Path(args.text("dir", DEFAULT_DIR))
     cert, key = issue_node_cert(directory, args.text("node"), role or "client", args.text("dc", "dc1"))
-    say(f"Created {cert} and {key}: copy them, with ca.pem, into the node's tls_dir")
+    echo(f"Created {cert} and {key}: copy them, with ca.pem, into the node's tls_dir")

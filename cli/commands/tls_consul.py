@@ -10,7 +10,7 @@ from pathlib import Path
 
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, whole_number
-from cli.output import say
+from cli.output import echo
 from raftstate.clock import utc_now
 
 CA_DAYS, CERT_DAYS = 1825, 365
@@ -46,8 +46,8 @@ def create_ca(args: Args) -> None:
     )
     write_private(key, key_pem(private_key))
     write_public(cert, certificate_pem(certificate))
-    say(f"==> Saved {cert}")
-    say(f"==> Saved {key}")
+    echo(f"==> Saved {cert}")
+    echo(f"==> Saved {key}")
 
 
 @commands.add(
@@ -92,11 +92,11 @@ def create_cert(args: Args) -> None:
         if not any((pair := _paths(f"{dc}-{role}-{domain}-{number}"))[side].exists() for side in (0, 1))
     )  # fmt: skip
     certificate, private_key = issue_named_cert(ca, ca_key, name, names, args.number("days", CERT_DAYS))
-    say(f"==> Using {ca} and {ca_key}")
+    echo(f"==> Using {ca} and {ca_key}")
     write_private(key, private_key)
     write_public(cert, certificate)
-    say(f"==> Saved {cert}")
-    say(f"==> Saved {key}")
+    echo(f"==> Saved {cert}")
+    echo(f"==> Saved {key}")
 
 
 def _paths(stem: str) -> tuple[Path, Path]:

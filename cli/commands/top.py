@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from cli.client import API_FLAGS, Api
 from cli.errors import NoAgent, NoLeader
 from cli.flags import Args, Commands, Flag
-from cli.output import Styled, has_colours, one_line, print_json, print_table, say
+from cli.output import Styled, echo, has_colours, one_line, print_json, print_table
 from raftstate.model.address import host_port
 from raftstate.model.catalog import GATEWAYS
 
@@ -175,17 +175,17 @@ def _leader(api: Api) -> str:
 
 
 def _print(view: View) -> None:
-    say(f"Leader: {view.leader or '(none)'}")
+    echo(f"Leader: {view.leader or '(none)'}")
     if view.services:
         print_table(COLUMNS, map(cells, view.services))
     else:
-        say("No service has a sidecar yet. See: lictor connect -help")
+        echo("No service has a sidecar yet. See: lictor connect -help")
     if view.denied:
-        say("\nDenied:")
+        echo("\nDenied:")
         for pair in view.denied:
-            say(f"  {denial_line(pair)}")
+            echo(f"  {denial_line(pair)}")
     if view.unreported:
-        say(f"\nNo report from the agents of: {', '.join(view.unreported)}")
+        echo(f"\nNo report from the agents of: {', '.join(view.unreported)}")
 
 
 def _live(api: Api) -> None:

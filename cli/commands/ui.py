@@ -8,7 +8,7 @@ import webbrowser
 from cli.client import API_FLAGS, Api
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import note, say
+from cli.output import echo, note
 
 _DISPLAY_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
 """Variables that are set where a browser can open a window."""
@@ -26,7 +26,7 @@ def ui(args: Args) -> None:
         )
     api.get("/v1/status/leader")  # fails with a clear error if the agent is unreachable
     address = f"{api.endpoint.url}/ui/"
-    say(address)
+    echo(address)
     if args.on("print"):
         return
     if not any(os.environ.get(name) for name in _DISPLAY_VARIABLES) or not webbrowser.open(address):

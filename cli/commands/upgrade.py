@@ -15,7 +15,7 @@ from cli.commands.lock import program
 from cli.errors import CliError, Rejected, UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.member_versions import mixed_versions, version_of
-from cli.output import note, print_table, say
+from cli.output import echo, note, print_table
 
 PROGRESS_FILE = "lictor-upgrade.json"
 HEALTH_TIMEOUT_S = 300.0
@@ -169,8 +169,8 @@ def upgrade(args: Args) -> int:
         for n, item in enumerate(plan, 1)
     ]
     print_table(("", "Node", "Type", "Address", "Version", ""), rows)
-    say(f"Command to run for each node in turn: {' '.join(command)}")
-    say(
+    echo(f"Command to run for each node in turn: {' '.join(command)}")
+    echo(
         "The next node starts once all nodes respond, the servers are healthy, and no new check fails on the "
         "last node."
     )
@@ -182,10 +182,10 @@ def upgrade(args: Args) -> int:
             _upgrade_one(api, item, command, timeout_s)
             progress.add(item.name)
     except KeyboardInterrupt:
-        say(f"Stopped at {item.name}. Run the same command to resume")
+        echo(f"Stopped at {item.name}. Run the same command to resume")
         return EXIT_STOPPED
     progress.finish()
-    say(f"Done: {len(plan)} nodes")
+    echo(f"Done: {len(plan)} nodes")
     if warning := mixed_versions(api.rows("/v1/agent/members")):
         note(f"Warning: {warning}")
     return 0
@@ -201,7 +201,7 @@ def _upgrade_one(api: Api, target: Member, command: Sequence[str], timeout_s: fl
         wait_until_healthy(api, target.name, already_failing, 0.0)
     except CliError as error:
         raise CliError(f"cannot upgrade {target.name} while {error}. Fix this, then run the same command") from None
-    say(f"{target.name}: upgrading")
+    echo(f"{target.name}: upgrading")
     started = time.monotonic()
     variables = {**os.environ, "NODE": target.name, "ADDRESS": target.address, "ROLE": target.role}
     try:
@@ -221,4 +221,4 @@ def _upgrade_one(api: Api, target: Member, command: Sequence[str], timeout_s: fl
         ) from None
     version = next((member.version for member in list_members(api)[0] if member.name == target.name), target.version)
     change = f"still {version}" if version == target.version else f"{target.version} -> {version}"
-    say(f"{target.name}: healthy after {time.monotonic() - started:.0f} s, version {change}")
+    echo(f"{target.name}: healthy after {time.monotonic() - started:.0f} s, version {change}")

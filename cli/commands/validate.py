@@ -15,7 +15,7 @@ from cli.commands.route_warnings import warn_of_routing_differences
 from cli.commands.services import service_name
 from cli.errors import EXIT_FAILED, CliError, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import note, say
+from cli.output import echo, note
 from raftstate.model.input_warnings import warn
 
 SUFFIXES = (".toml", ".json", ".hcl")
@@ -110,7 +110,7 @@ def agent_config_problems(texts: Mapping[str, str]) -> Iterator[str]:
 
 def _print_lines(lines: Iterator[str]) -> None:
     for line in lines:
-        say(line)
+        echo(line)
 
 
 def _rules_problem(text: str) -> str:
@@ -183,7 +183,7 @@ def _service_problems(content: dict[str, Any]) -> Iterator[str]:
     "validate",
     Flag("quiet", "print nothing if everything is valid", switch=True),
     Flag("config-format", "treat all files as agent configuration: hcl or json", "FORMAT"),
-    words="FILE|DIR…",
+    arguments="FILE|DIR…",
     example="cluster.toml services/",
 )
 def validate(args: Args) -> int:
@@ -197,7 +197,7 @@ def validate(args: Args) -> int:
         raise UsageError("lictor validate: -config-format must be hcl or json")
     problems: list[str] = []
     texts: dict[str, str] = {}
-    for path in expand_paths(args.words, () if args.given("config-format") else SUFFIXES):
+    for path in expand_paths(args.positional, () if args.given("config-format") else SUFFIXES):
         if Path(path).suffix == ".toml":
             problems += [f"{path}: {problem}" for problem in _cluster_problems(path)]
             continue
@@ -206,7 +206,7 @@ def validate(args: Args) -> int:
         except CliError as error:
             problems.append(str(error))
             continue
-        if first_line(text) or path in args.words:
+        if first_line(text) or path in args.positional:
             texts[path] = text
         else:
             warn(f"{path} is empty")
@@ -221,5 +221,5 @@ def validate(args: Args) -> int:
     for problem in problems:
         note(problem)
     if not problems and not args.on("quiet"):
-        say("Configuration is valid!")
+        echo("Configuration is valid!")
     return EXIT_FAILED if problems else 0

@@ -7,7 +7,7 @@ from typing import Any
 from cli.compiled import is_compiled
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import called_as_consul, print_json, say
+from cli.output import called_as_consul, echo, print_json
 from node.installation import commit
 from node.version import CONSUL_BUILD_DATE, CONSUL_VERSION, LICTOR_VERSION
 
@@ -31,9 +31,9 @@ def run(args: Args) -> None:
     if output_format == "json":
         print_json({"Version": LICTOR_VERSION, "Revision": revision, "DataPlane": plane})
     else:
-        say(f"Lictor v{LICTOR_VERSION}")
-        say(f"Revision: {revision or 'unknown'}")
-        say(f"Data plane: {plane}")
+        echo(f"Lictor v{LICTOR_VERSION}")
+        echo(f"Revision: {revision or 'unknown'}")
+        echo(f"Data plane: {plane}")
 
 
 def _print_consul_version(output_format: str) -> None:
@@ -48,6 +48,6 @@ def _print_consul_version(output_format: str) -> None:
     if output_format == "json":
         print_json(info)
         return
-    say(f"Consul v{CONSUL_VERSION}")
-    say(f"Revision {info['Revision']}")
-    say(f"This is Lictor v{LICTOR_VERSION}, which is compatible with this version of Consul.")
+    echo(f"Consul v{CONSUL_VERSION}")
+    echo(f"Revision {info['Revision']}")
+    echo(f"This is Lictor v{LICTOR_VERSION}, which is compatible with this version of Consul.")

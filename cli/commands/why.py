@@ -9,7 +9,7 @@ from cli.client import API_FLAGS, Api, quote
 from cli.commands.rows import print_if_json
 from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import Styled, one_line, print_table, say
+from cli.output import Styled, echo, one_line, print_table
 from node.mesh.why import CAUSES, NOTHING
 from raftstate.chain.certificate_status import remedy_for
 from raftstate.model.catalog import GATEWAYS
@@ -27,7 +27,7 @@ commands = Commands()
     Flag("path", "HTTP path to test against routes and permissions", "PATH"),
     Flag("json", "print all findings as JSON", switch=True),
     *API_FLAGS,
-    words="[SOURCE] DESTINATION",
+    arguments="[SOURCE] DESTINATION",
     details="Without SOURCE, it shows the gateways, listeners and routes through which external clients reach the "
     "service. If DESTINATION is a URL, it follows that request through the gateway.\n\n"
     "The source's sidecar sends probes, which the destination's sidecars authorize. The probes\n"
@@ -36,27 +36,27 @@ commands = Commands()
 )
 def why(args: Args) -> int:
     """Diagnose why calls to a service fail, from another service or instance, or from external clients."""
-    is_url = len(args.words) == 1 and "://" in args.words[0]
-    if len(args.words) == 1 and not is_url:
-        return _explain_ingress(args, args.words[0])
+    is_url = len(args.positional) == 1 and "://" in args.positional[0]
+    if len(args.positional) == 1 and not is_url:
+        return _explain_ingress(args, args.positional[0])
     if args.text("path") and is_url:
         raise UsageError("lictor why: -path does not apply to a URL: put the path in the URL")
     if args.text("path") and not args.text("path").startswith("/"):
         raise UsageError("lictor why: -path must begin with /")
-    params = dict(zip(("url",) if is_url else ("source", "destination"), args.words, strict=True))
+    params = dict(zip(("url",) if is_url else ("source", "destination"), args.positional, strict=True))
     params |= {name: args.text(name) for name in ("method", "path") if args.text(name)}
     result = Api.of(args).get("/v1/mesh/why", params).json()
     if print_if_json(args, result):
         return int(result["Status"])
     for step in result.get("Steps", ()):
-        say(f"{step['Name'] + ':':<13}{one_line(step['Text'])}")
+        echo(f"{step['Name'] + ':':<13}{one_line(step['Text'])}")
     healthy = result["Cause"] == NOTHING
-    say(Styled(one_line(result["Text"]), "green" if healthy else "red"))
+    echo(Styled(one_line(result["Text"]), "green" if healthy else "red"))
     if result["Remedy"]:
-        say(f"To fix it: {one_line(result['Remedy'])}")
+        echo(f"To fix it: {one_line(result['Remedy'])}")
     others = [text for text in result["Troubles"] if text.partition(": ")[2] not in result["Text"]]
     for text in others:
-        say(f"Also: {one_line(text)}")
+        echo(f"Also: {one_line(text)}")
     return int(result["Status"])
 
 
@@ -71,9 +71,9 @@ def _explain_ingress(args: Args, service: str) -> int:
         return status
     if not routes and (failing := _failing_objects(api, service)):
         for item in failing:
-            say(Styled(one_line(item["Text"]), "red"))
+            echo(Styled(one_line(item["Text"]), "red"))
             if item["Remedy"]:
-                say(f"To fix it: {one_line(item['Remedy'])}")
+                echo(f"To fix it: {one_line(item['Remedy'])}")
         return CAUSES.get(failing[0]["Cause"], status)
     rows = [] if routes else api.get(f"/v1/catalog/service/{quote(service)}").json()
     if any(row["ServiceKind"] in GATEWAYS for row in rows):
@@ -81,8 +81,8 @@ def _explain_ingress(args: Args, service: str) -> int:
     if not routes and not rows and (code := _explain_certificate(api, service, only_failed=False)) is not None:
         return code
     if not routes:
-        say(Styled(f"external clients cannot reach {service}: no gateway routes to it", "red"))
-        say("To fix it: write an http-route or a tcp-route: docs/tasks/ingress.md")
+        echo(Styled(f"external clients cannot reach {service}: no gateway routes to it", "red"))
+        echo("To fix it: write an http-route or a tcp-route: docs/tasks/ingress.md")
         _explain_certificate(api, service, only_failed=True)
         return status
     rows = [
@@ -100,9 +100,9 @@ def _explain_ingress(args: Args, service: str) -> int:
     for text, remedy in dict.fromkeys(
         (route["Text"], route["Remedy"]) for route in routes if route["Cause"] != NOTHING
     ):
-        say(Styled(one_line(text), "red"))
+        echo(Styled(one_line(text), "red"))
         if remedy:
-            say(f"To fix it: {one_line(remedy)}")
+            echo(f"To fix it: {one_line(remedy)}")
     if all(route["Cause"] != "certificate" for route in routes):
         _explain_certificate(api, service, only_failed=True)
     return status
@@ -115,11 +115,11 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
     for condition in entry.get("Status", {}).get("Conditions", ()):
         text = one_line(f"the certificate {name}: {condition['Message']}")
         if condition["Reason"] == "OrderFailed":
-            say(Styled(text, "red"))
-            say(f"To fix it: {remedy_for(name, entry)}")
+            echo(Styled(text, "red"))
+            echo(f"To fix it: {remedy_for(name, entry)}")
             return CAUSES["certificate"]
         if not only_failed:
-            say(text)
+            echo(text)
             return 0
     return None
 

@@ -19,7 +19,7 @@ from cli.demo.instructions import print_instructions
 from cli.demo.stage import DemoRunner, app, is_listening, parse_calls, wait_until
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag
-from cli.output import Styled, say
+from cli.output import Styled, echo
 
 CHANGE_TIMEOUT_S = 5.0
 """How long a change may need to take effect before the step counts as failed."""
@@ -51,10 +51,10 @@ def run(args: Args) -> int:
     try:
         walkthrough = Demo(runner)
         walkthrough.run_steps()
-        say()
-        say(Styled("All steps passed", "green"), f"after {time.monotonic() - started:.0f} s. Measured:")
+        echo()
+        echo(Styled("All steps passed", "green"), f"after {time.monotonic() - started:.0f} s. Measured:")
         for what, value in walkthrough.measured:
-            say(f"   {what:<58} {value}")
+            echo(f"   {what:<58} {value}")
         if args.on("keep"):
             walkthrough.keep_calling()
             running = [background for background in runner.backgrounds if background.process.poll() is None]
@@ -63,8 +63,8 @@ def run(args: Args) -> int:
         return 0
     except CliError as error:
         failed = True
-        say()
-        say(Styled("A step failed:", "red"), error)
+        echo()
+        echo(Styled("A step failed:", "red"), error)
         return 1
     finally:
         for number in previous_handlers:
@@ -87,7 +87,7 @@ def _clean_up(runner: DemoRunner, *, remove: bool, keep_logs: bool) -> None:
         if remove:
             shutil.rmtree(runner.directory, ignore_errors=True)
         if logs:
-            say(f"The logs of the nodes and sidecars are in {logs}")
+            echo(f"The logs of the nodes and sidecars are in {logs}")
     finally:
         signal.signal(signal.SIGINT, interrupt)
 
@@ -386,8 +386,8 @@ class Demo:
     def keep_calling(self) -> None:
         """Leave two clients running that call the server every 200 ms: one allowed, one denied."""
         runner = self.runner
-        say("\n", end="")
-        say(Styled("The client keeps calling, and so does a guest that no intention allows", "bold"))
+        echo("\n", end="")
+        echo(Styled("The client keeps calling, and so does a guest that no intention allows", "bold"))
         runner.lictor("services", "register", "-name", "echo-guest", "-port", "0", "-id", "echo-guest-1", host=0)
         client = (sys.executable, "-I", app("echo_client"), "steady")
         # Name the service: an upstream with only a port does not resolve to a service that denies the caller.

@@ -22,7 +22,7 @@ from typing import ClassVar, TypeVar
 from cli.cluster.layout import HOST, Plan
 from cli.cluster.processes import LICTOR
 from cli.errors import CliError
-from cli.output import Styled, note, say
+from cli.output import Styled, echo, note
 from cli.ready_line import ready_lines
 
 COMMAND_TIMEOUT_S = 60.0
@@ -103,23 +103,23 @@ class DemoRunner:
 
     def title(self, number: int, text: str) -> None:
         """Print the title of a step."""
-        say("\n", end="")
-        say(Styled(f"{number}. {text}", "bold"))
+        echo("\n", end="")
+        echo(Styled(f"{number}. {text}", "bold"))
 
     def explain(self, text: str) -> None:
         """Print an explanation of the current step."""
         for line in textwrap.wrap(text, _WIDTH - 3) or [""]:
-            say(f"   {line}")
+            echo(f"   {line}")
 
     def confirm(self, text: str) -> None:
         """Print a check that passed."""
-        say("", Styled("✓", "green"), text)
+        echo("", Styled("✓", "green"), text)
 
     def print_command(self, command_line: str) -> None:
         """Print a command as it is typed."""
         lines = textwrap.wrap(command_line, _WIDTH - 8, break_long_words=False, break_on_hyphens=False)
         separator = " \\\n       "
-        say("  ", Styled("$ " + separator.join(lines), "cyan"))
+        echo("  ", Styled("$ " + separator.join(lines), "cyan"))
 
     def require(self, condition: bool, text: str) -> None:
         """Raise :class:`StepFailed` unless ``condition``."""
@@ -152,7 +152,7 @@ class DemoRunner:
         result = self._run([*LICTOR, *argv])
         output = (result.stdout + result.stderr).rstrip()
         if output and not quiet:
-            say(textwrap.indent(output, "   "))
+            echo(textwrap.indent(output, "   "))
         if result.returncode and not may_fail:
             detail = "" if not quiet else f"\n{output}"
             raise StepFailed(f"lictor {shlex.join(argv)} failed with exit code {result.returncode}{detail}")
@@ -190,7 +190,7 @@ class DemoRunner:
                 raise StepFailed(f"the sidecar of {instance} did not become ready:\n{background.text()}")
             time.sleep(POLL_S)
         for line in lines:
-            say(f"   {line}")
+            echo(f"   {line}")
         return background
 
     def call(self, address: str) -> subprocess.CompletedProcess[str]:

@@ -19,7 +19,7 @@ from cli.from_consul.archive import is_snapshot, read_snapshot
 from cli.from_consul.read import Source, read_content, read_unsupported
 from cli.from_consul.rows import NODE, QUERY, TOKEN, Content, Skipped, with_check_results
 from cli.from_consul.write import write_changes
-from cli.output import Styled, note, print_json, print_table, say
+from cli.output import Styled, echo, note, print_json, print_table
 from raftstate.chain import stored_kinds
 
 DEFAULT_INTERVAL_S = 10.0
@@ -207,9 +207,9 @@ def _now() -> str:
 
 def _print_pass(changes: Iterable[Change], skipped: Iterable[Skipped]) -> None:
     for change in changes:
-        say(f"{_now()} {change.sign} {change.row.kind} {change.row.name}")
+        echo(f"{_now()} {change.sign} {change.row.kind} {change.row.name}")
     for item in skipped:
-        say(Styled(f"{_now()} skipped: {item.kind} {item.name}: {item.reason}", "yellow"))
+        echo(Styled(f"{_now()} skipped: {item.kind} {item.name}: {item.reason}", "yellow"))
 
 
 def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry_run: bool) -> None:
@@ -223,14 +223,14 @@ def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skippe
         headings, [(kind, read[kind], *(signs[kind, sign] for sign in _ACTIONS), skip_counts[kind]) for kind in kinds]
     )  # fmt: skip
     if dry_run and changes:
-        say()
+        echo()
         for change in changes:
-            say(f"{change.sign} {change.row.kind} {change.row.name}")
+            echo(f"{change.sign} {change.row.kind} {change.row.name}")
     if skipped:
-        say("\nSkipped:")
+        echo("\nSkipped:")
         for item in skipped:
-            say(Styled(f"  {item.kind} {item.name}: {item.reason}", "red" if item.failed else "yellow"))
-    say(
+            echo(Styled(f"  {item.kind} {item.name}: {item.reason}", "red" if item.failed else "yellow"))
+    echo(
         "\nNothing was written."
         if dry_run
         else "\nImported."

@@ -8,7 +8,7 @@ from typing import Any
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
-from cli.output import note, say
+from cli.output import echo, note
 from cli.sidecar import envoy, expose, proxy_command
 from cli.sidecar.app_check import APP_CHECK, app_check
 from cli.sidecar.proxyfile import MAX_WORKERS, ProxyService, read_proxy_file, select_service
@@ -95,7 +95,7 @@ def _ensure_service(
     if entry is not None and app_port:
         definition["Check"] = app_check(entry.app_address, entry.port)
     api.put("/v1/agent/service/register", definition)
-    say(f"Registered service: {name} ({instance})")
+    echo(f"Registered service: {name} ({instance})")
     return name, app_port, True
 
 

@@ -19,7 +19,7 @@ from typing import Any, TextIO
 
 from cli.client import Api, quote
 from cli.errors import CliError, Rejected
-from cli.output import say
+from cli.output import echo
 from cli.ready_line import READY
 from cli.sidecar.run import DEREGISTER_WAIT_S
 from node.installation import envoy_install_command
@@ -149,16 +149,16 @@ class EnvoyRun:
         registration = self.plan.registration
         proxy = registration["Proxy"]
         service, instance = proxy["DestinationServiceName"], proxy["DestinationServiceID"]
-        say(f"Envoy of {service} ({instance}) {READY}, pid {os.getpid()}")
-        say(f"  public    {host_port(self.plan.mesh_address, registration['Port'])}")
+        echo(f"Envoy of {service} ({instance}) {READY}, pid {os.getpid()}")
+        echo(f"  public    {host_port(self.plan.mesh_address, registration['Port'])}")
         for upstream in proxy["Upstreams"] or ():
             name = upstream.get("UpstreamName") or upstream["DestinationName"]
             host = upstream.get("LocalBindAddress") or LOOPBACK
             address = host_port("localhost" if host == LOOPBACK else host, upstream["LocalBindPort"])
-            say(f"  upstream  {name} -> {address}")
-        say(f"  admin     http://{self._admin_address()}/")
+            echo(f"  upstream  {name} -> {address}")
+        echo(f"  admin     http://{self._admin_address()}/")
         if warning := unsupported_envoy(await self._version(admin)):
-            say(f"Warning: {warning}: {envoy_install_command()}")
+            echo(f"Warning: {warning}: {envoy_install_command()}")
 
     async def _version(self, admin: aiohttp.ClientSession) -> tuple[int, ...]:
         """Return Envoy's version; empty if it does not report one."""
@@ -226,7 +226,7 @@ class EnvoyRun:
             self._api_with_short_timeout().put(f"/v1/agent/service/deregister/{quote(sidecar_id)}")
         except CliError as error:
             if not (isinstance(error, Rejected) and error.status == 404):
-                say(f"cannot deregister the sidecar {sidecar_id}, which stays registered as critical: {error}")
+                echo(f"cannot deregister the sidecar {sidecar_id}, which stays registered as critical: {error}")
 
 
 @serving_output()

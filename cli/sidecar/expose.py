@@ -7,7 +7,7 @@ from typing import Any
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError
 from cli.flags import Args, Commands, Flag, port
-from cli.output import say
+from cli.output import echo
 from raftstate.chain.kinds.ingress_gateway import INGRESS_GATEWAY
 
 commands = Commands()
@@ -41,21 +41,21 @@ def expose(args: Args) -> None:
     listener["Services"] = [*(item for item in listener["Services"] if item["Name"] != service), exposed]
     if not api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
         raise CliError(f"{INGRESS_GATEWAY.name} {gateway} was changed concurrently: try again")
-    say(f'Successfully updated config entry for ingress service "{gateway}"')
+    echo(f'Successfully updated config entry for ingress service "{gateway}"')
     pair = {"source": gateway, "destination": service}
     existing = api.get("/v1/connect/intentions/exact", pair, allow_404=True)
     if existing.status != 404 and existing.json().get("Action") != "deny":  # it allows, or has permissions
-        say(f'Intention already exists for "{gateway}" -> "{service}"')
+        echo(f'Intention already exists for "{gateway}" -> "{service}"')
         return
     rows = api.get("/v1/connect/intentions/match", {"by": "destination", "name": service}).json()[service]
     broader: dict[str, Any] = next((row for row in rows if _applies(row, gateway)), {})
     if broader.get("Permissions") or (
         broader.get("JWT") and broader["Action"] == "allow"
     ):  # a new one would override it
-        say(f'Intention already exists for "{broader["SourceName"]}" -> "{broader["DestinationName"]}"')
+        echo(f'Intention already exists for "{broader["SourceName"]}" -> "{broader["DestinationName"]}"')
         return
     api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
-    say(f'Successfully set up intention for "{gateway}" -> "{service}"')
+    echo(f'Successfully set up intention for "{gateway}" -> "{service}"')
 
 
 def _applies(intention: dict[str, Any], source: str) -> bool:

@@ -32,7 +32,7 @@ def forward_proxy_from_args(args: Args) -> ForwardProxy | None:
     flag_url = args.text("forward-proxy")
     url = flag_url or os.environ.get("LICTOR_FORWARD_PROXY", "")
     if not url:
-        args.refuse(FORWARD_PROXY_FLAGS, "set the proxy's URL with -forward-proxy")
+        args.reject(FORWARD_PROXY_FLAGS, "set the proxy's URL with -forward-proxy")
         return None
     try:
         proxy = parse_url(url)

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from cli.client import API_FLAGS, Api, quote
 from cli.errors import CliError, UsageError
 from cli.flags import Args, Commands, Flag, port
-from cli.output import note, say
+from cli.output import echo, note
 from cli.sidecar.forward_proxy import FORWARD_PROXY_FLAGS, forward_proxy_from_args
 from cli.sidecar.gateway_bootstrap import read_bootstrap, render_bootstrap
 from cli.sidecar.registered import fetch_registration, fetch_sidecar, preserved_fields
@@ -45,7 +45,7 @@ _IDENTITY_FLAGS = (
     *FORWARD_PROXY_FLAGS,
     *SERVING_FLAGS,
     *API_FLAGS,
-    words="[NAME]",
+    arguments="[NAME]",
     example="edge",
 )
 @serving_output()
@@ -53,7 +53,7 @@ def gateway(args: Args) -> int:
     """Run an ingress or egress gateway, configured by the configuration entry with the same name."""
     if args.given("bootstrap-file"):
         return _run_from_bootstrap(args)
-    name = args.words[0] if args.words else args.text("name")
+    name = args.positional[0] if args.positional else args.text("name")
     if not name:
         raise UsageError("lictor gateway: NAME is required; use the name of the gateway's configuration entry")
     provided = args.text("kind")
@@ -64,10 +64,10 @@ def gateway(args: Args) -> int:
 
 
 def _run_from_bootstrap(args: Args) -> int:
-    args.refuse(
+    args.reject(
         _IDENTITY_FLAGS, "cannot be used with -bootstrap-file, which runs a gateway that is already registered"
     )
-    if args.words:
+    if args.positional:
         raise UsageError("lictor gateway: omit NAME, because -bootstrap-file names the gateway")
     bootstrap = read_bootstrap(args.text("bootstrap-file"))
     address = Address("", 0, args.text("bind-address") or bootstrap.bind_host, bootstrap.bind_port)
@@ -131,10 +131,10 @@ def run_gateway(
     startup = fetch_startup(api, name, instance)
     kind = kind or _resolve_kind(api, name, startup.gateway_kind or (registration or {}).get("Kind", ""))
     if kind != KIND_TERMINATING_GATEWAY:
-        args.refuse(FORWARD_PROXY_FLAGS, f"only for terminating gateways, and {name} is of kind {kind}")
+        args.reject(FORWARD_PROXY_FLAGS, f"only for terminating gateways, and {name} is of kind {kind}")
     elif (forward_proxy := forward_proxy_from_args(args)) is not None:
         serving = replace(serving, forward_proxy=forward_proxy)
-        say(f"Connecting to external services through the forward proxy {forward_proxy}")
+        echo(f"Connecting to external services through the forward proxy {forward_proxy}")
     if registers:
         definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind}
         provided = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
@@ -147,7 +147,7 @@ def run_gateway(
             "/v1/agent/service/register",
             {**preserved_fields(registration or {}), **existing, **definition, **provided},
         )
-        say(f"Registered gateway: {name} ({instance})")
+        echo(f"Registered gateway: {name} ({instance})")
     register_check(api, instance, deregister_after)
     config: dict[str, Any] = {"bind_address": address.bind_host} if address.bind_host else {}
     public = PublicAddress()

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 
 from cli.client import Api, quote
 from cli.errors import CliError, Rejected
-from cli.output import say
+from cli.output import echo
 from cli.ready_line import READY
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.handover import reload_report
@@ -460,7 +460,7 @@ class Runner:
 
 def _log_status(line: str) -> None:
     """Print a status line, and keep it for ``lictor logs``."""
-    say(line)
+    echo(line)
     printed.info("%s", line.strip())
 
 

@@ -12,7 +12,7 @@ import msgspec
 from cli.client import Api, Request, Response, quote
 from cli.errors import CliError, NoAgent, NoLeader, OutcomeUnknown, Rejected
 from cli.flags import Args
-from cli.output import note, say
+from cli.output import echo, note
 from raftstate.model.reason_codes import TOKEN_UNVERIFIED
 from raftstate.model.wire import Wire
 
@@ -54,7 +54,7 @@ class RetryingApi(Api):
                     raise
                 if type(error) not in reported:
                     reported.add(type(error))
-                    say(waiting_message(error))
+                    echo(waiting_message(error))
             time.sleep(backoff_s)
             backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
 

@@ -56,12 +56,12 @@ def test_a_value_may_look_like_a_flag() -> None:
 
 @pytest.mark.parametrize("text", ["-1.5", "-.5", "-", "- milk", "-----BEGIN CERTIFICATE-----\nMII=", "---"])
 def test_what_no_flag_looks_like_is_a_word(text: str) -> None:
-    assert parse(_command(words="A [B]"), "do", ["a", text]).words == ["a", text]
+    assert parse(_command(arguments="A [B]"), "do", ["a", text]).positional == ["a", text]
 
 
 def test_a_word_that_looks_like_a_flag_stands_after_two_dashes() -> None:
-    words = _command(words="A [B]")
-    assert parse(words, "do", ["a", "--", "-Xmx1g"]).words == ["a", "-Xmx1g"]
+    words = _command(arguments="A [B]")
+    assert parse(words, "do", ["a", "--", "-Xmx1g"]).positional == ["a", "-Xmx1g"]
     with pytest.raises(UsageError, match=r"unknown flag -Xmx1g.* If -Xmx1g is not a flag, put -- before it"):
         parse(words, "do", ["a", "-Xmx1g"])
 
@@ -88,7 +88,7 @@ def test_the_last_of_a_repeated_flag_wins_and_the_warning_shows_no_value() -> No
 @pytest.mark.parametrize("value", ["-Xmx512m", "-cas", "-base64", "-flags=3", "-token=x", "--debug", "-h", "-wait"])
 def test_the_argument_after_the_key_is_the_value(value: str) -> None:
     args = parse(load("kv")["kv put"], "kv put", ["-flags=1", "key", value])
-    assert (args.words, args.number("flags")) == (["key", value], 1)
+    assert (args.positional, args.number("flags")) == (["key", value], 1)
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_the_argument_after_the_key_is_the_value(value: str) -> None:
 )
 def test_flags_may_follow_the_key(typed: str, words: str, flag: str) -> None:
     args = parse(load("kv")["kv put"], "kv put", typed.split())
-    assert args.words == words.split()
+    assert args.positional == words.split()
     assert args.given(flag)
 
 

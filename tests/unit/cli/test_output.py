@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from cli import output
-from cli.output import Styled, escape_controls, note, one_line, print_json, print_table, print_value, say
+from cli.output import Styled, echo, escape_controls, note, one_line, print_json, print_table, print_value
 
 EVIL = "\x1b]0;title\x07\x1b[2J\rroot\u202etxt.exe\x9b31m\ud800"
 
@@ -36,7 +36,7 @@ def test_text_in_other_scripts_stays_as_it_is() -> None:
 
 
 def test_every_way_to_print_escapes(capsys: pytest.CaptureFixture[str]) -> None:
-    say(EVIL)
+    echo(EVIL)
     note(EVIL)
     print_table((EVIL,), [(EVIL + "\n2nd",)])
     print_json({EVIL[:-1]: [EVIL[:-1]]})
@@ -57,7 +57,7 @@ def test_colours_are_ours_alone_and_for_terminals_only(monkeypatch: pytest.Monke
     monkeypatch.setenv("TERM", "xterm")
     terminal = Terminal()
     monkeypatch.setattr(sys, "stdout", terminal)
-    say(Styled("ok", "green"), "\x1b[31mred")
+    echo(Styled("ok", "green"), "\x1b[31mred")
     print_table(("Status", "N"), [(Styled("critical", "red"), 1), ("-", 2)])
     assert terminal.getvalue().splitlines() == [
         "\x1b[32mok\x1b[0m \\x1b[31mred", "Status    N", "\x1b[31mcritical\x1b[0m  1", "-         2",

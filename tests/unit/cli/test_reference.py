@@ -32,7 +32,7 @@ def test_the_help_shows_every_flag_and_an_example_that_can_be_typed(name: str) -
     command = COMMANDS[name]
     text = usage(command, name)
     assert all(f"  -{flag.name}" in text for flag in command.flags)
-    if any(not flag.group for flag in command.flags) or command.words:
+    if any(not flag.group for flag in command.flags) or command.arguments:
         assert command.example, "an example is missing"
     words = shlex.split(command.example)
     typed = words[: next((place for place, word in enumerate(words) if word in (">", "|")), len(words))]
