@@ -234,5 +234,5 @@ class InboundCalls:
     def _terminate(self, call: Call, reason: str) -> None:
         cause = "denied" if self._config.registered else "deregistered"
         self._metrics.count("lictor_cut_total", direction="inbound", reason=cause)
-        self._log.warning(f"cut {reason}", f"live call from {call.identity.service} ended: {reason}")
+        self._log.warning(f"closed {reason}", f"closed an active call from {call.identity.service}: {reason}")
         call.terminate(frames.DENIED, reason)

@@ -119,7 +119,7 @@ class AppService:
         """Build the HTTP options and the pipeline from the current configuration."""
         config, me = self._config, self._config.self
         if self.mirrors is not None:
-            self.mirrors.use(config.tests)
+            self.mirrors.configure(config.tests)
         if self.existing_http is None:
             return
         manager, service = self.existing_http.manager, me.service if me is not None else ""

@@ -265,7 +265,7 @@ class JwtVerifier:
         self._unknown: set[str] = set()
         self._refreshes = KeyRefreshes(clock)
 
-    def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
+    def set_providers(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Replace the providers. Unchanged ones keep their cached tokens."""
         before, self._providers = self._providers, {}
         names: set[bytes] = set()
@@ -280,7 +280,7 @@ class JwtVerifier:
             self._providers[config.name] = existing
             names |= existing.claim_header_names()
         self.claim_header_names = frozenset(names)
-        self._refreshes.use(providers)
+        self._refreshes.set_providers(providers)
 
     def unknown_keys(self) -> tuple[str, ...]:
         """Return the providers that saw a token with an unknown key since the last call."""

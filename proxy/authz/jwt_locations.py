@@ -17,7 +17,7 @@ class HeadEdit:
 
     def __init__(self) -> None:
         self.replaced: dict[bytes, dict[bytes, bytes]] = {}
-        """By header name: the values that held the token, each with its replacement; empty: the header is dropped."""
+        """By header name: each value that held the token, with its replacement. An empty one drops the header."""
         self.parameters: list[bytes] = []
         """Query parameters that are dropped."""
         self.claims: list[tuple[HeaderNames, Headers]] = []

@@ -29,7 +29,7 @@ class KeyRefreshes:
         self.listeners: set[Callable[[], None]] = set()
         """One for each waiting request. They are called when the providers change."""
 
-    def use(self, providers: Sequence[SidecarJwtProvider]) -> None:
+    def set_providers(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Replace the providers."""
         self._versions = {
             provider.name: (provider.refreshes, provider.key_set) for provider in providers if provider.refreshes

@@ -15,7 +15,7 @@ from proxy.net.channel import NO_PEER, Channel, Data
 from proxy.net.mypyc_hints import mypyc_attr
 from proxy.net.poller import Poller
 from proxy.net.protocol import ChannelProtocol, Transport, TransportProtocol
-from proxy.net.tcp import LINGER_RESET, TcpTransport, numeric, resolve
+from proxy.net.tcp import LINGER_RESET, TcpTransport, numeric_address, resolve
 from proxy.net.tls import TlsTransport
 
 
@@ -156,7 +156,7 @@ class _Dialing(TransportProtocol):
 
 async def dial_with_poller(poller: Poller, channel: SocketChannel, host: str, port: int) -> None:
     """Connect ``channel`` with a transport of the data plane. Raises OSError."""
-    address = numeric(host, port)
+    address = numeric_address(host, port)
     addresses = [address] if address is not None else await resolve(host, port)
     outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
     transport = TcpTransport(poller, _Dialing(channel, outcome))

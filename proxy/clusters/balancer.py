@@ -63,7 +63,7 @@ class BalancerOptions(NamedTuple):
 
     policy: str = LEAST_REQUEST
     panic_threshold: float = 0.0
-    """Health is ignored when the share of healthy instances is at or below this; 0: only when none is healthy.
+    """Health is ignored when the share of healthy instances is at or below this (0 means none is healthy).
     Ejections are ignored likewise, by the share of instances that are healthy and not ejected."""
     failures_to_eject: int = 1
     base_ejection_s: float = 1.0
@@ -72,14 +72,13 @@ class BalancerOptions(NamedTuple):
     passive_health_check: bool = False
     """Passive health checking: a 5xx response counts as a failure, and only another response as a success."""
     server_errors_to_eject: int = 5
-    """Consecutive 5xx responses after which an instance is ejected, unless ``passive_health_check`` is set; 0: never.
-    """
+    """Consecutive 5xx responses that eject an instance, unless ``passive_health_check`` is set. 0 disables this."""
     enforced_share: float = 1.0
     """Share of the triggered ejections that are enforced."""
     ejected_share_max: float = 1.0
     """Maximum share of the instances that may be ejected at a time. One instance can always be ejected."""
     interval_s: float = 0.0
-    """Ejections end at multiples of this; 0: no rounding."""
+    """Ejections end at multiples of this. 0 disables the rounding."""
     prefer_zone: str = ""
     """Use instances of this zone while any is usable."""
     prefer_node: str = ""

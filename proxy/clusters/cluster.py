@@ -54,7 +54,7 @@ class Cluster:
     # Connections
 
     def ready_session(self, instance: Instance) -> MuxSession | None:
-        """Return a mux session to the instance that can open a stream now; None: use :meth:`connect`."""
+        """Return a mux session to the instance that can open a stream now, or None if :meth:`connect` is needed."""
         return None
 
     async def connect(self, instance: Instance, *, http2: bool = False) -> MuxSession | NonMuxChannel:
@@ -65,11 +65,11 @@ class Cluster:
         raise NotImplementedError
 
     def authority(self, instance: Instance) -> bytes:
-        """Return the ``Host`` that requests to the instance must have; empty: the client's."""
+        """Return the ``Host`` that requests to the instance must have; empty to keep the client's."""
         return b""
 
     def scheme(self) -> bytes:
-        """Return the scheme that requests must have; empty: the client's."""
+        """Return the scheme that requests must have; empty to keep the client's."""
         return b""
 
     # Outlier detection

@@ -18,7 +18,7 @@ from proxy.net.channel import Channel, Data
 
 IDLE_MAX: Final = 256
 """Maximum idle streams per instance. HTTP/2 clients finish many requests at once, and then start as many."""
-IDLE_S = 60.0
+IDLE_TIMEOUT_S = 60.0
 """How long a stream is kept without a request."""
 ACCEPT_TIMEOUT_S = 10.0
 """How long an instance's sidecar may take to accept a stream."""
@@ -80,7 +80,7 @@ class Http1Pool(Http1Source):
             idle = self.idle[instance.key] = []
         idle.append((now, server))
         server.attach(self)
-        while len(idle) > IDLE_MAX or (idle and idle[0][0] < now - IDLE_S):
+        while len(idle) > IDLE_MAX or (idle and idle[0][0] < now - IDLE_TIMEOUT_S):
             idle.pop(0)[1].close()
 
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
@@ -135,7 +135,7 @@ class Http1Pool(Http1Source):
 
     def sweep(self) -> None:
         """Close what has been idle for too long. Called every half minute."""
-        stale = monotonic() - IDLE_S
+        stale = monotonic() - IDLE_TIMEOUT_S
         for key, idle in list(self.idle.items()):
             while idle and (idle[0][0] < stale or idle[0][1].lost):
                 idle.pop(0)[1].close()

@@ -20,7 +20,7 @@ from proxy.mux.core import MuxStream
 from proxy.mux.session import MuxSession
 from proxy.net.mypyc_hints import mypyc_attr
 
-IDLE_S = 60.0
+IDLE_TIMEOUT_S = 60.0
 """How long a link is kept without a request."""
 INITIAL_SIDECAR_STREAMS = 100
 """Concurrent streams allowed on a link to a Lictor sidecar before its SETTINGS frame arrives."""
@@ -37,7 +37,7 @@ class Http2Source:
         """False if each request needs a connection of its own."""
 
     def ready(self, instance: Instance) -> Upstream | None:
-        """Return a connection that can open a stream now; None: use :meth:`connect`."""
+        """Return a connection that can open a stream now, or None if :meth:`connect` is needed."""
         raise NotImplementedError
 
     async def connect(self, instance: Instance) -> Upstream:
@@ -81,7 +81,7 @@ class Http2Pool(Http2Source):
         return None
 
     def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
-        """Return a link to the instance that can open a stream now; None: use :meth:`connect`."""
+        """Return a link to the instance that can open a stream now, or None if :meth:`connect` is needed."""
         link = self.available_link(instance.key)
         if link is not None or self.allows_no_streams(instance.key) or self._at_limit(instance.key):
             return link
@@ -234,7 +234,7 @@ class Http2Pool(Http2Source):
 
     def sweep(self) -> None:
         """Close links that have been idle for too long, or whose session is ending. Called every half minute."""
-        stale = asyncio.get_running_loop().time() - IDLE_S
+        stale = asyncio.get_running_loop().time() - IDLE_TIMEOUT_S
         for key, links in list(self._links.items()):
             for link in list(links):
                 idle = not link.exchanges and 0 < link.idle_since < stale

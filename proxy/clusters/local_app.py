@@ -10,7 +10,7 @@ from proxy.config.configuration import Configuration
 from proxy.net.poller import Poller
 from proxy.net.reachable import probe_port
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import TcpTransport, numeric, resolve
+from proxy.net.tcp import TcpTransport, numeric_address, resolve
 from raftstate.model.address import LOOPBACK
 
 
@@ -62,7 +62,7 @@ class LocalAppCluster:
         except OSError as error:
             transport.cannot_connect(error)
             return
-        address = numeric(host, port)
+        address = numeric_address(host, port)
         if address is not None:
             transport.connect((address,))
         else:

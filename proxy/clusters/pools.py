@@ -25,7 +25,7 @@ class Pools:
         self._http2_over_http1 = Http2OverHttp1(self.http1)
 
     def for_http1(self, protocol: str) -> Http1Source:
-        """Return the source for HTTP/1.1 requests to a service of this protocol; empty: do not translate."""
+        """Return the source for HTTP/1.1 requests to a service. An empty ``protocol`` disables translation."""
         return self._http1_over_http2 if protocol and protocol in HTTP2_PROTOCOLS else self.http1
 
     def for_http2(self, protocol: str) -> Http2Source:

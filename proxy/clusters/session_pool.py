@@ -32,7 +32,7 @@ from proxy.mux.session import MuxSession
 from proxy.net.descriptors import RESOURCE_ERRORS
 from proxy.net.poller import Poller
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import numeric, resolve
+from proxy.net.tcp import numeric_address, resolve
 from proxy.net.tls import TlsTransport
 from proxy.telemetry.metrics import Metrics
 from raftstate.model.caller_name import caller_name
@@ -56,7 +56,7 @@ class _Peer:
 
     def __init__(self) -> None:
         self.sessions: list[MuxSession] = []
-        """Sessions that may take new streams, the newest last."""
+        """Sessions that accept new streams, the newest last."""
         self.dialing: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed] | None = None
         self.no_mux_until = 0.0
 
@@ -89,14 +89,14 @@ class SessionPool:
         self._revoked = Revoked()
         self._peers: dict[Key, _Peer] = {}
         self._live: dict[MuxSession, tuple[Key, HandshakeResult]] = {}
-        """All live sessions, including those that take no more streams."""
+        """All live sessions, including those that accept no more streams."""
         self._non_mux: dict[NonMuxChannel, tuple[Key, HandshakeResult]] = {}
         self._session_cache = SessionCache()
         self._pending = 0
 
     # Configuration
 
-    def use(self, material: TlsMaterial | None, trust_domain: str, revoked: Revoked) -> None:
+    def configure_tls(self, material: TlsMaterial | None, trust_domain: str, revoked: Revoked) -> None:
         """Apply new TLS material, trust domain or revocations.
 
         Sessions that are no longer allowed are closed, and no earlier TLS session is resumed.
@@ -163,7 +163,7 @@ class SessionPool:
     # Connections
 
     def ready(self, key: Key) -> MuxSession | None:
-        """Return a session to the endpoint that can take a stream now, or None: then :meth:`connect`."""
+        """Return a session to the endpoint that can open a stream now, or None if :meth:`connect` is needed."""
         peer = self._peers.get(key)
         if peer is not None:
             for session in reversed(peer.sessions):
@@ -174,7 +174,7 @@ class SessionPool:
     async def connect(
         self, key: Key, timeout_s: float = CONNECT_TIMEOUT_S, *, http2: bool = False
     ) -> MuxSession | NonMuxChannel:
-        """Return a session that can take a stream, or a new connection to a peer without mux.
+        """Return a session that can open a stream, or a new connection to a peer without mux.
 
         ``http2``: offer HTTP/2 to a peer without mux. Raises :class:`ConnectFailed`.
         """
@@ -285,7 +285,7 @@ class SessionPool:
         channel = NonMuxChannel()
         context = material.client_for(mux=cache_key is None, http2=http2)
         hop = key.next_hop
-        address = numeric(hop.address, hop.port)
+        address = numeric_address(hop.address, hop.port)
         addresses = await resolve(hop.address, hop.port) if address is None else [address]
         transport = TlsTransport(
             self.poller,

@@ -56,7 +56,7 @@ class Configuration:
         """None while intentions are unknown or invalid: nothing is admitted then."""
         self.policy_version = 0
         """Incremented whenever authorization results may change, to invalidate cached decisions."""
-        self.tokens = JwtVerifier(time.time)
+        self.jwt_verifier = JwtVerifier(time.time)
         """Verifies the JWTs that intentions require."""
         self.trust: CallerTrust | None = None
         self.claim_headers: frozenset[bytes] = frozenset()
@@ -109,7 +109,7 @@ class Configuration:
         if (self._store_sections(update, "leaf", "roots") or self.tls_retry_pending) and self._renew_material():
             changed.add(TLS)
         if update.jwt_providers is not None:
-            self.tokens.use(update.jwt_providers)
+            self.jwt_verifier.set_providers(update.jwt_providers)
         if self._store_sections(update, "trust") or update.jwt_providers is not None:
             changed |= self._update_claim_headers()
         changed |= self._apply_policy(update, update.default_allow)
@@ -146,7 +146,7 @@ class Configuration:
 
     def _update_claim_headers(self, *, from_intentions: bool = True) -> set[str]:
         at_gateways = self.trust.claim_headers if self.trust is not None else ()
-        verified_here = self.tokens.claim_header_names if from_intentions else frozenset()
+        verified_here = self.jwt_verifier.claim_header_names if from_intentions else frozenset()
         self.claim_headers = verified_here | {folded(name.encode()) for name in at_gateways}
         return {JWT}
 
@@ -194,6 +194,6 @@ class Configuration:
         if self.intentions is None:
             return
         try:
-            self.policy = compile_policy(self.intentions, bool(self.default_allow), self.tokens)
+            self.policy = compile_policy(self.intentions, bool(self.default_allow), self.jwt_verifier)
         except ValueError as error:
             log.warning("the intentions cannot be used, so every call is denied until they are corrected: %s", error)

@@ -15,7 +15,11 @@ class ExternalServiceConfiguration(Configuration):
 
     def update_from(self, gateway: Configuration, spec: ExternalService) -> set[str]:
         """Apply the gateway's and the service's current settings; return the sections that changed."""
-        self.tokens, self.material, self.revocations = gateway.tokens, gateway.material, gateway.revocations
+        self.jwt_verifier, self.material, self.revocations = (
+            gateway.jwt_verifier,
+            gateway.material,
+            gateway.revocations,
+        )
         changed = self._apply_policy(spec, gateway.default_allow) | self.set_registered(gateway.registered)
         before = self.trust, self.claim_headers
         self.trust = _trust_of(spec.name, gateway.trust)

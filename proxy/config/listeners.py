@@ -23,7 +23,7 @@ class LocalListenerSpec:
     name: str
     host: str
     port: int
-    """0: any free port."""
+    """0 selects any free port."""
 
 
 @dataclass(frozen=True)
@@ -35,7 +35,7 @@ class IngressListenerSpec:
     port: int
     http: bool
     tls: ListenerTls | None
-    """None: plaintext."""
+    """None for plaintext."""
     challenges: tuple[AcmeChallenge, ...]
     """Pending ACME challenges."""
     hostname: str = ""

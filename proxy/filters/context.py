@@ -69,7 +69,7 @@ class FilterContext:
     """The address lists of a gateway's listener."""
     routes_use_cors: bool = False
     routes_mirror: bool = False
-    tokens: JwtVerifier | None = None
+    jwt_verifier: JwtVerifier | None = None
     claim_headers: frozenset[bytes] = frozenset()
     """Headers that carry verified JWT claims to the app."""
     trust: CallerTrust | None = None

@@ -26,7 +26,7 @@ class InjectedFault:
         self.until = entry.until
         message = f"an injected fault, by {entry.named}"
         self.reply = LocalReply(fault.status, INJECTED_FAULT, message) if fault.status else None
-        """None: the request continues after the delay."""
+        """None if the request continues after the delay."""
 
 
 class FaultFilter(Filter):

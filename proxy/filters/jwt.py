@@ -18,8 +18,8 @@ from proxy.message.local_reply import LocalReply
 class JwtFilter(Filter):
     """Rejects requests without a valid token."""
 
-    def __init__(self, context: FilterContext, tokens: JwtVerifier) -> None:
-        self._tokens = tokens
+    def __init__(self, context: FilterContext, jwt_verifier: JwtVerifier) -> None:
+        self._tokens = jwt_verifier
         self._router = context.router
         self._on_rejected = context.on_rejected
 
@@ -55,4 +55,4 @@ def build(context: FilterContext) -> Filter | None:
     """Return the filter if a route requires a JWT."""
     if not context.routes_need_jwt:
         return None
-    return JwtFilter(context, context.tokens or JwtVerifier(unavailable_reason="JWTs are not verified here"))
+    return JwtFilter(context, context.jwt_verifier or JwtVerifier(unavailable_reason="JWTs are not verified here"))

@@ -53,7 +53,7 @@ class HttpOptions:
     """HTTP/2: a client is disconnected once it has reset more than this many streams, and more than half of those it
     opened (CVE-2023-44487)."""
     idle_frames_max: int = 0
-    """HTTP/2: frames without headers or data that a client may always send within ten seconds; 0: unlimited.
+    """HTTP/2: frames without headers or data that a client may send in ten seconds. 0 means unlimited.
 
     These are settings, pings, priorities, window updates and empty DATA frames.
     """

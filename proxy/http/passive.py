@@ -65,9 +65,7 @@ class PassiveHttpCounter:
         if self._waiting:
             return True  # the rest of the request
         head = data if isinstance(data, bytes) else bytes(data[:METHOD_BYTES])
-        if self._method and head.startswith(
-            self._method_prefix
-        ):  # most requests have the same method as the previous one
+        if self._method and head.startswith(self._method_prefix):  # consecutive requests usually share a method
             self._waiting, self._started_at = True, monotonic()
             return True
         method = _METHODS.get(head[:METHOD_BYTES].partition(b" ")[0])

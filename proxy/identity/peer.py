@@ -114,9 +114,8 @@ def check_expected(identity: Identity, service: str, instance: str) -> None:
     Certificates of Consul's proxies name only the service.
     """
     if identity.service != service or identity.instance not in ("", instance):
-        text = (
-            f"dialed {service} ({instance}), but {identity.service} ({identity.instance or 'no instance'}) answered"
-        )
+        actual = f"{identity.service} ({identity.instance or 'no instance'})"
+        text = f"dialed {service} ({instance}), but the peer is {actual}"
         raise BadCertificate("wrong-identity", text)
 
 

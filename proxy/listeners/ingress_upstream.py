@@ -145,7 +145,7 @@ class IngressUpstream(Upstream):
             ingress=self._settings,
             route_filters=self.router.routing.optional_filters() if self.router.routing else frozenset(),
             client_addresses=self._client_addresses,
-            tokens=config.tokens,
+            jwt_verifier=config.jwt_verifier,
             claim_headers=config.claim_headers,
             limiter=config.limiter,
             tests=config.tests,

@@ -33,7 +33,7 @@ class ListenerPorts:
         """The ports whose lack of IPv6 has been logged."""
 
     def bind(self, name: str, host: str, port: int) -> None:
-        """Open a port; 0: the first free one. Raises :class:`PortUnavailable`."""
+        """Open a port; 0 selects the first free one. Raises :class:`PortUnavailable`."""
         if name in self.by_name:
             raise PortUnavailable(f"upstream {name} is specified twice")
         sock = self._sockets.bind("upstream", name, host or LOOPBACK, port, FIRST_UPSTREAM_PORT, shared=self._shared)

@@ -35,7 +35,7 @@ class LogBacklog(logging.Handler):
         self._notify = partial(asyncio.get_running_loop().call_soon_threadsafe, callback)
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Add a line. Of an exception, only its type is kept."""
+        """Add a line. For an exception, only its type is included."""
         try:
             text = record.getMessage()
         except Exception:  # noqa: BLE001 - a mistake in a log call must not crash its caller

@@ -177,7 +177,7 @@ class MuxStream:
             core.send_data(self.id, data, allowed)
         if pending:
             return credit.left > 0
-        # Also when the peer has ended its data: a socket learns of its loss by reading.
+        # Resume even after the peer's EOF, because a socket detects a lost connection only by reading.
         self.peer.resume_reading()
         if self.fin_requested and not self.fin_out and not self.pending and not self.closed:
             self._send_fin()

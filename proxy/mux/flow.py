@@ -135,7 +135,7 @@ class ReceiveWindow:
         self.reading = False
 
     def close(self) -> None:
-        """Return growth and held bytes to the budgets."""
+        """Return the window's growth and its buffered bytes to the budgets."""
         if self._buffered:
             self._release_buffered()
         if (grown := self.size - INITIAL_WINDOW_BYTES) > 0:

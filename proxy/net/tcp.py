@@ -654,7 +654,7 @@ def with_socket(fd: int, action: Any) -> Any:
 
 
 @lru_cache(256)
-def numeric(host: str, port: int) -> Address | None:
+def numeric_address(host: str, port: int) -> Address | None:
     """Return the address for a numeric ``host``, or None for a name."""
     for family in (socket.AF_INET, socket.AF_INET6):
         try:

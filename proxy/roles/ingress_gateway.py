@@ -40,9 +40,9 @@ class IngressGatewayRole(Role):
             upstreams = self._context.upstreams
             config = self._context.config
             if self.listeners:
-                upstreams.ingress_mirrors.use(config.tests, config.listeners.mirror_targets)
+                upstreams.ingress_mirrors.configure(config.tests, config.listeners.mirror_targets)
             else:
-                upstreams.ingress_mirrors.use(())
+                upstreams.ingress_mirrors.configure(())
             for name in self.listeners:
                 upstreams.ingress(name).configure_http()
 

@@ -23,11 +23,11 @@ class SidecarOptions:
 
     public_host: str = "127.0.0.1"
     public_port: int = 0
-    """0: the first free port from 20000."""
+    """0 selects the first free port from 20000."""
     upstreams: tuple[tuple[str, str, int], ...] = ()
-    """(name, host, port) to bind for each upstream; port 0: the first free one from 21000."""
+    """(name, host, port) to bind for each upstream; port 0 selects the first free one from 21000."""
     admin_port: int = OFF
-    """On loopback; -1: none, 0: the first free one from 19000."""
+    """On loopback. -1 disables the endpoint, and 0 selects the first free port from 19000."""
     metrics_address: tuple[str, int] | None = None
     """An address that serves only ``/metrics``, for other hosts; None serves them only on the admin endpoint."""
     worker: int = 0
@@ -35,9 +35,9 @@ class SidecarOptions:
     shared: bool = False
     """Whether this is one of several worker processes that listen on the same ports."""
     access_log: str = ""
-    """File for one line of JSON per call; ``-``: standard output; empty: none."""
+    """File for one line of JSON per call, or ``-`` for standard output. Empty disables the log."""
     otlp_endpoint: str = ""
-    """URL of an OTLP/HTTP collector to which the spans of traced requests go; empty: none."""
+    """URL of an OTLP/HTTP collector to which the spans of traced requests go. Empty disables tracing."""
     otlp_headers: Headers = field(default=(), repr=False)
     """Request headers for the collector, usually a token."""
     otlp_resource: Headers = ()

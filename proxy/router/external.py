@@ -78,7 +78,7 @@ class EgressHttp1Connection(RoutedHttp1Connection):
         assert head is not None
         authority = self._router.cluster.authority(attempts.instance)
         if authority:
-            replay[0] = head.wire(exchange.target, exchange.headers.with_host(authority))
+            replay[0] = head.serialize(exchange.target, exchange.headers.with_host(authority))
         self._caller.stats.bytes_out += sum(map(len, replay))
         super()._send(message, server)
 

@@ -82,7 +82,7 @@ class RoutedHttp1Connection(Http1Connection):
             self._start_attempt(message, attempts, instance, self._source.ready(instance, self))
 
     def admitted(self) -> None:
-        """Continue with the active request, for which a connection slot was taken."""
+        """Continue with the active request, which has been given a connection slot."""
         message, attempts = self._active, self._attempts
         assert attempts is not None
         attempts.slot_granted()

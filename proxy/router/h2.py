@@ -36,7 +36,7 @@ class RoutedExchange(StreamExchange):
         """Provides the connections for the request."""
 
     def admitted(self) -> None:
-        """Continue: a connection slot was taken for the request."""
+        """Continue with the request, which has been given a connection slot."""
         assert isinstance(self.owner, RoutedHttp2Connection)
         self.owner.slot_granted(self)
 

@@ -55,7 +55,7 @@ class Mirrors:
         self._counts: dict[str, MirrorCounts] = {}
         self.in_flight: set[_MirrorClient] = set()
 
-    def use(self, entries: Iterable[RequestTests], extra: Iterable[str] = ()) -> None:
+    def configure(self, entries: Iterable[RequestTests], extra: Iterable[str] = ()) -> None:
         """Keep counters for the mirror targets in ``entries`` and ``extra``, and drop all others."""
         services = [*(mirror.service for entry in entries for mirror in entry.mirrors), *extra]
         self._counts = {service: self._counts.get(service, MirrorCounts(service)) for service in services}

@@ -18,7 +18,7 @@ _COOKIE = re.compile(rb"\s*([^=;\s]+)\s*=\s*\"?([^;\"]*)")
 def hash_request(
     policies: Sequence[HashPolicy], view: RequestView, source_ip: str, random: Callable[[], float]
 ) -> tuple[int | None, tuple[str, ...]]:
-    """Return a request's hash (None: nothing to hash) and the cookies to set with the response."""
+    """Return a request's hash (None if there is nothing to hash) and the cookies to set with the response."""
     parts: list[bytes] = []
     cookies: tuple[str, ...] = ()
     for policy in policies:

@@ -1,4 +1,4 @@
-"""Tells the 404s that a route change causes from those of clients that ask for something that never existed.
+"""Distinguishes 404s caused by a route change from requests for paths that never existed.
 
 A 404 is attributed to a change if an earlier version of a route matches the request, and that route's service has
 responded successfully under the same first path segment. Pure: times are arguments.
@@ -32,7 +32,7 @@ class RouteHistory:
         """By a unique key: a route's name, its earlier version, and when that was replaced. The oldest first."""
         self._versions = self._samples = 0
         self._index: RouteIndex | None = None
-        """Of the retired routes; built on demand."""
+        """An index of the retired routes, built on demand."""
 
     def record_success(self, service: str, target: bytes) -> bool:
         """Record a request that got a status below 400. Return whether more samples are wanted."""

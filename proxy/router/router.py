@@ -26,7 +26,7 @@ class Router:
         self.protocol = "tcp"
         """The instances' protocol, unless a route specifies one."""
         self.routing: Routing | None = None
-        """None without a plan: the cluster's balancer then takes all calls."""
+        """None if there is no routing plan, in which case all calls use the cluster's default balancer."""
         self.error = "its instances are not known yet"
         """Why the configuration cannot be used; empty if it can."""
         self.blocked = ""

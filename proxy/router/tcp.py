@@ -435,7 +435,7 @@ class TcpCall:
 
 
 class _UnacceptedStream:
-    """A stream's peer until it is accepted: it takes no data, passes flow control on, and reports the end."""
+    """A stream's peer until it is accepted: it rejects data, propagates backpressure, and reports an abort."""
 
     def __init__(self, call: TcpCall) -> None:
         self._call = call

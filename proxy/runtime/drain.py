@@ -47,7 +47,9 @@ class Drain:
                     if replaced:
                         self._hand_over()
                     await self._drain_inbound(mesh, replaced=replaced)
-                await _wait_until(lambda: not (self.app_runs or roles.inbound_calls()) or clock() >= last_calls_at)
+                await _wait_until(
+                    lambda: not (self.app_runs or roles.inbound_call_count()) or clock() >= last_calls_at
+                )
                 if not replaced:
                     self._context.ports.close()
                     self._context.upstreams.drain()

@@ -107,7 +107,7 @@ class Proxy:
         if changed & {sections.TLS, sections.REVOCATIONS, sections.SELF}:
             # No peer may be called before the revocations are known.
             material = config.material if config.revocations is not None else None
-            self.context.pool.use(material, config.self.trust_domain if config.self else "", config.revoked)
+            self.context.pool.configure_tls(material, config.self.trust_domain if config.self else "", config.revoked)
             mesh.recheck()
         if sections.SELF in changed and config.self is not None:
             mesh.port.update_address(config.self)
@@ -227,11 +227,11 @@ class Proxy:
 
     def unknown_keys(self) -> tuple[str, ...]:
         """Return the JWT providers whose JWKS lacked a token's key, since the last call."""
-        return self.config.tokens.unknown_keys()
+        return self.config.jwt_verifier.unknown_keys()
 
     def on_unknown_key(self, call: Callable[[], None]) -> None:
         """Register a callback for when :meth:`unknown_keys` has a new entry."""
-        self.config.tokens.on_unknown_key = call
+        self.config.jwt_verifier.on_unknown_key = call
 
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
         """Pass the inbound and ingress calls that match one of ``taps`` to ``on_call``, replacing earlier taps."""

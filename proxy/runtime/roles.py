@@ -71,13 +71,13 @@ class Roles:
         yield from self.sidecar.admissions()
         yield from filter(attrgetter("was_called"), self.terminating.admissions())
 
-    def inbound_calls(self) -> int:
+    def inbound_call_count(self) -> int:
         """Return the number of calls from the mesh that are in flight."""
         return sum(len(calls.live.all) for calls in self._active_admissions())
 
     def live_calls(self) -> int:
         """Return the number of calls in flight, in both directions."""
-        return self.inbound_calls() + self._context.upstreams.live_calls()
+        return self.inbound_call_count() + self._context.upstreams.live_calls()
 
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""

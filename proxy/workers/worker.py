@@ -142,7 +142,7 @@ def main() -> int:
         with asyncio.Runner(loop_factory=SidecarLoop) as runner:
             runner.run(_main(int(sys.argv[1])))
     except ProxyError as error:
-        log.error("%s", error)  # noqa: TRY400 - the text says it all
+        log.error("%s", error)  # noqa: TRY400 - a traceback would add nothing
         return 1
     return 0
 

@@ -41,7 +41,7 @@ async def test_a_session_made_while_our_leaf_is_renewed_does_not_stay(
 
     def renew() -> None:
         material = build_material(mesh.ca.leaf("web", "web-1"), (mesh.ca.root_pem,))
-        sessions.use(material, mesh.ca.trust_domain, config.revoked)
+        sessions.configure_tls(material, mesh.ca.trust_domain, config.revoked)
 
     at_the_end_of_the_handshake(monkeypatch, pool, renew)
     assert await client.ask() == b"hi\n"

@@ -23,7 +23,7 @@ CLIENT = """
 import asyncio, json, sys
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
-from proxy.net.tcp import SILENT_CHECKS_MAX, TcpTransport, numeric
+from proxy.net.tcp import SILENT_CHECKS_MAX, TcpTransport, numeric_address
 
 class Calls(TransportProtocol):
     error = None
@@ -40,7 +40,7 @@ class Calls(TransportProtocol):
 async def main():
     poller, calls = Poller(), Calls()
     transport = TcpTransport(poller, calls)
-    transport.connect([numeric(sys.argv[1], 7000)])
+    transport.connect([numeric_address(sys.argv[1], 7000)])
     await asyncio.wait_for(calls.made.wait(), 10)
     async def check():
         await asyncio.sleep(0.3)

@@ -14,7 +14,7 @@ import pytest
 from proxy.identity.contexts import build_material, handshake_result
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
-from proxy.net.tcp import numeric
+from proxy.net.tcp import numeric_address
 from proxy.net.tls import TlsTransport
 from tests.support.both_loops import all_loops
 from tests.support.certs import TestCA
@@ -84,7 +84,7 @@ async def with_peer(
     running = asyncio.get_running_loop().run_in_executor(None, serve)
     recorder = recorder or Recorder()
     transport = TlsTransport(Poller(), recorder, OURS, server=False)
-    address = numeric(*server.getsockname())
+    address = numeric_address(*server.getsockname())
     assert address is not None
     transport.connect([address])
     return recorder, transport, asyncio.ensure_future(running)

@@ -14,7 +14,7 @@ from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.reachable import probe_port
 from proxy.net.resolver import NameNotFound, resolve_with_ttl
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import Address, numeric
+from proxy.net.tcp import Address, numeric_address
 from raftstate.model.internal_address import Ip, internal_address_kind
 
 log = logging.getLogger("lictor.proxy.outside")
@@ -41,7 +41,7 @@ class HostAddresses:
     def __init__(self, host: str, port: int, tasks: Tasks, mesh_addresses: MeshAddresses | None) -> None:
         """Without ``mesh_addresses``, internal addresses are allowed: for a host from the gateway's own flags."""
         self.host, self.port = host, port
-        literal = numeric(host, port)
+        literal = numeric_address(host, port)
         self.is_literal = literal is not None
         """Whether ``host`` is an IP address."""
         self.cached: list[Address] = [] if literal is None else [literal]

@@ -85,7 +85,7 @@ class ExternalCluster(Cluster):
             channel.stale_check = partial(connector.is_stale, origin)
         except TimeoutError:
             connector.status.failed("timed out", monotonic())
-            raise ConnectFailed("app-down", "no answer") from None
+            raise ConnectFailed("app-down", "connection timed out") from None
         except OSError as error:
             raise ConnectFailed("app-down", error.strerror or str(error)) from None
         finally:
@@ -100,7 +100,7 @@ class ExternalCluster(Cluster):
         self._connector.endpoints.pick_next(instance)
 
     def tick(self, now: float) -> None:
-        """Close spares that no request has taken. Called every second."""
+        """Close spares that no request has used. Called every second."""
         for channel in [channel for channel, (_, expires) in self._spares.items() if expires <= now]:
             del self._spares[channel]
             channel.abort()

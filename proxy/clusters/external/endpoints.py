@@ -80,7 +80,7 @@ class ExternalEndpoints:
 
 
 def authority(spec: ExternalService, host: str, port: int) -> bytes:
-    """Return the ``Host`` of requests to one endpoint; empty: the caller's.
+    """Return the ``Host`` of requests to one endpoint; empty to keep the caller's.
 
     The port is included unless it is the scheme's default (RFC 9110, section 7.2).
     """

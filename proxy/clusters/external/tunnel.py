@@ -18,7 +18,7 @@ from raftstate.model.address import host_port, is_ip
 RESPONSE_BYTES_MAX = 16384
 CREDENTIALS_BYTES_MAX = 4096
 TUNNEL_REUSE_S = 30.0
-"""How long a pooled tunnel takes new requests. Only the proxy sees DNS, so only a new tunnel follows a change."""
+"""How long a pooled tunnel is reused. The proxy resolves the name, so only a new tunnel sees a DNS change."""
 
 _HOSTNAME = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z_][a-z0-9_-]{0,62}", re.IGNORECASE)
 """The last label starts with a letter, or the proxy could read the name as an IP address."""

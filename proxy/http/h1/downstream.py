@@ -213,7 +213,7 @@ class Http1Connection(RequestReader):
         headers = exchange.headers
         if exchange.request_transform is not None and head.length:
             headers = headers.plus(_CHUNKED)
-        self._replay = [head.wire(exchange.target, headers)]
+        self._replay = [head.serialize(exchange.target, headers)]
         self._replay_bytes = 0
         exchange.request_complete = message.complete
         if exchange.timeouts is not None:
@@ -510,7 +510,7 @@ class Http1Connection(RequestReader):
         pipeline.on_end(exchange, self._now())
         self._close_exchange()
         self.deadline = self._deadline_after(self._options.idle_timeout_s)
-        self._channel.write(response.wire(extra=extra, body=b"" if exchange.method == b"HEAD" else body))
+        self._channel.write(response.serialize(extra=extra, body=b"" if exchange.method == b"HEAD" else body))
         if close:
             self._close()
         elif self._parser.after_upgrade is not None and not self._done:

@@ -108,7 +108,7 @@ class Http1Request(RequestHead):
         """Whether a body can follow."""
         return self.chunked or bool(self.length)
 
-    def wire(self, target: bytes, headers: Headers) -> bytes:
+    def serialize(self, target: bytes, headers: Headers) -> bytes:
         """Return the head to send, with this target and these headers."""
         end = b"\r\n\r\n"
         if self.upgrade:
@@ -264,7 +264,7 @@ class Http1Response(ResponseHead):
         """Whether the response has a ``Date``."""
         self.upgrade = b""
 
-    def wire(self, *, extra: bytes = b"", body: bytes = b"") -> bytes:
+    def serialize(self, *, extra: bytes = b"", body: bytes = b"") -> bytes:
         """Return the head to send, with the lines ``extra``, each with its line end, and then ``body``.
 
         A final response without a date gets the current one (RFC 9110, section 6.6.1).

@@ -212,9 +212,8 @@ class RequestParser:
                 self._head_text = b""
                 self._complete_before = 0
                 if message is not None and message.head is not None and message.head.chunked:
-                    self._incomplete_bytes = max(
-                        0, self._fed_bytes - sum(map(len, message.body))
-                    )  # the rest may be trailers
+                    # The rest may be trailers.
+                    self._incomplete_bytes = max(0, self._fed_bytes - sum(map(len, message.body)))
                 if self._accounted_bytes or self._incomplete_bytes:
                     self._check_memory()
                 return

@@ -41,7 +41,7 @@ class TransformedResponse:
         self._chunked = not server.request.http10
         server.keep_client = server.keep_client and self._chunked
         extra = b"transfer-encoding: chunked\r\n" if self._chunked else b""
-        self._output.append(head.wire(extra=extra if server.keep_client else extra + b"connection: close\r\n"))
+        self._output.append(head.serialize(extra=extra if server.keep_client else extra + b"connection: close\r\n"))
 
     # ResponseHandler: called by the upstream connection
 

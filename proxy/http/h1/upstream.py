@@ -433,7 +433,7 @@ class UpstreamConnection(ChannelProtocol):
                     raise BadResponse("the app switched protocols without being asked to")
                 if not parser.should_upgrade():
                     raise BadResponse("the app switched protocols without Connection: upgrade")
-                self._out.append(head.wire(extra=b"connection: upgrade\r\nupgrade: " + head.upgrade + b"\r\n"))
+                self._out.append(head.serialize(extra=b"connection: upgrade\r\nupgrade: " + head.upgrade + b"\r\n"))
                 return
             self._informational = True
             self._interim = True
@@ -441,13 +441,13 @@ class UpstreamConnection(ChannelProtocol):
                 self.informational.append(head)
                 self._out.append(b"")
             elif not request.http10:
-                self._out.append(head.wire())
+                self._out.append(head.serialize())
             return
         if request.method == b"CONNECT" and status < 300:
             if head.chunked or head.length:
                 raise BadResponse("the app's 2xx response to CONNECT has a body")
             self._tunnel = []
-            self._out.append(head.wire())
+            self._out.append(head.serialize())
             return
         head.keep_alive = parser.should_keep_alive()
         self._read_final_head(head)
@@ -479,7 +479,7 @@ class UpstreamConnection(ChannelProtocol):
             extra += b"connection: close\r\n"
         elif request.http10:
             extra += b"connection: keep-alive\r\n"
-        self._out.append(head.wire(extra=extra))
+        self._out.append(head.serialize(extra=extra))
         if request.method == b"HEAD":
             self.busy = False
 

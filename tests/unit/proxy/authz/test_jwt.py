@@ -38,7 +38,7 @@ def provider(*signers: Signer, **fields: Any) -> SidecarJwtProvider:
 
 def tokens(*providers: SidecarJwtProvider, now: float = 0.0) -> JwtVerifier:
     made = JwtVerifier((lambda: now) if now else time.time)
-    made.use(providers or (provider(),))
+    made.set_providers(providers or (provider(),))
     return made
 
 
@@ -177,7 +177,7 @@ def test_the_app_gets_claims_and_no_token_unless_it_is_to_be_forwarded() -> None
 def test_a_verified_token_is_kept_until_it_expires_and_keys_of_a_missing_provider_are_asked_for_once() -> None:
     now = [time.time()]
     made = JwtVerifier(lambda: now[0])
-    made.use([provider()])
+    made.set_providers([provider()])
     token = SIGNER.token(iss=ISSUER, exp=int(now[0]) + 60)
     made.verify(request(token), ASKED)
     asked: list[int] = []
@@ -186,7 +186,7 @@ def test_a_verified_token_is_kept_until_it_expires_and_keys_of_a_missing_provide
     for _ in range(3):
         refusal(made, request(newer.token(iss=ISSUER)))
     assert (asked, made.unknown_keys(), made.unknown_keys()) == ([1], ("okta",), ())
-    made.use([provider(SIGNER, newer)])
+    made.set_providers([provider(SIGNER, newer)])
     made.verify(request(newer.token(iss=ISSUER)), ASKED)
     now[0] += 91
     assert "has expired" in refusal(made, request(token))[1]
@@ -208,16 +208,16 @@ def test_only_so_many_verified_tokens_are_kept() -> None:
 def test_a_cached_token_is_checked_against_each_requirement_and_the_current_keys() -> None:
     now = [time.time()]
     made = JwtVerifier(lambda: now[0])
-    made.use([provider()])
+    made.set_providers([provider()])
     token = SIGNER.token(iss=ISSUER, exp=int(now[0]) + 60)
     made.verify(again := request(token), ASKED)
     assert again.claims["sub"] == "jo"
     assert "has several tokens" in refusal(made, Request("GET", "/?access_token=x", again.headers))[1]
     stricter = (JwtRequirement((ProviderRef("okta", (VerifyClaim(("sub",), "al"),)),)),)
     assert refusal(made, request(token), stricter)[0] == 403
-    made.use([provider(Signer())])
+    made.set_providers([provider(Signer())])
     assert refusal(made, request(token))[0] == 401
-    made.use([provider()])
+    made.set_providers([provider()])
     made.verify(request(token), ASKED)
     now[0] += 91
     assert "has expired" in refusal(made, request(token))[1]

@@ -15,7 +15,7 @@ from tests.unit.proxy.http.h2.support_inbound import WEB, setting
 
 async def test_each_stream_is_asked_for_its_token() -> None:
     tokens = JwtVerifier(time.time)
-    tokens.use([provider(forwarding=JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),)))])
+    tokens.set_providers([provider(forwarding=JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),)))])
     policy = compile_policy([WHOLE], False, tokens)
     login = ("authorization", f"Bearer {SIGNER.token(iss=ISSUER)}")
     async with setting(lambda request: policy.decide_request(WEB, "api", "", request)) as s:

@@ -74,7 +74,7 @@ def test_the_first_permission_that_covers_a_request_decides_whatever_its_token()
 async def test_a_request_under_way_keeps_its_token() -> None:
     now = [time.time()]
     tokens = JwtVerifier(lambda: now[0])
-    tokens.use([provider()])
+    tokens.set_providers([provider()])
     any_path = HTTPMatch(path_prefix="/")
 
     def policy(*matches: HTTPMatch) -> Policy:
@@ -141,7 +141,7 @@ async def test_sidecars_check_tokens_of_http1_requests() -> None:
 
 def test_a_request_allowed_by_its_token_is_forwarded_with_the_authorized_path() -> None:
     tokens = JwtVerifier(time.time)
-    tokens.use([provider()])
+    tokens.set_providers([provider()])
     optional = msgspec.structs.replace(JWT, allow_missing=True)
     permissions = (Permission("allow", HTTPMatch(path_prefix="/a"), optional),)
     policy = compile_policy([with_jwt(Intention("web", "api", permissions=permissions), None)], False, tokens)
@@ -168,7 +168,7 @@ ADMIN = HeaderMatch("x-role", exact="admin")
 )
 def test_a_jwt_is_needed_if_any_interpretation_matches_its_permission(match, method, target, roles, allowed) -> None:
     tokens = JwtVerifier(time.time)
-    tokens.use([provider()])
+    tokens.set_providers([provider()])
     permissions = (Permission("allow", match, JWT), Permission("allow", HTTPMatch(path_prefix="/")))
     policy = compile_policy([with_jwt(Intention("web", "api", permissions=permissions), None)], False, tokens)
     request = Request(method, target, headers_of([(b"x-role", role) for role in roles]))

@@ -41,19 +41,19 @@ async def test_the_request_passes_once_the_key_arrives(before: dict[str, str]) -
     verifier = tokens(provider(refreshes=1, **before))
     outcome = await waiting(verifier)
     assert verifier.unknown_keys() == ("okta",)
-    verifier.use([provider(refreshes=1, **before), provider(name="other", refreshes=2)])
+    verifier.set_providers([provider(refreshes=1, **before), provider(name="other", refreshes=2)])
     await asyncio.sleep(0)
     assert not outcome.done()
-    verifier.use([provider(SIGNER, NEW, refreshes=2)])
+    verifier.set_providers([provider(SIGNER, NEW, refreshes=2)])
     assert await outcome is None
 
 
 async def test_a_key_that_the_refresh_did_not_find_is_rejected_without_waiting_for_a_while() -> None:
     now = [time.time()]
     verifier = JwtVerifier(lambda: now[0])
-    verifier.use([provider(refreshes=1)])
+    verifier.set_providers([provider(refreshes=1)])
     outcome = await waiting(verifier)
-    verifier.use([provider(refreshes=2)])
+    verifier.set_providers([provider(refreshes=2)])
     assert (await outcome).status == 401
     assert check(verifier).status == 401
     now[0] += key_refresh.NEGATIVE_TTL_S

@@ -17,7 +17,7 @@ import pytest
 from proxy.net.acceptor import Acceptor
 from proxy.net.poller import Poller
 from proxy.net.protocol import TransportProtocol
-from proxy.net.tcp import TcpTransport, numeric, resolve
+from proxy.net.tcp import TcpTransport, numeric_address, resolve
 from tests.support.both_loops import all_loops
 from tests.support.promises import promptly
 from tests.support.sidecars import until
@@ -253,7 +253,7 @@ async def test_what_is_written_before_the_connection_is_made_arrives_after_it() 
         recorder, transport = dialer(poller)
         transport.write(b"before ")
         transport.write_eof()
-        found = numeric("127.0.0.1", server.getsockname()[1])
+        found = numeric_address("127.0.0.1", server.getsockname()[1])
         assert found is not None
         transport.connect((found,))
         near, _ = await asyncio.get_running_loop().sock_accept(server)
@@ -315,9 +315,9 @@ async def test_the_next_attempt_is_not_told_what_became_of_the_last_one() -> Non
 
 @all_loops
 async def test_a_name_is_looked_up_and_an_address_is_not() -> None:
-    assert numeric("127.0.0.1", 80) == (socket.AF_INET, ("127.0.0.1", 80))
-    assert numeric("::1", 80) == (socket.AF_INET6, ("::1", 80))
-    assert numeric("localhost", 80) is None
+    assert numeric_address("127.0.0.1", 80) == (socket.AF_INET, ("127.0.0.1", 80))
+    assert numeric_address("::1", 80) == (socket.AF_INET6, ("::1", 80))
+    assert numeric_address("localhost", 80) is None
     assert (socket.AF_INET, ("127.0.0.1", 80)) in await resolve("localhost", 80)
 
 

@@ -16,7 +16,7 @@ from proxy.clusters.external.tunnel import EgressNetwork
 from proxy.net.happy_eyeballs import dial, interleave, race
 from proxy.net.resolver import NameNotFound
 from proxy.net.tasks import Tasks
-from proxy.net.tcp import Address, numeric
+from proxy.net.tcp import Address, numeric_address
 from raftstate.model.external import ExternalEndpoint, ExternalService, ExternalTls
 
 
@@ -31,7 +31,7 @@ class Dns:
     async def resolve(self, host: str, port: int) -> tuple[list[Address], float]:
         if isinstance(self.answer, OSError):
             raise self.answer
-        return [address for ip in self.answer if (address := numeric(ip, port))], 60.0
+        return [address for ip in self.answer if (address := numeric_address(ip, port))], 60.0
 
     async def refreshed(self, answer: list[str] | OSError) -> list[str]:
         self.answer = answer
@@ -96,7 +96,7 @@ async def test_a_race_discards_a_second_winner() -> None:
 
 
 def test_address_families_alternate() -> None:
-    mixed = [address for ip in ("::2", "::3", "192.0.2.1") if (address := numeric(ip, 1))]
+    mixed = [address for ip in ("::2", "::3", "192.0.2.1") if (address := numeric_address(ip, 1))]
     assert [address[0] for _, address in interleave(mixed)] == ["::2", "192.0.2.1", "::3"]
 
 

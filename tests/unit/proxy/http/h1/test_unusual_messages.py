@@ -88,7 +88,9 @@ def test_the_host_of_an_absolute_target_counts() -> None:
         (b"host", b"c.example"),
     ]
     assert heads[0] is not None
-    assert heads[0].wire(b"/x", heads[0].headers).startswith(b"GET /x HTTP/1.1\r\nhost: b.example:81\r\nX: y\r\n")
+    assert (
+        heads[0].serialize(b"/x", heads[0].headers).startswith(b"GET /x HTTP/1.1\r\nhost: b.example:81\r\nX: y\r\n")
+    )
 
 
 async def test_a_forwarded_request_says_via_and_a_response_says_when() -> None:
