@@ -49,11 +49,11 @@ def _libraries(root: Path) -> Iterator[Path]:
 
 def warning(root: Path = ROOT) -> str | None:
     """Return a warning that names the stale compiled modules and how to rebuild them, or None."""
-    found = stale(root)
-    if not found:
+    sources = stale(root)
+    if not sources:
         return None
-    others = f" and {len(found) - 1} more" if len(found) > 1 else ""
+    others = f" and {len(sources) - 1} more" if len(sources) > 1 else ""
     return (
-        f"compiled modules are older than their sources ({found[0]}{others}), so source changes have no "
+        f"compiled modules are older than their sources ({sources[0]}{others}), so source changes have no "
         f"effect. Rebuild them: {REBUILD}"
     )

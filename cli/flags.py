@@ -151,8 +151,8 @@ def split_pairs(name: str, texts: Iterable[str], separator: str) -> dict[str, st
     """Split a flag's values into key and value at ``separator``. The last value of a key wins. Raises UsageError."""
     result: dict[str, str] = {}
     for text in texts:
-        key, found, value = text.partition(separator)
-        if not found or not key.strip():
+        key, has_separator, value = text.partition(separator)
+        if not has_separator or not key.strip():
             raise UsageError(f"flag -{name} must be KEY{separator}VALUE, not {text!r}")
         if result.get(key.strip(), value) != value:
             warn(f"flag -{name} sets {key.strip()!r} more than once; the last value is used")
@@ -220,8 +220,8 @@ def argument_count_range(synopsis: str) -> tuple[int, int | None]:
     ``NODE…`` means any number, and ``A | B`` means either one.
     """
     joined = re.sub(r"\s*\|\s*", "|", synopsis)
-    needed = re.sub(r"\[[^]]*\](\|\S+)?", "", joined)
-    return len(needed.split()), None if "…" in joined else len(joined.split())
+    required = re.sub(r"\[[^]]*\](\|\S+)?", "", joined)
+    return len(required.split()), None if "…" in joined else len(joined.split())
 
 
 HELP = ("-h", "-help", "--help", "--h")
@@ -320,7 +320,7 @@ def _is_flag(argument: str, known: Mapping[str, Flag]) -> bool:
     return argument.startswith("-") and _flag_name(argument) in known
 
 
-def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag], provided: Mapping[str, Any]) -> bool:
+def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag], values: Mapping[str, Any]) -> bool:
     """Whether an argument in the command's data position is data rather than a flag, even with a leading dash.
 
     As in Consul, the last argument is data unless an earlier flag requires it. Any other argument is data if it is
@@ -329,7 +329,7 @@ def _is_data(argument: str, following: Sequence[str], known: Mapping[str, Flag],
     if argument == "--":
         return False
     if _is_flag(argument, known):
-        return not following and provided.keys().isdisjoint(known[_flag_name(argument)].required_by)
+        return not following and values.keys().isdisjoint(known[_flag_name(argument)].required_by)
     return not following or (argument not in HELP and _is_flag(following[0], known))
 
 

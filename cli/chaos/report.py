@@ -30,11 +30,11 @@ class WriteGap:
     @property
     def fault_free_s(self) -> float:
         """Return the longest part of the gap in which no fault was active."""
-        free, at = 0.0, self.begin_s
+        free, position_s = 0.0, self.begin_s
         for fault in sorted(self.faults, key=lambda item: item.begin_s):
-            free = max(free, fault.begin_s - at)
-            at = max(at, fault.end_s)
-        return max(free, self.end_s - at)
+            free = max(free, fault.begin_s - position_s)
+            position_s = max(position_s, fault.end_s)
+        return max(free, self.end_s - position_s)
 
 
 def write_gaps(history: History) -> list[WriteGap]:

@@ -166,8 +166,8 @@ async def run(cluster: Supervisor, options: Options, log: Callable[[str], None])
         await asyncio.gather(watcher, return_exceptions=True)
     lost: list[str] = []
     for node in cluster.servers:
-        found = await lost_registrations(addresses[node], recorder, timeout_s=20)
-        lost += [f"{item}, queried at {node}" for item in found]
+        missing = await lost_registrations(addresses[node], recorder, timeout_s=20)
+        lost += [f"{item}, queried at {node}" for item in missing]
     history = History(options.seed, recorder.now_s(), recorder.operations, faults.injected, spans, stopped_s)
     log(f"checking {len(history.operations)} operations")
     return Report(

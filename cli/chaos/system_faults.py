@@ -29,11 +29,11 @@ def clock_skew_prefix(skew_s: float) -> tuple[str, ...]:
 
     Its monotonic clock stays correct, as on a real machine. Raises :class:`CliError` without libfaketime.
     """
-    found = glob(_LIBRARIES)
-    if not found:
+    libraries = glob(_LIBRARIES)
+    if not libraries:
         raise CliError("the skew fault needs libfaketime: apt-get install faketime, or leave skew out of -faults")
     return (
-        "env", f"LD_PRELOAD={found[0]}", f"FAKETIME={skew_s:+.3f}s", "FAKETIME_DONT_FAKE_MONOTONIC=1",
+        "env", f"LD_PRELOAD={libraries[0]}", f"FAKETIME={skew_s:+.3f}s", "FAKETIME_DONT_FAKE_MONOTONIC=1",
         "FAKETIME_DISABLE_SHM=1",
         # Otherwise timed waits between threads, including the GIL's, are skewed too and spin.
         "FAKETIME_FORCE_MONOTONIC_FIX=0",

@@ -143,8 +143,8 @@ def _draw_operations(canvas: _Canvas, history: History, top: float) -> float:
 
 def _draw_axis(canvas: _Canvas, duration_s: float, top: float, bottom: float) -> None:
     step = next((s for s in (1, 2, 5, 10, 30, 60, 300) if duration_s / s <= 20), 600)
-    at = 0
-    while at <= duration_s:
-        canvas.line(at, top, bottom, "#d5d8dc")
-        canvas.text(canvas.x(at), bottom + 16, f"{at} s", anchor="middle", size=11)
-        at += step
+    tick_s = 0
+    while tick_s <= duration_s:
+        canvas.line(tick_s, top, bottom, "#d5d8dc")
+        canvas.text(canvas.x(tick_s), bottom + 16, f"{tick_s} s", anchor="middle", size=11)
+        tick_s += step

@@ -114,14 +114,14 @@ def _format_value(name: str, value: Any) -> str:
 def _links(row: dict[str, Any]) -> list[str]:
     lines: list[str] = []
     for name in ("Policies", "Roles"):
-        if found := row.get(name):
-            lines += [f"{name}:", *(f"   {link['ID']} - {one_line(link['Name'])}" for link in found)]
-    if found := row.get("ServiceIdentities"):
+        if items := row.get(name):
+            lines += [f"{name}:", *(f"   {link['ID']} - {one_line(link['Name'])}" for link in items)]
+    if items := row.get("ServiceIdentities"):
         lines.append("Service Identities:")
-        lines += [f"   {item['ServiceName']} (Datacenters: {_datacenters(item)})" for item in found]
-    if found := row.get("NodeIdentities"):
+        lines += [f"   {item['ServiceName']} (Datacenters: {_datacenters(item)})" for item in items]
+    if items := row.get("NodeIdentities"):
         lines.append("Node Identities:")
-        lines += [f"   {item['NodeName']} (Datacenter: {item['Datacenter']})" for item in found]
+        lines += [f"   {item['NodeName']} (Datacenter: {item['Datacenter']})" for item in items]
     return lines
 
 

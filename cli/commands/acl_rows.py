@@ -77,12 +77,12 @@ def resolve_id_prefix(ids: list[str], what: str, prefix: str) -> str:
 
     ``what`` is ``token``, ``policy`` or ``role``.
     """
-    found = [id for id in ids if id.startswith(prefix)]
-    if not found:
+    matches = [id for id in ids if id.startswith(prefix)]
+    if not matches:
         raise CliError(f"no {what} has an id that begins with {prefix!r}; see: lictor acl {what} list")
-    if len(found) > 1:
-        raise CliError(f"{len(found)} ids begin with {prefix!r}: use a longer prefix; see: lictor acl {what} list")
-    return found[0]
+    if len(matches) > 1:
+        raise CliError(f"{len(matches)} ids begin with {prefix!r}: use a longer prefix; see: lictor acl {what} list")
+    return matches[0]
 
 
 def links(args: Args, prefix: str = "") -> dict[str, list[Any]]:
@@ -106,11 +106,11 @@ def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
 
     Consul's ``-merge-policies`` and similar flags also make the plain flags add.
     """
-    provided, added = links(args), links(args, "append-")
+    replacements, added = links(args), links(args, "append-")
     for name, flag in MERGES.items():
         if args.on(flag):
-            added[name], provided[name] = provided[name] + added[name], []
-    return {name: _append_missing(provided[name] or old.get(name, []), added[name]) for name in provided}
+            added[name], replacements[name] = replacements[name] + added[name], []
+    return {name: _append_missing(replacements[name] or old.get(name, []), added[name]) for name in replacements}
 
 
 def _append_missing(present: list[Any], added: list[Any]) -> list[Any]:
@@ -136,20 +136,20 @@ def _templated_policies(args: Args, prefix: str) -> list[dict[str, Any]]:
 
 def variables(args: Args) -> dict[str, str]:
     """Return the variables set with ``-var``, as NAME:VALUE or NAME=VALUE. Raises :class:`UsageError`."""
-    found: dict[str, str] = {}
+    result: dict[str, str] = {}
     for text in args.many("var"):
         name, separator, value = re.split("([:=])", text, maxsplit=1) if re.search("[:=]", text) else (text, "", "")
         if not name or not separator:
             raise UsageError(f"-var must be NAME:VALUE, not {text!r}")
-        if found.get(name, value) != value:
+        if result.get(name, value) != value:
             warn(f"flag -var sets {name!r} more than once; the last value is used")
-        found[name] = value
-    return found
+        result[name] = value
+    return result
 
 
-def _templated_policy(text: str, provided: dict[str, str]) -> dict[str, Any]:
+def _templated_policy(text: str, default_vars: dict[str, str]) -> dict[str, Any]:
     template, _, name = text.partition(":")
-    template_vars = {"name": name} if name else provided
+    template_vars = {"name": name} if name else default_vars
     return {"TemplateName": template} | ({"TemplateVariables": template_vars} if template_vars else {})
 
 

@@ -44,12 +44,12 @@ commands = Commands()
 
 def _accessor(args: Args, api: Api) -> str:
     """Resolve the accessor id, which is given in full, as a prefix, or as ``anonymous``."""
-    provided = args.text("accessor-id")
-    if provided == "anonymous":
+    accessor = args.text("accessor-id")
+    if accessor == "anonymous":
         return ANONYMOUS_ID
-    if len(provided) == ID_CHARS:
-        return provided
-    return resolve_id_prefix([row["AccessorID"] for row in api.get("/v1/acl/tokens").json()], "token", provided)
+    if len(accessor) == ID_CHARS:
+        return accessor
+    return resolve_id_prefix([row["AccessorID"] for row in api.get("/v1/acl/tokens").json()], "token", accessor)
 
 
 @commands.add(

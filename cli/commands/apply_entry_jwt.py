@@ -103,11 +103,11 @@ def _shared_jwt(sources: Iterable[Row]) -> Any:
 
 def _by_destination(rows: Iterable[Row]) -> dict[str, list[Row]]:
     """Return the intentions among the rows by destination."""
-    found: dict[str, list[Row]] = {}
+    groups: dict[str, list[Row]] = {}
     for row in rows:
         if row.kind == INTENTION:
-            found.setdefault(_destination(row), []).append(row)
-    return found
+            groups.setdefault(_destination(row), []).append(row)
+    return groups
 
 
 def _allows(row: Row) -> bool:

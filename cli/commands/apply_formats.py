@@ -153,12 +153,17 @@ def _hcl(value: Any, indent: str) -> str:
     inner = indent + "  "
     if isinstance(value, Mapping):
         names = [name if _PLAIN_NAME.fullmatch(name) else json.dumps(name, ensure_ascii=False) for name in value]
-        lines = (f"{inner}{name} = {_hcl(one, inner)}\n" for name, one in zip(names, value.values(), strict=True))
+        lines = (
+            f"{inner}{name} = {_hcl(element, inner)}\n" for name, element in zip(names, value.values(), strict=True)
+        )
         return f"{{\n{''.join(lines)}{indent}}}" if value else "{}"
     if isinstance(value, list | tuple):
         # A heredoc's end marker must be alone on its line, so no comma can follow it.
-        items = [json.dumps(one, ensure_ascii=False) if isinstance(one, str) else _hcl(one, inner) for one in value]
-        if not any(isinstance(one, Mapping) for one in value):
+        items = [
+            json.dumps(element, ensure_ascii=False) if isinstance(element, str) else _hcl(element, inner)
+            for element in value
+        ]
+        if not any(isinstance(element, Mapping) for element in value):
             return f"[{', '.join(items)}]"
         return "[\n" + "".join(f"{inner}{item},\n" for item in items) + f"{indent}]"
     if isinstance(value, float):

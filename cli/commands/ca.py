@@ -16,15 +16,16 @@ commands = Commands()
 @commands.add("ca roots", Flag("pem", "print the certificates", switch=True), *READ_FLAGS, example="-pem > roots.pem")
 def roots(args: Args) -> None:
     """List the trusted roots."""
-    found = Api.of(args).get("/v1/connect/ca/roots").json()
-    if print_if_json(args, found):
+    response = Api.of(args).get("/v1/connect/ca/roots").json()
+    if print_if_json(args, response):
         return
     if args.on("pem"):
-        echo("".join(root["RootCert"].rstrip() + "\n" for root in found["Roots"]), end="")
+        echo("".join(root["RootCert"].rstrip() + "\n" for root in response["Roots"]), end="")
         return
-    echo(f"Trust domain: {found['TrustDomain']}")
+    echo(f"Trust domain: {response['TrustDomain']}")
     rows = [
-        (r["ID"], r["Name"], "yes" if r["Active"] else "no", (r.get("NotAfter") or "-")[:10]) for r in found["Roots"]
+        (r["ID"], r["Name"], "yes" if r["Active"] else "no", (r.get("NotAfter") or "-")[:10])
+        for r in response["Roots"]
     ]
     print_table(("ID", "Name", "Active", "Expires"), rows)
 

@@ -46,10 +46,10 @@ def nodes(args: Args) -> None:
     api, params = Api.of(args), filter_params(args)
     if args.text("service"):
         rows = api.rows(f"/v1/catalog/service/{quote(args.text('service'))}", params)
-        found = list({row["Node"]: row | {"Meta": row.get("NodeMeta")} for row in rows}.values())
+        node_rows = list({row["Node"]: row | {"Meta": row.get("NodeMeta")} for row in rows}.values())
     else:
-        found = api.rows("/v1/catalog/nodes", params)
-    if not found and not args.on("json"):
+        node_rows = api.rows("/v1/catalog/nodes", params)
+    if not node_rows and not args.on("json"):
         note("No nodes match the given query - try expanding your search.")
         return
     columns: Columns = {
@@ -61,7 +61,7 @@ def nodes(args: Args) -> None:
     if args.on("detailed"):
         pairs = {name: partial(_pairs, name) for name in ("TaggedAddresses", "Meta")}
         columns = {**columns, "ID": "ID", **pairs}
-    print_rows(args, found, columns)
+    print_rows(args, node_rows, columns)
 
 
 @commands.add(
@@ -78,16 +78,16 @@ def services(args: Args) -> None:
     api, params = Api.of(args), filter_params(args)
     if args.text("node"):
         node = api.get(f"/v1/catalog/node/{quote(args.text('node'))}", params).json() or {"Services": {}}
-        found: dict[str, list[str]] = {}
+        tags_by_service: dict[str, list[str]] = {}
         for row in node["Services"].values():
-            found.setdefault(row["Service"], []).extend(row.get("Tags") or ())
+            tags_by_service.setdefault(row["Service"], []).extend(row.get("Tags") or ())
     else:
-        found = api.rows("/v1/catalog/services", params)
-    if print_if_json(args, found):
+        tags_by_service = api.rows("/v1/catalog/services", params)
+    if print_if_json(args, tags_by_service):
         return
-    if not found:
+    if not tags_by_service:
         note("No services match the given query - try expanding your search.")
-    for name, tags in sorted(found.items()):
+    for name, tags in sorted(tags_by_service.items()):
         echo(f"{name}  {','.join(sorted(set(tags)))}" if tags and args.on("tags") else name)
 
 
@@ -101,14 +101,14 @@ def not_registered(service: str) -> str:
 )
 def instances(args: Args) -> None:
     """List a service's instances."""
-    found = Api.of(args).rows(f"/v1/catalog/service/{quote(args.positional[0])}", filter_params(args))
+    rows = Api.of(args).rows(f"/v1/catalog/service/{quote(args.positional[0])}", filter_params(args))
     columns: Columns = {
         "ID": "ServiceID",
         "Node": "Node",
         "Address": lambda row: row["ServiceAddress"] or row["Address"],
         "Port": "ServicePort",
     }
-    print_rows(args, found, columns, empty=not_registered(args.positional[0]))
+    print_rows(args, rows, columns, empty=not_registered(args.positional[0]))
 
 
 @commands.add("catalog external", *READ_FLAGS, example="-json")
@@ -117,11 +117,13 @@ def external(args: Args) -> None:
 
     External nodes have no agent, and are registered with the metadata external-node=true.
     """
-    found = Api.of(args).rows("/v1/mesh/external")
-    if print_if_json(args, found):
+    external_nodes = Api.of(args).rows("/v1/mesh/external")
+    if print_if_json(args, external_nodes):
         return
     checks = [
-        check | {"Node": node["Node"], "Address": node["Address"]} for node in found for check in node["Checks"]
+        check | {"Node": node["Node"], "Address": node["Address"]}
+        for node in external_nodes
+        for check in node["Checks"]
     ]
     columns: Columns = {
         "Node": "Node",
@@ -137,7 +139,7 @@ def external(args: Args) -> None:
 @commands.add("catalog datacenters", *READ_FLAGS, example="-json")
 def datacenters(args: Args) -> None:
     """List datacenters."""
-    found = Api.of(args).get("/v1/catalog/datacenters").json()
-    if print_if_json(args, found):
+    names = Api.of(args).get("/v1/catalog/datacenters").json()
+    if print_if_json(args, names):
         return
-    echo("\n".join(found))
+    echo("\n".join(names))

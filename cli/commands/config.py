@@ -34,10 +34,10 @@ def _required(args: Args, flag: str) -> str:
 
 def _field(entry: dict[str, Any], field: str) -> str:
     """Return ``kind`` or ``name`` of an entry, ignoring the case of its keys."""
-    found = next((str(value).strip() for key, value in entry.items() if key.lower() == field), "")
-    if not found and field == "kind":
+    text = next((str(value).strip() for key, value in entry.items() if key.lower() == field), "")
+    if not text and field == "kind":
         raise UsageError("the entry has no Kind (service-defaults, service-resolver, …)")
-    return found
+    return text
 
 
 @commands.add("config write", *_CAS, *API_FLAGS, arguments="FILE", example="canary.hcl")

@@ -35,12 +35,12 @@ def skipped_files(directory: Path, suffixes: Collection[str]) -> list[Path]:
 
 def _entries(directory: Path) -> list[Path]:
     try:
-        found = sorted(directory.iterdir())
+        files = sorted(directory.iterdir())
     except OSError as error:
         raise UsageError(f"cannot read {directory}: {error.strerror}") from None
     return [
         item
-        for item in found
+        for item in files
         if not item.name.startswith(EDITOR_LOCK_PREFIX) and (os.path.isfile(item) or not os.path.exists(item))
     ]
 
@@ -51,10 +51,10 @@ def expand_paths(paths: Iterable[str], suffixes: Collection[str]) -> Iterator[st
         if path == "-" or not os.path.isdir(path):
             yield path
             continue
-        found = files_in(Path(path), suffixes)
-        if not found:
+        files = files_in(Path(path), suffixes)
+        if not files:
             raise UsageError(f"{path} has no file that ends in {', '.join(suffixes)}")
-        yield from map(str, found)
+        yield from map(str, files)
 
 
 def read_bytes(source: str, bytes_max: int = BYTES_MAX) -> bytes:
@@ -136,12 +136,12 @@ def parse_text(text: str, kind: str, name: str) -> Any:
 
 def lower_keys(value: dict[str, Any], name: str) -> dict[str, Any]:
     """Return an object's fields with lowercase names. Raises :class:`UsageError` if two names conflict."""
-    found: dict[str, Any] = {}
+    result: dict[str, Any] = {}
     for key, inner in value.items():
-        if found.get(key.lower(), inner) != inner:
+        if result.get(key.lower(), inner) != inner:
             raise UsageError(f"{name}: {key} is given twice, differing only in case")
-        found[key.lower()] = inner
-    return found
+        result[key.lower()] = inner
+    return result
 
 
 def source_name(source: str) -> str:

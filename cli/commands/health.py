@@ -38,10 +38,10 @@ def show(args: Args) -> None:
         print_rows(args, api.rows("/v1/health/state/any"), columns)
         return
     name = args.positional[0]
-    found = api.rows(f"/v1/health/service/{quote(name)}", {"passing": "1"} if args.on("passing") else {})
-    if print_if_json(args, found):
+    entries = api.rows(f"/v1/health/service/{quote(name)}", {"passing": "1"} if args.on("passing") else {})
+    if print_if_json(args, entries):
         return
-    instances = instance_rows(api, name, found, passing=args.on("passing"))
+    instances = instance_rows(api, name, entries, passing=args.on("passing"))
     none_passing = f"No instance of {name!r} passes its checks. To list all instances: lictor health {name}"
     print_table(INSTANCE_COLUMNS, instances, empty=none_passing if args.on("passing") else not_registered(name))
 
@@ -50,7 +50,7 @@ INSTANCE_COLUMNS = ("ID", "Node", "Address", "Status", "Reason")
 
 
 def instance_rows(
-    api: Api, name: str, found: list[dict[str, Any]], *, passing: bool = False
+    api: Api, name: str, entries: list[dict[str, Any]], *, passing: bool = False
 ) -> list[tuple[object, ...]]:
     """Return a table row (see :data:`INSTANCE_COLUMNS`) for each instance. An instance's health includes its
     sidecar's.
@@ -59,10 +59,10 @@ def instance_rows(
     """
     sidecars = {
         (row["Node"]["Node"], (row["Service"].get("Proxy") or {}).get("DestinationServiceID")): row["Checks"]
-        for row in (api.get(f"/v1/health/connect/{quote(name)}").json() if found else ())
+        for row in (api.get(f"/v1/health/connect/{quote(name)}").json() if entries else ())
     }
     instances: list[tuple[object, ...]] = []
-    for row in found:
+    for row in entries:
         checks = [*row["Checks"], *sidecars.get((row["Node"]["Node"], row["Service"]["ID"]), ())]
         status = _worst(checks)
         if passing and status != "passing":

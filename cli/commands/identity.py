@@ -25,10 +25,10 @@ def _subject(args: Args, command: str) -> dict[str, str]:
     """Return the identity that the flags select. Together, -service-id and -service select one instance."""
     if args.given("service-id") and args.given("service") and not args.given("serial"):
         return {"Kind": "instance", "Value": args.text("service-id"), "Service": args.text("service")}
-    provided = [flag for flag in _KINDS if args.given(flag)]
-    if len(provided) != 1:
+    given_flags = [flag for flag in _KINDS if args.given(flag)]
+    if len(given_flags) != 1:
         raise UsageError(f"lictor identity {command}: give one of -service-id ID, -service NAME, -serial NUMBER")
-    return {"Kind": _KINDS[provided[0]], "Value": args.text(provided[0])}
+    return {"Kind": _KINDS[given_flags[0]], "Value": args.text(given_flags[0])}
 
 
 def _name(subject: dict[str, str]) -> str:

@@ -87,14 +87,14 @@ def _intentions_to_create(args: Args) -> list[tuple[str, str, dict[str, Any]]]:
     if not args.on("file"):
         return [(*_source_and_destination(args, "create"), body_from_flags(args))]
     args.reject(_DEFINITION_FLAGS, "set this in the file, or omit -file")
-    found = []
+    intentions = []
     for path in args.positional:
         row = lower_keys(read_object(path, "an intention"), path)
         source, destination = (str(row.pop(side, "")).strip() for side in ("sourcename", "destinationname"))
         if not source or not destination:
             raise UsageError(f"{path}: an intention needs SourceName and DestinationName")
-        found.append((source, destination, row))
-    return found
+        intentions.append((source, destination, row))
+    return intentions
 
 
 @commands.add(
@@ -184,8 +184,8 @@ def format_action(row: dict[str, Any]) -> str:
         return str(row.get("Action") or "deny")
     first = permissions[0]
     methods = (first.get("HTTP") or {}).get("Methods") or ()
-    more = f" +{len(permissions) - 1}" if len(permissions) > 1 else ""
-    return f"{first['Action']} http{' ' + ','.join(methods) if methods else ''}{more}"
+    extra = f" +{len(permissions) - 1}" if len(permissions) > 1 else ""
+    return f"{first['Action']} http{' ' + ','.join(methods) if methods else ''}{extra}"
 
 
 def format_side(row: dict[str, Any], side: str) -> str:
@@ -246,13 +246,13 @@ def get(args: Args) -> None:
 def check(args: Args) -> int:
     """Check whether a connection would be allowed (exit code 1 if not)."""
     source, destination = _source_and_destination(args, "check")
-    found = Api.of(args).get("/v1/connect/intentions/check", _pair(source, destination)).json()
-    if print_if_json(args, found):
-        return 0 if found["Allowed"] else 1
-    echo(Styled("Allowed", "green") if found["Allowed"] else Styled("Denied", "red"))
-    if found.get("Reason"):
-        note(found["Reason"])
-    return 0 if found["Allowed"] else 1
+    result = Api.of(args).get("/v1/connect/intentions/check", _pair(source, destination)).json()
+    if print_if_json(args, result):
+        return 0 if result["Allowed"] else 1
+    echo(Styled("Allowed", "green") if result["Allowed"] else Styled("Denied", "red"))
+    if result.get("Reason"):
+        note(result["Reason"])
+    return 0 if result["Allowed"] else 1
 
 
 @commands.add(
@@ -268,12 +268,12 @@ def match(args: Args) -> None:
     if args.on("source") and args.on("destination"):
         raise UsageError("lictor intentions match: give -source or -destination, not both")
     by, name = "source" if args.on("source") else "destination", args.positional[0]
-    found = Api.of(args).get("/v1/connect/intentions/match", {"by": by, "name": name}).json()
-    if print_if_json(args, found):
+    result = Api.of(args).get("/v1/connect/intentions/match", {"by": by, "name": name}).json()
+    if print_if_json(args, result):
         return
-    if not found.get(name):
+    if not result.get(name):
         note(f"No intention names {name!r} as its {by}, or *. To list all intentions: lictor intentions list")
-    for row in found.get(name) or ():
+    for row in result.get(name) or ():
         echo(f"{format_side(row, 'Source')} => {format_side(row, 'Destination')} ({format_action(row)})")
 
 

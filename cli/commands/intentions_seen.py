@@ -70,8 +70,8 @@ def learn(args: Args) -> None:
     _request_fresh_reports(api)
     observed, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", DEFAULT_SINCE_S)
     stored = api.rows("/v1/connect/intentions")
-    found = learned_intentions(observed, msgspec.convert(stored, list[Intention]), since)
-    rows = [intention_from_api(msgspec.to_builtins(item)) for item in found]
+    learned = learned_intentions(observed, msgspec.convert(stored, list[Intention]), since)
+    rows = [intention_from_api(msgspec.to_builtins(item)) for item in learned]
     existing = [intention_from_api(row) for row in stored]
     if kind:
         echo(write_document(to_document(rows) or {"Intentions": []}, kind), end="")
@@ -106,11 +106,11 @@ def _action(row: Row) -> str:
     """Return an intention's action, or a summary of its first permission."""
     if "Permissions" not in row.fields:
         return str(row.fields["Action"])
-    first, *more = row.fields["Permissions"]
+    first, *rest = row.fields["Permissions"]
     http = first.get("HTTP", {})
     path = next((http[name] for name in ("PathExact", "PathPrefix", "PathRegex") if name in http), "")
     text = " ".join(part for part in (first["Action"], ",".join(http.get("Methods", ())), path) if part)
-    return f"{text} +{len(more)}" if more else text
+    return f"{text} +{len(rest)}" if rest else text
 
 
 def _notes(
@@ -122,7 +122,11 @@ def _notes(
     since_text = time_text(since)
     if since < time.time() - KEEP_S - 1:
         yield f"a pair of services is forgotten {KEEP_S / 86400:.0f} days after its last call."
-    if started_late := [f"{node} since {at}" for node, at in sorted(observed["Since"].items()) if at > since_text]:
+    if started_late := [
+        f"{node} since {started_at}"
+        for node, started_at in sorted(observed["Since"].items())
+        if started_at > since_text
+    ]:
         nodes = name_list(started_late)
         yield f"agents remember traffic only while they run: {nodes}. Earlier calls are not included."
     if observed["Silent"]:

@@ -45,8 +45,8 @@ def _healthy(server: dict[str, Any]) -> str:
 @commands.add("operator raft list-peers", *READ_FLAGS, example="-stale")
 def list_peers(args: Args) -> None:
     """List the servers."""
-    found = Api.of(args).get("/v1/operator/raft/configuration").json()
-    if print_if_json(args, found):
+    response = Api.of(args).get("/v1/operator/raft/configuration").json()
+    if print_if_json(args, response):
         return
     columns: Columns = {
         **{name: name for name in ("Node", "ID", "Address")},
@@ -54,7 +54,7 @@ def list_peers(args: Args) -> None:
         "Voter": lambda row: _lower(row["Voter"]),
         "RaftProtocol": "ProtocolVersion",
     }
-    print_rows(args, found["Servers"], columns)
+    print_rows(args, response["Servers"], columns)
 
 
 @commands.add(
@@ -184,10 +184,10 @@ def state(args: Args) -> None:
 @commands.add("operator autopilot get-config", *READ_FLAGS, example="-json")
 def get_config(args: Args) -> None:
     """Show the autopilot configuration."""
-    found = Api.of(args).get(_AUTOPILOT).json()
-    if print_if_json(args, found):
+    configuration = Api.of(args).get(_AUTOPILOT).json()
+    if print_if_json(args, configuration):
         return
-    for name, value in found.items():
+    for name, value in configuration.items():
         if not name.endswith("Index"):
             echo(f"{name} = {json.dumps(value) if name.endswith('Tag') else str(value).lower()}")
 
@@ -214,8 +214,8 @@ def set_config(args: Args) -> None:
     if not settings:
         raise UsageError("lictor operator autopilot set-config: specify at least one setting; see -help")
     api = Api.of(args)
-    found = api.get(_AUTOPILOT).json()
-    if not api.put(_AUTOPILOT, {**found, **settings}, {"cas": str(found["ModifyIndex"])}).json():
+    configuration = api.get(_AUTOPILOT).json()
+    if not api.put(_AUTOPILOT, {**configuration, **settings}, {"cas": str(configuration["ModifyIndex"])}).json():
         raise CliError("the configuration was changed concurrently: review it and try again")
     echo("Configuration updated!")
 
@@ -223,9 +223,9 @@ def set_config(args: Args) -> None:
 @commands.add("operator usage", *READ_FLAGS, example="-json")
 def usage(args: Args) -> None:
     """Show the number of nodes and services."""
-    found = Api.of(args).get("/v1/operator/usage").json()
+    response = Api.of(args).get("/v1/operator/usage").json()
     if args.on("json"):
-        print_json(found)
+        print_json(response)
     else:
-        rows = [(datacenter, row["Nodes"], row["Services"]) for datacenter, row in found["Usage"].items()]
+        rows = [(datacenter, row["Nodes"], row["Services"]) for datacenter, row in response["Usage"].items()]
         print_table(("DC", "Nodes", "Services"), rows)

@@ -65,8 +65,8 @@ def service_name(definition: dict[str, Any]) -> str:
 
 def service_id(definition: dict[str, Any]) -> str:
     """Return the instance id in a definition; without one it is the name."""
-    provided = (str(value).strip() for key, value in definition.items() if key.lower() == "id" and value)
-    return next(provided, service_name(definition))
+    ids = (str(value).strip() for key, value in definition.items() if key.lower() == "id" and value)
+    return next(ids, service_name(definition))
 
 
 def definition_from_flags(args: Args) -> dict[str, Any]:

@@ -39,14 +39,14 @@ def print_consul_snapshot(header: SnapshotHeader, size: int, contents: Contents,
         "Term": header.term,
         "Version": _VERSION,
     }
-    found = sorted(contents.tables.items(), key=lambda item: (-item[1][1], item[0]))
-    total = sum(size for _, (_, size) in found)
+    tables = sorted(contents.tables.items(), key=lambda item: (-item[1][1], item[0]))
+    total = sum(size for _, (_, size) in tables)
     if as_json:
-        stats = [{"Name": name, "Sum": size, "Count": count} for name, (count, size) in found]
+        stats = [{"Name": name, "Sum": size, "Count": count} for name, (count, size) in tables]
         print_json({"Meta": meta, "Stats": stats, "StatsKV": None, "TotalSize": total, "TotalSizeKV": 0})
         return
     line = ("----", "----", "----")
-    rows = [("Type", "Count", "Size"), line, *((name, count, _format_bytes(size)) for name, (count, size) in found)]
+    rows = [("Type", "Count", "Size"), line, *((name, count, _format_bytes(size)) for name, (count, size) in tables)]
     rows += [line, ("Total", "", _format_bytes(total))]
     for name, value in meta.items():
         echo(f" {name:<12}{value}")

@@ -37,25 +37,25 @@ def members(args: Args) -> int:
         pattern = re.compile(args.text("status", ".*"))
     except re.error as error:
         raise UsageError(f"lictor members: -status is not a regular expression: {error}") from None
-    found = Api.of(args).rows("/v1/agent/members", {"wan": "1"} if args.on("wan") else {})
-    found = [item for item in found if pattern.search(_state(item))]
-    if print_if_json(args, found):
+    agents = Api.of(args).rows("/v1/agent/members", {"wan": "1"} if args.on("wan") else {})
+    agents = [item for item in agents if pattern.search(_state(item))]
+    if print_if_json(args, agents):
         return 0
-    if not found:
+    if not agents:
         return EXIT_USAGE  # as Consul does, for scripts
-    found.sort(key=lambda item: str(item["Name"]))
+    agents.sort(key=lambda item: str(item["Name"]))
     if args.on("detailed"):
-        rows = [(item["Name"], _address(item), _state(item), _tags(item.get("Tags") or {})) for item in found]
+        rows = [(item["Name"], _address(item), _state(item), _tags(item.get("Tags") or {})) for item in agents]
         print_table(("Node", "Address", "Status", "Tags"), rows)
         return 0
     columns, to_row = _COLUMNS, _member_row
     if called_as_consul():
         columns, to_row = _CONSUL_COLUMNS, _consul_member_row
-    print_table(columns, [to_row(item) for item in found])
-    for item in found:
+    print_table(columns, [to_row(item) for item in agents])
+    for item in agents:
         if warning := (item.get("Tags") or {}).get("warning"):
             note(f"Warning: {item['Name']}: {warning}")
-    if warning := mixed_versions(found):
+    if warning := mixed_versions(agents):
         note(f"Warning: {warning}")
     return 0
 
@@ -99,17 +99,17 @@ def status(args: Args) -> int:
     if not args.on("json"):
         echo(f"Leader: {leader or '(none)'}")
         echo(f"Peers:  {', '.join(peers)}")
-    found = mesh_status(api, objects=args.on("all")) if wants_mesh else {}
+    mesh = mesh_status(api, objects=args.on("all")) if wants_mesh else {}
     if args.on("json"):
-        print_json({"Leader": leader, "Peers": peers} | found)
+        print_json({"Leader": leader, "Peers": peers} | mesh)
     elif wants_mesh:
-        for line, colour in status_lines(found):
+        for line, colour in status_lines(mesh):
             echo(Styled(line, colour) if colour else line)
-        if rows := [(item["ID"], item["State"], one_line(item["Text"]) or "-") for item in found.get("Objects", ())]:
+        if rows := [(item["ID"], item["State"], one_line(item["Text"]) or "-") for item in mesh.get("Objects", ())]:
             print_table(("Object", "State", "Details"), rows)
     if not leader:
         return EXIT_NO_LEADER
-    return EXIT_FAILED if args.on("check") and not is_healthy(found) else 0
+    return EXIT_FAILED if args.on("check") and not is_healthy(mesh) else 0
 
 
 def _is_healthy(sidecar: dict[str, Any]) -> bool:
@@ -134,21 +134,21 @@ def sidecars(args: Args) -> None:
 
     The Configuration column shows whether the sidecar has applied the latest changes.
     """
-    found: list[dict[str, Any]] = Api.of(args).get("/v1/mesh/traffic").json()["Sidecars"]
-    found.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
-    print_rows(args, found, _SIDECAR_COLUMNS, empty="No service has a sidecar yet. See: lictor connect -help")
+    rows: list[dict[str, Any]] = Api.of(args).get("/v1/mesh/traffic").json()["Sidecars"]
+    rows.sort(key=lambda item: (_is_healthy(item), item["Service"], item["Instance"]))
+    print_rows(args, rows, _SIDECAR_COLUMNS, empty="No service has a sidecar yet. See: lictor connect -help")
 
 
 @commands.add("info", *READ_FLAGS, example="-json")
 def info(args: Args) -> None:
     """Show the agent's settings and statistics."""
-    found: dict[str, Any] = Api.of(args).get("/v1/agent/self").json()
-    if print_if_json(args, found):
+    agent_self: dict[str, Any] = Api.of(args).get("/v1/agent/self").json()
+    if print_if_json(args, agent_self):
         return
-    config = found.get("Config", {})
+    config = agent_self.get("Config", {})
     for key in () if called_as_consul() else ("NodeName", "NodeID", "Datacenter", "Server", "Version"):
         echo(f"{key} = {as_text(config.get(key, '-'))}")
-    for section, values in sorted((found.get("Stats") or {}).items()):
+    for section, values in sorted((agent_self.get("Stats") or {}).items()):
         echo(f"{section}:")
         for key, value in sorted(values.items()):
             echo(f"\t{key} = {as_text(value)}")
@@ -225,7 +225,7 @@ def _resolve(address: str) -> set[str]:
     """Return the IP addresses of HOST or HOST:PORT. Raises :class:`CliError`."""
     host = address.rpartition(":")[0] if re.fullmatch(r"\[.*\]:\d+|[^:]+:\d+", address) else address
     try:
-        found = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_STREAM)
+        entries = socket.getaddrinfo(host.strip("[]"), None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError) as error:
         raise CliError(f"cannot resolve {address!r}: {error}") from None
-    return {str(entry[4][0]) for entry in found}
+    return {str(entry[4][0]) for entry in entries}

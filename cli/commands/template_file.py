@@ -20,15 +20,15 @@ def templated_policies(source: str) -> list[dict[str, Any]]:
     """Return the templated policies of a file in the API's format. Raises :class:`UsageError`."""
     text = read_text(source)
     try:
-        found = list(_json(text) if text.lstrip().startswith("{") else _hcl(text))
+        policies = list(_json(text) if text.lstrip().startswith("{") else _hcl(text))
     except (BadSyntax, BadText) as error:
         raise UsageError(f"{source_name(source)} cannot be read: {error}") from None
-    if not found:
+    if not policies:
         raise UsageError(
             f"{source_name(source)} has no templated policies: "
             'write TemplatedPolicy "builtin/service" { Name = "web" }'
         )
-    return found
+    return policies
 
 
 def _hcl(text: str) -> Iterator[dict[str, Any]]:

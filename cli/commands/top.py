@@ -41,12 +41,12 @@ class View:
 
 def build_view(traffic: dict[str, Any], leader: str) -> View:
     """Build a view from a ``/v1/mesh/traffic`` response: services with problems first, then the busiest."""
-    found: dict[str, dict[str, Any]] = {}
+    by_service: dict[str, dict[str, Any]] = {}
 
     def row(service: str) -> dict[str, Any]:
         empty = dict.fromkeys(("CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond", "P50Ms", "P99Ms"), 0.0)
         counts = dict.fromkeys(("Sidecars", "Ready", "Callers", "Active"), 0)
-        return found.setdefault(service, {"Service": service, "Kind": "", **counts, **empty})
+        return by_service.setdefault(service, {"Service": service, "Kind": "", **counts, **empty})
 
     for sidecar in traffic["Sidecars"]:
         service = row(sidecar["Service"])
@@ -65,7 +65,7 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
             service[name] = max(service[name], pair[name])
     denied = sorted((pair for pair in traffic["Pairs"] if last_denial(pair)), key=last_denial, reverse=True)
     services = sorted(
-        found.values(), key=lambda item: (not has_problems(item), -item["CallsPerSecond"], item["Service"])
+        by_service.values(), key=lambda item: (not has_problems(item), -item["CallsPerSecond"], item["Service"])
     )
     return View(leader, services, denied, traffic["Silent"])
 
@@ -242,7 +242,7 @@ def render(view: View, height: int) -> RenderableType:
 
 
 def _no_wrap(texts: Iterable[Any]) -> list[Any]:
-    found = list(texts)
-    for item in found:
+    lines = list(texts)
+    for item in lines:
         item.no_wrap, item.overflow = True, "ellipsis"
-    return found
+    return lines

@@ -52,12 +52,12 @@ def list_members(api: Api) -> tuple[list[Member], list[str]]:
     leader = next(
         (s["Node"] for s in api.get("/v1/operator/raft/configuration").json()["Servers"] if s["Leader"]), ""
     )
-    found = []
+    members = []
     for row in rows:
         tags = row.get("Tags") or {}
         role = "server" if tags.get("role") in ("consul", "server") else "client"
-        found.append(Member(row["Name"], row["Addr"], role, version_of(row), row["Name"] == leader))
-    return found, [row["Name"] for row in rows if row["Status"] != _ALIVE]
+        members.append(Member(row["Name"], row["Addr"], role, version_of(row), row["Name"] == leader))
+    return members, [row["Name"] for row in rows if row["Status"] != _ALIVE]
 
 
 def failing_checks(api: Api, node: str) -> dict[str, str]:

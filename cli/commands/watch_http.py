@@ -94,8 +94,8 @@ def parse_http_handler(config: Any) -> HttpHandler:
     if not isinstance(headers, Mapping) or not all(isinstance(values, list) for values in headers.values()):
         raise UsageError("http_handler_config: header must have a list of values for each name")
     try:
-        provided = fields.get("timeout") or TIMEOUT_S
-        timeout_s = input_duration_s(provided if isinstance(provided, int | float) else str(provided))
+        timeout = fields.get("timeout") or TIMEOUT_S
+        timeout_s = input_duration_s(timeout if isinstance(timeout, int | float) else str(timeout))
     except ValueError as error:
         raise UsageError(f"http_handler_config: timeout: {error}") from None
     return HttpHandler(

@@ -258,8 +258,8 @@ class Demo:
             False, "intention deleted: calls denied",
             "intentions", "delete", "-from", "echo-client-1", "-to", "echo-server-1",
         )  # fmt: skip
-        ended = float(holding.wait_line("ended", 1.0).split()[1])
-        runner.require(ended > before, "the open connection was closed before the intention was deleted")
+        closed_at = float(holding.wait_line("ended", 1.0).split()[1])
+        runner.require(closed_at > before, "the open connection was closed before the intention was deleted")
         holding.finish()
         runner.confirm(f"The open connection was closed, and calls were denied after {elapsed}: {text}")
         self._verify_denied("the intention was deleted")

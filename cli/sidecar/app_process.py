@@ -19,13 +19,13 @@ def processes_listening(port: int) -> list[psutil.Process]:
         connection for connection in psutil.net_connections("tcp") if connection.status == psutil.CONN_LISTEN
     ]
     pids = {item.pid for item in listening if tuple(item.laddr)[1:2] == (port,)}
-    found = []
+    processes = []
     for pid in pids - {None}:
         try:
-            found.append(psutil.Process(pid))
+            processes.append(psutil.Process(pid))
         except psutil.NoSuchProcess:
             continue
-    return found
+    return processes
 
 
 async def wait_for_app_exit(port: int, live_calls: Callable[[], int]) -> bool:
@@ -33,10 +33,10 @@ async def wait_for_app_exit(port: int, live_calls: Callable[[], int]) -> bool:
 
     Return False if its processes are not visible.
     """
-    found = await asyncio.to_thread(processes_listening, port)
-    if not found:
+    processes = await asyncio.to_thread(processes_listening, port)
+    if not processes:
         return False
-    exited = asyncio.ensure_future(wait_for_exit(found))
+    exited = asyncio.ensure_future(wait_for_exit(processes))
     try:
         while not exited.done():
             await asyncio.wait({exited}, timeout=STILL_RUNNING_AFTER_S)

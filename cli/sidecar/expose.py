@@ -28,8 +28,10 @@ def expose(args: Args) -> None:
     api = Api.of(args)
     service, gateway, number = args.text("service"), args.text("ingress-gateway"), args.number("port")
     protocol = (args.text("protocol") or "tcp").lower()
-    found = api.get(f"/v1/config/{INGRESS_GATEWAY.name}/{quote(gateway)}", allow_404=True)
-    entry: dict[str, Any] = {"Kind": INGRESS_GATEWAY.name, "Name": gateway} if found.status == 404 else found.json()
+    response = api.get(f"/v1/config/{INGRESS_GATEWAY.name}/{quote(gateway)}", allow_404=True)
+    entry: dict[str, Any] = (
+        {"Kind": INGRESS_GATEWAY.name, "Name": gateway} if response.status == 404 else response.json()
+    )
     listeners: list[dict[str, Any]] = entry.setdefault("Listeners", [])
     listener = next((item for item in listeners if item["Port"] == number), None)
     if listener is None:

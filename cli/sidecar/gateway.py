@@ -56,11 +56,11 @@ def gateway(args: Args) -> int:
     name = args.positional[0] if args.positional else args.text("name")
     if not name:
         raise UsageError("lictor gateway: NAME is required; use the name of the gateway's configuration entry")
-    provided = args.text("kind")
-    if provided and provided not in _KINDS:
-        raise UsageError(f"lictor gateway: -kind {provided}: must be one of {', '.join(_KINDS)}")
+    kind_flag = args.text("kind")
+    if kind_flag and kind_flag not in _KINDS:
+        raise UsageError(f"lictor gateway: -kind {kind_flag}: must be one of {', '.join(_KINDS)}")
     address = Address(args.text("address"), args.number("port"), args.text("bind-address"))
-    return run_gateway(args, name, args.text("id") or name, address, kind=_KINDS.get(provided, ""))
+    return run_gateway(args, name, args.text("id") or name, address, kind=_KINDS.get(kind_flag, ""))
 
 
 def _run_from_bootstrap(args: Args) -> int:
@@ -137,7 +137,7 @@ def run_gateway(
         echo(f"Connecting to external services through the forward proxy {forward_proxy}")
     if registers:
         definition: dict[str, Any] = {"Name": name, "ID": instance, "Kind": kind}
-        provided = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
+        overrides = {key: value for key, value in (("Address", address.host), ("Port", address.port)) if value}
         existing = {
             key: registration[key]
             for key in ("Address", "Port")
@@ -145,7 +145,7 @@ def run_gateway(
         }
         api.put(
             "/v1/agent/service/register",
-            {**preserved_fields(registration or {}), **existing, **definition, **provided},
+            {**preserved_fields(registration or {}), **existing, **definition, **overrides},
         )
         echo(f"Registered gateway: {name} ({instance})")
     register_check(api, instance, deregister_after)
@@ -193,12 +193,12 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     """Run a gateway from ``consul connect envoy -gateway`` flags, ignoring those for Envoy. ``kind`` is set for a
     gateway that is already registered.
     """
-    provided = args.text("gateway")
-    kind = kind or _KINDS.get(provided)
+    kind_flag = args.text("gateway")
+    kind = kind or _KINDS.get(kind_flag)
     if kind is None:
         no_mesh_gateways = "mesh gateways are not supported"
-        reason = no_mesh_gateways if provided == "mesh" else "must be api, ingress or terminating"
-        raise UsageError(f"lictor connect envoy: -gateway {provided}: {reason}")
+        reason = no_mesh_gateways if kind_flag == "mesh" else "must be api, ingress or terminating"
+        raise UsageError(f"lictor connect envoy: -gateway {kind_flag}: {reason}")
     if other := next((name for name in _SIDECAR_ONLY_FLAGS if args.given(name)), ""):
         raise UsageError(f"lictor connect envoy: -{other} applies only to sidecars, not to gateways")
     name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
@@ -216,7 +216,7 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
     host, _, number = args.text("address").rpartition(":")
     if not args.on("register") and not proxy_id:
         raise UsageError(
-            f"lictor connect envoy: -gateway {provided} needs -register, or -proxy-id of a registered gateway"
+            f"lictor connect envoy: -gateway {kind_flag} needs -register, or -proxy-id of a registered gateway"
         )
     bind_hosts = [text.partition("=")[2].rpartition(":")[0].strip("[]") for text in args.many("bind-address")]
     if len(set(bind_hosts)) > 1 or not all(map(is_ip, bind_hosts)):

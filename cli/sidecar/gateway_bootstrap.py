@@ -65,8 +65,8 @@ def render_bootstrap(api: Api, instance: str, kind: str) -> str:
         "client-key": api.tls.key_file,
         "tls-server-name": api.tls.server_name,
     }
-    provided = {flag: text for flag, text in connection.items() if text}
-    gateway = GatewayBootstrap(instance, kind, provided, *_bind_address(instance, config))
+    flags = {flag: text for flag, text in connection.items() if text}
+    gateway = GatewayBootstrap(instance, kind, flags, *_bind_address(instance, config))
     return msgspec.json.format(msgspec.json.encode(_File(gateway))).decode()
 
 

@@ -150,7 +150,7 @@ class _Reader:
             bind_config["bind_address"] = address
         if bind_port := self.port(path, entry, "bind_port"):
             bind_config["bind_port"] = bind_port
-        found = [
+        specs = [
             self.upstream(f"{path}.upstreams[{position}]", upstream) for position, upstream in enumerate(upstreams)
         ]
         return ProxyService(
@@ -162,7 +162,7 @@ class _Reader:
             app_address=self.address(f"{path}.app_address", entry.get("app_address")) or LOOPBACK,
             public_address=self.text(f"{path}.public_address", entry.get("public_address")),
             config=bind_config,
-            upstreams=tuple(item for item in found if item is not None),
+            upstreams=tuple(item for item in specs if item is not None),
             workers=self.number(f"{path}.workers", entry.get("workers", 1), "number", 1, MAX_WORKERS),
         )
 

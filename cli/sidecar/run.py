@@ -486,8 +486,8 @@ def _external_service_line(service: ExternalService) -> str:
     if not service.endpoints:
         return f"service {service.name}: no address, because it has neither an instance nor a Destination"
     where = ", ".join(host_port(endpoint.host, endpoint.port) for endpoint in service.endpoints[:5])
-    how = "with TLS origination" if service.tls is not None else "without TLS origination"
-    return f"service {service.name}: {service.protocol} to {where}, {how}"
+    tls = "with TLS origination" if service.tls is not None else "without TLS origination"
+    return f"service {service.name}: {service.protocol} to {where}, {tls}"
 
 
 def _instances(upstream: SidecarUpstream) -> Iterable[Endpoint]:

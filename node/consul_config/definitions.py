@@ -90,8 +90,8 @@ def _prefix_warnings(label: str) -> Iterator[None]:
 
 def _label(kind: str, row: Mapping[str, Any]) -> str:
     id_keys: Iterable[str] = ("name", "id")
-    found = (value for id_key in id_keys for key, value in row.items() if key.lower() == id_key and value)
-    return f"{kind} {next(found, '(without a name)')!r}"
+    names = (value for id_key in id_keys for key, value in row.items() if key.lower() == id_key and value)
+    return f"{kind} {next(names, '(without a name)')!r}"
 
 
 def _strip_prefix(error: BadJson) -> str:

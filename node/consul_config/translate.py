@@ -208,24 +208,24 @@ class _Translation:
         self._set("node.http_port", "ports.http", port)
         if not port:
             return
-        found = self._set_listen_addresses(
+        resolved = self._set_listen_addresses(
             "http", "addresses.http" if addresses else "client_addr", " ".join(addresses)
         )
-        if network := [address for address in found if not is_loopback(address)]:
+        if network := [address for address in resolved if not is_loopback(address)]:
             self._expose_api(f"plain HTTP at {', '.join(network)}, port {port}")
 
     def _set_listen_addresses(self, protocol: str, key: str, text: str = "") -> list[str]:
         """Set the addresses on which HTTP or DNS is served, and return them."""
         try:
-            found = resolve(text or self._parsed.text(key, "127.0.0.1"), self._host.interfaces)
+            resolved = resolve(text or self._parsed.text(key, "127.0.0.1"), self._host.interfaces)
         except BadAddress as error:
             self._parsed.add_error(key, str(error))
             return []
-        found = sorted(dict.fromkeys(found), key=lambda address: not is_loopback(address))
-        self._set(f"node.{protocol}_address", key, found[0])
-        if found[1:]:
-            self._set(f"node.{protocol}_more_addresses", key, found[1:])
-        return found
+        resolved = sorted(dict.fromkeys(resolved), key=lambda address: not is_loopback(address))
+        self._set(f"node.{protocol}_address", key, resolved[0])
+        if resolved[1:]:
+            self._set(f"node.{protocol}_more_addresses", key, resolved[1:])
+        return resolved
 
     def _expose_api(self, description: str) -> None:
         """Expose the API to the network, as Consul does with this configuration."""
@@ -250,15 +250,15 @@ class _Translation:
         if not self._parsed.given(key):
             return default
         try:
-            found = resolve(self._parsed.text(key), self._host.interfaces)
+            resolved = resolve(self._parsed.text(key), self._host.interfaces)
         except BadAddress as error:
             self._parsed.add_error(key, str(error))
             return "127.0.0.1"
-        if len(found) > 1:
+        if len(resolved) > 1:
             self._parsed.add_error(
-                key, f"matches several addresses ({', '.join(found)}): specify one, or 0.0.0.0 for all"
+                key, f"matches several addresses ({', '.join(resolved)}): specify one, or 0.0.0.0 for all"
             )
-        return found[0]
+        return resolved[0]
 
     def _https(self) -> bool:
         """Read the HTTPS settings; return whether the node CA must issue the certificate."""
@@ -285,8 +285,8 @@ class _Translation:
         if not is_loopback(address):
             self._expose_api(f"HTTPS at {address}:{port}")
         for name in ("cert_file", "key_file"):
-            if found := self._tls(name):
-                self._set(f"node.https_{name}", found, self._path(found))
+            if source_key := self._tls(name):
+                self._set(f"node.https_{name}", source_key, self._path(source_key))
         verify = self._tls("verify_incoming")
         if verify and self._parsed.boolean(verify):
             if ca_file := self._tls("ca_file"):
@@ -304,9 +304,9 @@ class _Translation:
         files = {name: self._tls(name, "grpc") for name in ("cert_file", "key_file")}
         if port and (all(files.values()) or "https_cert_file" in self._tables["node"]):
             self._set("node.grpc_tls_port", "ports.grpc_tls", port)
-            for name, found in files.items():
-                if found:
-                    self._set(f"node.grpc_tls_{name}", found, self._path(found))
+            for name, source_key in files.items():
+                if source_key:
+                    self._set(f"node.grpc_tls_{name}", source_key, self._path(source_key))
             return
         keys = ("ports.grpc_tls", "tls.grpc.cert_file", "tls.grpc.key_file")
         if unused := [key for key in keys if key in self._parsed.values]:

@@ -108,11 +108,11 @@ class Zone:
         if self._resolver is None:
             reply.rcode = RCODE.REFUSED
             return reply.pack()
-        found = await self._resolver.forward(request, udp=udp)
-        if found is None:
+        response = await self._resolver.forward(request, udp=udp)
+        if response is None:
             reply.rcode = RCODE.SERVFAIL
             return reply.pack()
-        return found
+        return response
 
     async def _apex(self, question: _Question) -> bool:
         kind, domain, reply = question.kind, question.domain, question.reply

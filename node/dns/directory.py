@@ -72,8 +72,12 @@ class ViewDirectory:
     async def service_name(self, name: str) -> str | None:
         """Return the registered spelling of a service name, matched case-insensitively."""
         view = await _loaded(self._services)
-        found = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
-        return found if found is not None and (await self._authorizer()).allows("service", found, READ) else None
+        registered = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
+        return (
+            registered
+            if registered is not None and (await self._authorizer()).allows("service", registered, READ)
+            else None
+        )
 
     async def instances(self, service: str, tag: str, *, connect: bool) -> Instances:
         """Return the usable instances of a service, or of its mesh proxies, optionally filtered by tag.
@@ -109,8 +113,8 @@ class ViewDirectory:
         visible = _visible_to(await self._authorizer())
         targets = []
         for gateway in await gateways_to(self._backend, self._local_node.datacenter, service, entries):
-            found = await self._backend.query("health.service", {"service": gateway}, mode="stale")
-            rows = (row for row in found.decode(list[InstanceHealth]) if visible is None or visible(row))
+            result = await self._backend.query("health.service", {"service": gateway}, mode="stale")
+            rows = (row for row in result.decode(list[InstanceHealth]) if visible is None or visible(row))
             targets += [self._target("", row) for row in rows]
         return Instances(target for target in targets if target is not None)
 
@@ -146,8 +150,8 @@ class ViewDirectory:
             if authorizer.allows("node", node.node, READ):
                 return f"{node.node}.node"
         depend_on(never_current)
-        found = await self._backend.query("catalog.services_by_address", {"address": address}, mode="stale")
-        for row in found.decode(list[ServiceInstance]):
+        result = await self._backend.query("catalog.services_by_address", {"address": address}, mode="stale")
+        for row in result.decode(list[ServiceInstance]):
             if authorizer.allows("service", row.service, READ):
                 return f"{row.service}.service"
         return ""
@@ -178,10 +182,10 @@ def _by_name(view: View) -> dict[str, Node]:
 
 
 def _by_address(view: View) -> dict[str, list[Node]]:
-    found: dict[str, list[Node]] = {}
+    nodes: dict[str, list[Node]] = {}
     for row in view.typed(Node):
-        found.setdefault(row.address, []).append(row)
-    return found
+        nodes.setdefault(row.address, []).append(row)
+    return nodes
 
 
 async def _loaded(view: View) -> View:

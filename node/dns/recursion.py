@@ -45,13 +45,13 @@ class Recursors:
 
     async def addresses(self, name: DNSLabel) -> list[Address]:
         """Return a host's IPv4 and IPv6 addresses."""
-        found: list[Address] = []
+        result: list[Address] = []
         for kind in (QTYPE.A, QTYPE.AAAA):
             request = DNSRecord(q=DNSQuestion(name, kind))
             request.header.rd = 1
             reply = await self.forward(request, udp=True)
-            found += addresses_in(reply) if reply is not None else []
-        return found
+            result += addresses_in(reply) if reply is not None else []
+        return result
 
 
 def _endpoint(server: str) -> tuple[str, int]:

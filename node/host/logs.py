@@ -97,8 +97,8 @@ class RecentLogs(logging.Handler):
 
     def since(self, level: int, count: int) -> list[logging.LogRecord]:
         """Return the most recent records at or above a level, oldest first."""
-        found = [record for record in tuple(self._records) if record.levelno >= level]
-        return found[max(0, len(found) - count) :]
+        records = [record for record in tuple(self._records) if record.levelno >= level]
+        return records[max(0, len(records) - count) :]
 
 
 RECENT_LINES, RECENT_CHARS = 1000, 2000

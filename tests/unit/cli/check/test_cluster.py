@@ -104,8 +104,8 @@ THREE = [_server("a", leader=True), _server("b"), _server("c")]
 )
 def test_a_finding_names_what_is_wrong(found: Iterable[Finding], status: str, words: str) -> None:
     rows = list(found)
-    name_list = [one for one in rows if words in one.text]
-    assert [one.status for one in name_list] == [status], rows
+    matching = [one for one in rows if words in one.text]
+    assert [one.status for one in matching] == [status], rows
     assert all(one.hint for one in rows if one.status == FAILED)
     worse = {OK: {OK}, WARNING: {OK, WARNING}, FAILED: {OK, WARNING, FAILED}}[status]
     assert {one.status for one in rows} <= worse
