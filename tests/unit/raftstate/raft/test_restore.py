@@ -158,7 +158,7 @@ async def test_of_two_restores_at_once_one_is_refused_and_none_is_mixed(tmp_path
 
 async def restore_until_it_is_in_the_log(leader: Any, machine: StateMachine) -> asyncio.Task[None]:
     task = asyncio.create_task(leader.restore_snapshot(pieces(as_backup(machine, machine.store.index))))
-    await leader._conditions.until(lambda: leader._core.backup._has_new_entries is not None, 5)
+    await leader._conditions.until(lambda: leader._core.backup._restorer is not None, 5)
     return task
 
 

@@ -88,7 +88,7 @@ def test_torn_segment_that_was_being_made_is_set_aside(caplog: pytest.LogCapture
     file = disk.create("/raft/" + segment_name(number))
     file.append(b"LICTORJ\n\x01")
     assert journal(disk).last_index == 30
-    assert "cut 9 bytes" in caplog.text
+    assert "truncated 9 bytes" in caplog.text
 
 
 def test_certificate_in_a_payload_certifies_nothing() -> None:
