@@ -1,1 +1,1 @@
-"""Measurements against peers in the same run; figures are ratios, never assertions in tests."""
+"""Benchmarks against other products in the same run. Results are ratios, and tests never assert on them."""

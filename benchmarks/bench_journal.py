@@ -2,8 +2,8 @@
 
     python benchmarks/bench_journal.py [-directory DIR] [-seconds S]
 
-For groups of 1, 16, 64 and 512 entries of 256 bytes: groups and entries a second with a sync per group, and the
-time of one group. Beside it the bare disk: the same bytes appended to one file with fdatasync.
+For batches of 1, 16, 64 and 512 entries of 256 bytes, with one sync per batch, prints batches and entries per second
+and the time per batch. The baseline appends the same bytes to a plain file with fdatasync.
 """
 
 from __future__ import annotations

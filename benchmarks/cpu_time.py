@@ -1,4 +1,4 @@
-"""The CPU time of other processes, by the kernel's clock of each: /proc counts in steps of 10 ms."""
+"""Reads other processes' CPU time from their kernel clocks, because /proc has a resolution of only 10 ms."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 """Consul's built-in proxy for the data plane's benchmark: an agent, and a proxy on each side.
 
-``CONSUL_PROGRAM`` names the program. Its agent keeps nothing, admits every call, and its own CPU does not count.
+Set ``CONSUL_PROGRAM`` to the executable. The agent persists nothing and allows every call, and its CPU time is not
+counted.
 """
 
 from __future__ import annotations

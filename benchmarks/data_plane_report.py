@@ -1,6 +1,6 @@
-"""The data plane's figures as a table and a picture, and their place in a document.
+"""Formats the data plane's results as a table and a chart, and inserts them into a document.
 
-Pure but for :func:`write`: figures in, text out.
+Only :func:`write` does I/O.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""DNS answers of one agent over UDP: rate, CPU per answer, and memory. Needs dnsperf.
+"""Measure one agent's DNS over UDP: query rate, CPU per response, and memory. Needs dnsperf.
 
 python -m benchmarks.dns [--seconds 5] [--services 200] [--instances 10]
 """

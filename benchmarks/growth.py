@@ -1,11 +1,11 @@
-"""How costs grow: each thing at a usual size and at ten times that, in one run under a memory cap.
+"""Measure how costs scale: each case at a typical size and at ten times that, under a memory limit.
 
     python -m benchmarks.growth [-only WORD] [-mib 2048] [-json] [-picture docs/growth.svg]
 
-Each size is measured in a process of its own. The cap holds for each process, those of a cluster included; it is
-RLIMIT_DATA, which needs no privileges. A cost that hardly grows follows the change, one that grows up to ten times is
-linear; more than that is too much, and ends this command with 1. CPU is that of the measuring process, with clients;
-times of clusters are real ones.
+Each size is measured in its own process. The limit (RLIMIT_DATA, which needs no privileges) applies per process,
+including cluster processes. A nearly constant cost depends only on the size of the change, and growth of up to ten
+times is linear. Anything more makes this command exit with 1. CPU time is that of the measuring process, including
+clients; cluster times are wall-clock times.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""CPU of a pair of sidecars for one unary gRPC call, beside a pair of Envoys, with the real grpcio on both ends.
+"""Compare the CPU time per unary gRPC call of a pair of sidecars and a pair of Envoys, with grpcio at both ends.
 
     python -m benchmarks.grpc_pair [--calls 4000] [--at-once 16] [--rounds 3] [--protocol grpc|tcp]
 
-The calling sidecar gives each call an instance, the called one decides it by its method; with ``tcp`` both relay the
-connection as it is, for comparison. Needs the ``envoy`` extra. Client and app share a process of their own,
-whose CPU does not count. Rounds are interleaved; medians are compared.
+The outbound sidecar load-balances each call, and the inbound one authorizes it by method. With ``tcp`` both relay the
+raw connection, as a baseline. Needs the ``envoy`` extra. The client and app share a separate process, whose CPU time
+is not counted. Rounds are interleaved, and medians are compared.
 """
 
 from __future__ import annotations

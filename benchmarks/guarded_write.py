@@ -1,9 +1,9 @@
-"""What access control adds to the CPU of a write to a key.
+"""Measure the CPU overhead of ACLs on a key write.
 
     python -m benchmarks.guarded_write [-writes 1000]
 
-Client and API run in this process, on a state without raft, and turns with and without a token alternate. Printed is
-the least CPU time of a write. The third way is the one of requests with parameters, which run a handler.
+The client and the API run in this process without Raft, alternating rounds with and without a token. Prints the
+minimum CPU time per write. The third variant uses query parameters, so it runs the full handler.
 """
 
 from __future__ import annotations

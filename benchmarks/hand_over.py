@@ -1,9 +1,9 @@
-"""How long nobody can write while the leader is stopped in good order (SIGTERM), and with it `lictor leave`.
+"""Measure how long writes are unavailable when the leader stops gracefully (SIGTERM or `lictor leave`).
 
     .venv/bin/python -m benchmarks.hand_over [-rounds 12] [-leave]
 
-One closed loop of durable writes through each surviving server; a gap is the longest time between two successes of
-either, around the stop. The same is taken of as long a time without a stop, for comparison: the machine's own stalls.
+Each surviving server gets a closed loop of durable writes. The gap is the longest time between two successful writes
+around the stop. An equally long period without a stop is measured as a baseline for the machine's own stalls.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""One agent's HTTP API on a local cluster: stale reads, parked blocking queries, memory; what writes cost a server.
+"""Measure the HTTP API on a local cluster: stale reads, idle blocking queries, memory, and the cost of writes.
 
     .venv/bin/python -m benchmarks.http_api [--seconds 5] [--clients 32] [--parked 10000] [--writes]
 
-Starts a server and a client agent of its own (with --writes also two more servers), ends them, prints a table. CPU is
-the process's own (user and system) as the kernel counts it, per 10,000 answers, beside the rate: the load generator
-takes part of the machine too.
+Starts a server and a client agent (and two more servers with --writes), then stops them and prints a table. It shows
+the process's user and system CPU time per 10,000 responses as well as the rate, because the load generator shares the
+machine.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""A closed-loop HTTP/1.1 load generator that costs little beside what it measures.
+"""A low-overhead, closed-loop HTTP/1.1 load generator.
 
-Each of C connections sends its next request when the answer to the last has come. Only answers with a
-Content-Length or chunked body and status 200 count; anything else is an error and ends the run loudly.
+Each of C connections sends its next request once the previous response arrives. A response must have status 200 and a
+Content-Length or chunked body; anything else aborts the run with an error.
 """
 
 from __future__ import annotations

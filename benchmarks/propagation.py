@@ -2,8 +2,8 @@
 
     python -m benchmarks.propagation [-changes 200]
 
-Measured from the moment before the request that makes the change is sent to one agent, to the line that carries it on
-a sidecar's stream from another agent: registration, raft with its fsyncs, view, stream.
+Measures from just before the change is sent to one agent until it appears on a sidecar's stream from another agent.
+This covers registration, Raft with its fsyncs, the view and the stream.
 """
 
 from __future__ import annotations

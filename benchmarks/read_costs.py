@@ -1,11 +1,11 @@
-"""How long each read endpoint, and a DNS question, keeps a server's event loop from its heartbeats.
+"""Measure how long each read endpoint, and a DNS query, blocks a server's event loop.
 
     python -m benchmarks.read_costs [--services 10000] [--instances 1000] [--only health]
 
-One node in this process, without raft, whose catalog has so many services of one instance each, and one service of
-many instances. A client in another thread reads every endpoint of the route table. Printed is the longest time for
-which the loop ran without a pause, in CPU time of its thread, beside the whole cost; a leader sends heartbeats every
-60 ms, and a follower waits for 350 ms.
+Runs one node in this process without Raft. Its catalog has many single-instance services and one service with many
+instances. A client thread reads every endpoint in the route table. Prints the longest uninterrupted run of the loop,
+in thread CPU time, and the total cost. For scale, a leader sends heartbeats every 60 ms and a follower times out
+after 350 ms.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Figures of two releases, measured in turn: their ratio, how sure it is, and what follows."""
+"""Compares interleaved measurements of two releases: their ratio, its uncertainty, and the verdict."""
 
 from __future__ import annotations
 

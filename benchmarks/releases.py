@@ -1,13 +1,13 @@
-"""This checkout beside an older commit: the figures of docs/performance.md for both, in turn, in one run.
+"""Compare this checkout with an older commit on the figures of docs/performance.md, interleaved in one run.
 
     python -m benchmarks.releases --against 0ee5e60 [--this HEAD] [--rounds 5] [--only WORD] [--folder FOLDER]
 
-Both are checked out and compiled below ``--folder``, which takes minutes the first time; a folder in place of a
-commit is taken as it is. They run with the packages of this Python. In each round both are started anew, as a process
-can be slower by a fifth for as long as it runs, depending on where its memory lies. Then each load is put on one and
-on the other in turn, for a second or less. Printed are the medians, and the median of the rounds' ratios with its
-uncertainty. Ends with 1 if a figure is worse by more than 3 % and by more than that uncertainty; before that, all
-that was measured with it is measured once more. On a busy machine go by the CPU for each piece of work, not by rates.
+Both are checked out and compiled under ``--folder``, which takes minutes the first time. A directory given instead of
+a commit is used as is. Both use this Python's packages. Each round restarts both, because memory layout can make a
+process 20 % slower for its whole life, then applies each load to them alternately for up to a second. Prints the
+medians, and the median ratio with its uncertainty. If a figure is worse by more than 3 % and by more than its
+uncertainty, its group is measured again, and the command exits with 1 if that confirms it. On a busy machine, rely on
+CPU time per operation rather than rates.
 
 Needs what ``benchmarks.data_plane`` needs, and dnsperf; ``--only instructions`` needs Valgrind.
 """

@@ -1,12 +1,12 @@
-"""Durable writes through Lictor's HTTP API against a 3-node etcd's, in one run on one machine, both with fsync on.
+"""Compare durable writes through Lictor's HTTP API with a 3-node etcd, on one machine with fsync enabled.
 
     .venv/bin/python -m benchmarks.replication [--seconds 4] [--rounds 3] [--kills 8] [--registrations 10000]
 
-Needs Debian's ``etcd-server``. Interleaves the two systems, prints medians, ratios of rates and of the three servers'
-CPU, ends what it started. On a machine that does other work too, take short turns and believe the CPU:
-``--seconds 1 --rounds 5 --kills 0 --registrations 2000``.
+Needs Debian's ``etcd-server``. Interleaves the two systems, and prints medians and the ratios of rates and of server
+CPU time. On a busy machine, use short rounds and rely on CPU time: ``--seconds 1 --rounds 5 --kills 0 --registrations
+2000``.
 
-With ``--access-control`` a cluster of Lictor's takes etcd's place, and each write to the other one shows a token.
+With ``--access-control``, a second Lictor cluster replaces etcd, and each write to the first carries an ACL token.
 """
 
 from __future__ import annotations

@@ -1,14 +1,13 @@
-"""Three real servers under many simulated agents: what they cost at rest, and how fast they are when it matters.
+"""Measure idle cost and latency of three real servers with many simulated agents.
 
     python -m benchmarks.scale [--agents 1000] [--instances-per-agent 10] [--steady 15] [--changes 10]
 
-Each simulated agent has a certificate, a connection and a link of its own, all in this one process: it heartbeats,
-registers itself and its instances, each with a check, and follows what a real agent follows (its rows in the catalog
-and in health, roots) and the instances of three services, one of which all agents follow. Figures: registrations per
-second, memory and CPU of each server, the time from one change to the last agent that follows it, and the time until
-all agents are served again after all connections broke at once; of each phase the CPU seconds of each server and of
-the simulation, which shares the cores with them, and the agents that were ever taken for dead. Every agent needs a
-file descriptor here and on one server: see `ulimit -n`.
+All simulated agents run in this process, each with its own certificate, connection and link. Each sends heartbeats,
+registers itself and its instances with checks, and watches what a real agent watches (its catalog and health rows,
+and the CA roots) plus three services, one of which all agents watch. Reports registrations per second, memory and CPU
+per server, the time for a change to reach the last agent, and the time to recover after all connections break at
+once. For each phase it also reports the CPU seconds of each server and of the simulation, which share cores, and any
+agents marked dead. Every agent needs a file descriptor here and on one server: see `ulimit -n`.
 """
 
 from __future__ import annotations

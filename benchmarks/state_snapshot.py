@@ -1,8 +1,8 @@
-"""What a snapshot of a large state costs the event loop: beginning it, its longest chunk, writes beside it.
+"""Measure the event loop time of a large snapshot: its start, its longest chunk, and concurrent writes.
 
     python -m benchmarks.state_snapshot [ROWS]      (default 1,000,000 keys)
 
-Times of single steps are CPU time of the thread, so that a busy machine does not count as work of ours.
+Steps are timed in thread CPU time, so other load on the machine does not affect them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What holds for every layer of tests."""
+"""Fixtures and hooks shared by all test layers."""
 
 from __future__ import annotations
 

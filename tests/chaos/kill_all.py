@@ -1,11 +1,11 @@
-"""Kill -9 every server at once under load, restart, and look for each acknowledged write; again and again.
+"""Repeatedly kill -9 every server at once under load, restart them, and check every acknowledged write.
 
     python -m tests.chaos.kill_all --rounds 100
 
-The servers' disks forget what was not synced (see `planted_server`), so that a kill is a power cut. Each write is a
-compare-and-set of a key that must not exist yet. One whose outcome was unknown is sent again after the restart under
-its request id: were it applied twice, the second time would find the key and say no.
-Ends with 1 if anything acknowledged was lost, or anything was applied twice.
+The servers' disks drop unsynced data (see `planted_server`), so a kill acts as a power failure. Each write is a
+compare-and-set that creates a key. A write with an unknown outcome is retried after the restart with the same request
+id: if it were applied twice, the retry would find the key and fail. Exits with 1 if an acknowledged write was lost or
+any write was applied twice.
 """
 
 from __future__ import annotations

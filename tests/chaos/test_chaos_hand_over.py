@@ -1,7 +1,6 @@
-"""A leader that is stopped in good order hands over: nobody waits for an election timeout, no write fails.
+"""A leader that shuts down gracefully transfers leadership: no election timeout passes and no write fails.
 
-Election timeouts are made so long that what happens in good order and what happens by timeout cannot be confused,
-however busy the machine is.
+Election timeouts are set so high that a transfer cannot be confused with a timeout, even on a busy machine.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Planted bugs on real server processes: each is caught by the linearizability checker, which shows that it can fail.
+"""The linearizability checker catches each bug planted in real server processes, which shows that it can fail.
 
-Each scenario is played move by move, not left to chance, and on servers without the bug it finds nothing.
+Each scenario is scripted step by step, and finds no violation on servers without the bug.
 """
 
 from __future__ import annotations

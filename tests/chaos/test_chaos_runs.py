@@ -1,4 +1,4 @@
-"""`lictor chaos run` as its user runs it: real processes, real faults, and a history that must be linearizable."""
+"""`lictor chaos run` end to end: real processes, real faults, and a history that must be linearizable."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A follower that stops reading, and writes of the largest size: neither slows, fills or deposes a leader."""
+"""A stalled follower or maximum-size writes must not slow a leader, exhaust its memory or cost it leadership."""
 
 from __future__ import annotations
 

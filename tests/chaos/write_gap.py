@@ -1,9 +1,9 @@
-"""How long nothing is written when the leader is killed (kill -9), as clients of the other servers see it.
+"""Measure how long writes are unavailable to clients of the other servers after the leader is killed (kill -9).
 
     python -m tests.chaos.write_gap --kills 20
 
-Default timings, real server processes. Prints each gap with the machine's load, without which the figures mean
-little, then the median and the worst.
+Uses real server processes with default timings. Prints each gap with the machine's load, which affects the result,
+then the median and the maximum.
 """
 
 from __future__ import annotations

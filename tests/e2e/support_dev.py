@@ -1,4 +1,4 @@
-"""A Lictor agent for development, and programs beside it, as a user starts them in a shell."""
+"""A development agent and the programs that use it, started as a user would from a shell."""
 
 from __future__ import annotations
 

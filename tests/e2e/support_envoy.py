@@ -1,4 +1,4 @@
-"""Envoys on a real cluster, the apps behind them and the connections through them, for the end-to-end tests."""
+"""End-to-end helpers: Envoys on a real cluster, their apps, and connections through them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Callers of an Envoy that notice when their calls end."""
+"""Clients of an Envoy that detect when their calls are closed."""
 
 from __future__ import annotations
 

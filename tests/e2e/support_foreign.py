@@ -1,4 +1,4 @@
-"""What the tests with other people's programs share."""
+"""Shared helpers for tests with third-party programs."""
 
 from __future__ import annotations
 

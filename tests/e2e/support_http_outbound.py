@@ -1,4 +1,4 @@
-"""What tests of HTTP upstreams share."""
+"""Shared helpers for tests of HTTP upstreams."""
 
 from __future__ import annotations
 

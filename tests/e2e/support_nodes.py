@@ -1,4 +1,4 @@
-"""What tests of clusters of nodes share."""
+"""Shared helpers for tests of multi-node clusters."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tests of traces through sidecars share."""
+"""Shared helpers for tests of tracing through sidecars."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tests of traffic management share."""
+"""Shared helpers for tests of traffic management."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The access log of sidecars that run as their users run them: moved away and opened anew, and spans at the end."""
+"""Access log rotation and span export at shutdown, with real sidecar processes."""
 
 from __future__ import annotations
 

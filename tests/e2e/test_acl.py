@@ -1,5 +1,6 @@
-"""Access control on a real cluster: begun by the command line, used by py-consul and npm's consul, unmodified, and
-withdrawn at every node at once."""
+"""ACLs on a real cluster: bootstrap with the CLI, use by unmodified py-consul and npm's consul, and immediate
+revocation on every node.
+"""
 
 from __future__ import annotations
 

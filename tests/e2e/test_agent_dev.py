@@ -1,4 +1,4 @@
-"""``lictor agent -dev`` as test harnesses start it: with a directory of configuration files, ended by a signal."""
+"""``lictor agent -dev`` as test harnesses run it: started with a configuration directory, stopped by a signal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hosts join by the secret that they share, also where the cluster was founded without it or with another one."""
+"""Hosts join with a shared secret, even if the cluster was bootstrapped without it or with a different one."""
 
 from __future__ import annotations
 

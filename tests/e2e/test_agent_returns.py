@@ -1,4 +1,4 @@
-"""An agent that was away when an instance was deregistered: calls to it end when the agent is back."""
+"""If an instance is deregistered while an agent is disconnected, calls to it are closed when the agent reconnects."""
 
 from __future__ import annotations
 

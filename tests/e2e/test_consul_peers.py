@@ -1,4 +1,4 @@
-"""Consul's built-in proxy and apps that use Connect.Native, whose certificates name no instance."""
+"""Consul's built-in proxy and Connect.Native apps, whose certificates have no instance id."""
 
 from __future__ import annotations
 

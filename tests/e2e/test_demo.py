@@ -1,4 +1,4 @@
-"""The main job: README's first command, from a fresh clone as a plain user, and a demo that is interrupted."""
+"""The README's first command, run by an unprivileged user in a fresh clone, and an interrupted demo."""
 
 from __future__ import annotations
 

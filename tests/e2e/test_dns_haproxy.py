@@ -1,4 +1,4 @@
-"""HAProxy, unmodified, balances over the instances that it finds by SRV records."""
+"""Unmodified HAProxy load-balances across instances that it discovers through SRV records."""
 
 from __future__ import annotations
 

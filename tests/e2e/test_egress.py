@@ -1,4 +1,4 @@
-"""The way out: real programs call PostgreSQL, nginx and a mail server outside of the mesh, by two gateways."""
+"""Egress: real programs reach external PostgreSQL, nginx and mail servers through two terminating gateways."""
 
 from __future__ import annotations
 

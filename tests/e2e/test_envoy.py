@@ -1,4 +1,4 @@
-"""The real Envoy as a sidecar, configured by xDS, on a real cluster: alone, and beside Lictor's own sidecars."""
+"""Real Envoy sidecars configured by xDS on a real cluster, alone and mixed with Lictor sidecars."""
 
 from __future__ import annotations
 

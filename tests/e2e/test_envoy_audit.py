@@ -1,5 +1,4 @@
-"""Calls that the intentions deny at an Envoy: audit mode lets them through, and the mesh's picture has them either
-way."""
+"""Calls denied by intentions at an Envoy: audit mode allows them, and traffic reports include them in either mode."""
 
 from __future__ import annotations
 

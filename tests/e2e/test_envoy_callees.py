@@ -1,4 +1,4 @@
-"""Whom an Envoy calls: the calls to an instance that is withdrawn end, and no others."""
+"""An Envoy's outbound calls to a revoked instance are closed, and other calls are unaffected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An Envoy's configuration changes under load: what is used goes only when nothing uses it any more."""
+"""Envoy configuration changes under load: a resource is removed only after nothing references it."""
 
 from __future__ import annotations
 

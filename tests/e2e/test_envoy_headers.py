@@ -1,4 +1,4 @@
-"""Headers by which Envoy lets a request steer it: a caller steers nothing, and an app sees none of Envoy's own."""
+"""Envoy's control headers: callers cannot use them to change its behaviour, and apps never receive them."""
 
 from __future__ import annotations
 

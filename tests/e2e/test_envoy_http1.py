@@ -1,4 +1,4 @@
-"""HTTP/1.1 through two Envoys: what a Lictor sidecar passes reaches the app, and its answer the caller."""
+"""HTTP/1.1 through two Envoys: requests and responses that a Lictor sidecar forwards are forwarded too."""
 
 from __future__ import annotations
 

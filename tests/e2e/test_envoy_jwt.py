@@ -1,4 +1,4 @@
-"""A JWT provider means the same behind Envoy as behind a Lictor sidecar."""
+"""A JWT provider behaves the same with Envoy as with a Lictor sidecar."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Permissions mean the same to an Envoy as to a Lictor sidecar: the same requests go to both.
+"""Envoy and a Lictor sidecar enforce permissions identically: both receive the same requests.
 
-Besides the installed Envoy, the one that ``ENVOY_LOWEST_PROGRAM`` names is asked; `.ci/run` installs there the lowest
-version that is supported. Another has a bootstrap of the first release, with which it refuses some permissions.
+The tests also run the Envoy in ``ENVOY_LOWEST_PROGRAM``, where `.ci/run` installs the oldest supported version. A
+third Envoy uses the first release's bootstrap, which makes it reject some permissions.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`lictor connect envoy -sidecar-for`: what the sidecar's owner has registered and configured holds for its Envoy."""
+"""`lictor connect envoy -sidecar-for` applies the sidecar's existing registration and configuration to Envoy."""
 
 from __future__ import annotations
 

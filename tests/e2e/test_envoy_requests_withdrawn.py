@@ -1,4 +1,4 @@
-"""Requests under way through an Envoy end when what allowed them is withdrawn, and no others."""
+"""In-flight requests through an Envoy are aborted when their authorization is revoked; others are unaffected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A route takes the same requests in an Envoy and in a Lictor sidecar: the conditions of both are asked."""
+"""A route matches the same requests in Envoy as in a Lictor sidecar."""
 
 from __future__ import annotations
 

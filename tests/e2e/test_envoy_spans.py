@@ -1,4 +1,4 @@
-"""Envoys send spans to the collector that ``proxy-defaults`` name, in the words of Consul's page on tracing."""
+"""Envoys send spans to the collector in ``proxy-defaults``, configured as in Consul's tracing documentation."""
 
 from __future__ import annotations
 

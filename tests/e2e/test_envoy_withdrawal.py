@@ -1,4 +1,4 @@
-"""What a withdrawal ends at an Envoy, and what it leaves alone: the connections of both kinds of callers."""
+"""Which connections a revocation closes at an Envoy and which stay open, for both kinds of caller."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The chaos test that users are told to copy: it runs as the manual says."""
+"""The example chaos test that users copy runs as documented."""
 
 from __future__ import annotations
 

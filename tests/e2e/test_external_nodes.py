@@ -1,4 +1,4 @@
-"""An outside service that is registered as for consul-esm: DNS and callers know its health, whoever checks it."""
+"""An external service registered in consul-esm style: DNS and callers see its health, whichever agent checks it."""
 
 from __future__ import annotations
 

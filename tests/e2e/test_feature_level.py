@@ -1,4 +1,4 @@
-"""The cluster's feature level in a cluster of which one server answers as those of the last release do."""
+"""The feature level of a cluster in which one server responds like the previous release."""
 
 from __future__ import annotations
 

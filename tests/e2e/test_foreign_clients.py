@@ -1,4 +1,4 @@
-"""npm's consul package, HAProxy and Prometheus, unmodified, on a real cluster that loses its leader under them."""
+"""Unmodified npm consul, HAProxy and Prometheus keep working while a real cluster loses its leader."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Patroni, unmodified, elects PostgreSQL's leader through Lictor's sessions and keys, while Lictor loses its own."""
+"""Unmodified Patroni elects a PostgreSQL leader with Lictor's sessions and keys during a Lictor leader failover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A gateway: calls from outside reach services as its entry and routes say, and as intentions allow."""
+"""Ingress traffic reaches services through a gateway according to its entry, its routes and the intentions."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""A gateway set up with a link named ``consul``, by the commands and files that Consul's users have.
+"""A gateway set up with Consul's commands and files, through a symlink named ``consul``.
 
-The first is what HashiCorp's tutorial for hosts does ("Access services in your mesh"), the second an example of
-Consul's own tests: two listeners, of which an intention allows one's service and another denies the other's.
+The first test follows HashiCorp's tutorial for VMs ("Access services in your mesh"). The second follows one of
+Consul's own tests: two listeners, with intentions that allow one's service and deny the other's.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Certificates of a gateway that somebody has to see to are told of where people look."""
+"""Gateway certificates that need attention are reported where operators will see them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The private key of a gateway's certificate is shown in no way, and an exported entry that is applied keeps it."""
+"""A gateway certificate's private key is never exposed, and applying an exported entry preserves it."""
 
 from __future__ import annotations
 

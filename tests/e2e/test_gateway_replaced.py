@@ -1,4 +1,4 @@
-"""A gateway is replaced under calls from outside, as ``systemctl reload`` does it, and traces what comes in."""
+"""A gateway is replaced under load, as by ``systemctl reload``, and traces incoming requests."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
-"""HTTP/2 of others through two sidecars: curl and h2load (nghttp2) ask, nginx serves. They code by Huffman, keep
-tables of their own and do what grpcio never does: many fields, HEAD, ranges, uploads and downloads of megabytes, and
-hundreds of streams at once."""
+"""Third-party HTTP/2 through two sidecars, with curl and h2load (nghttp2) as clients and nginx as the server. They
+cover what grpcio does not: Huffman coding, dynamic tables, many headers, HEAD, ranges, multi-megabyte transfers and
+hundreds of concurrent streams.
+"""
 
 from __future__ import annotations
 

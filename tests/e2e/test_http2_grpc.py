@@ -1,4 +1,4 @@
-"""gRPC through two sidecars, with the real grpcio on both ends, and HTTP/2 by hand where grpcio is too good."""
+"""gRPC through two sidecars with real grpcio at both ends, and raw HTTP/2 for what grpcio would never send."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""gRPC that leaves through a sidecar: each call is routed, split, balanced and retried, with the real grpcio."""
+"""Outbound gRPC through a sidecar: each call is routed, split, balanced and retried, with real grpcio."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HTTP/2 upstreams whose instances drain, leave, fail or are not there."""
+"""HTTP/2 upstreams whose instances drain, deregister, fail or do not exist."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``?cached`` says how old its answers may be, by headers that stay true while the servers are away."""
+"""``?cached`` responses report their age in headers that stay accurate while the servers are unreachable."""
 
 from __future__ import annotations
 

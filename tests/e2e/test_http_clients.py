@@ -1,4 +1,4 @@
-"""Other people's programs against a real cluster, while a server is killed."""
+"""Third-party clients against a real cluster while a server is killed."""
 
 from __future__ import annotations
 

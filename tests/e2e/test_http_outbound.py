@@ -1,4 +1,4 @@
-"""HTTP upstreams: each request goes to an instance of its own, is tried again only where that is safe."""
+"""HTTP upstreams: each request is load-balanced separately, and retried only when that is safe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Limits of an HTTP upstream: requests wait for a connection, time out, or are turned away."""
+"""Limits of an HTTP upstream: requests queue for a connection, time out, or are rejected."""
 
 from __future__ import annotations
 

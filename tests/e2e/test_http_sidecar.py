@@ -1,4 +1,4 @@
-"""HTTP through two sidecars: requests decided by the destination's intentions, live ones cut when these change."""
+"""HTTP through two sidecars: intentions authorize each request, and changing them aborts in-flight requests."""
 
 from __future__ import annotations
 

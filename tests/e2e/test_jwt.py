@@ -1,4 +1,4 @@
-"""Tokens of callers, from a provider that changes its keys, through real sidecars to the app."""
+"""JWT authentication through real sidecars, with a provider that rotates its keys."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Intentions learnt from mixed traffic: then no call that was seen is cut, and nothing else is allowed."""
+"""Intentions learned from mixed traffic allow every observed call and nothing else."""
 
 from __future__ import annotations
 

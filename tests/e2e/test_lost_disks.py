@@ -1,4 +1,4 @@
-"""Servers that lose their disks: the cluster's state stays whole, or the cluster says what to do."""
+"""Servers that lose their disks: the cluster keeps its state, or reports how to recover."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Backups of a cluster: saved and restored through any node, and refused where they do not belong."""
+"""Cluster backups: saved and restored through any node, and rejected by the wrong cluster."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Servers and agents that end, pause or are cut off: no write is lost, and no healthy node is taken for dead."""
+"""Servers and agents that exit, pause or are partitioned: no write is lost and no healthy node is marked dead."""
 
 from __future__ import annotations
 

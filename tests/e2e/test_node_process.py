@@ -1,4 +1,4 @@
-"""A node as a process: starts, answers, stops in order, and refuses what would hurt it."""
+"""A node process starts, serves requests, shuts down gracefully and rejects unsafe settings."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes that a server begins for a caller without a task: told once, done once, through elections too."""
+"""Writes submitted with a callback instead of a task are applied once and reported once, even across elections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent and sidecars whose logs and output go nowhere: a full disk, a deleted folder, a pipe that nobody reads."""
+"""An agent and sidecars that cannot write logs or output: a full disk, a deleted directory, an unread pipe."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A change of permissions ends what they allow no more, within a second, and nothing else of the same caller."""
+"""Changing permissions aborts newly denied requests within a second, and leaves the caller's other requests alone."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Programs that know nothing of us, through two sidecars: curl, redis-cli, psql."""
+"""Unmodified programs through two sidecars: curl, redis-cli, psql."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The access log, spans of traced requests, and that neither holds up a call."""
+"""The access log and trace spans, neither of which may block a call."""
 
 from __future__ import annotations
 

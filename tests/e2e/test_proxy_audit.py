@@ -1,4 +1,4 @@
-"""Audit mode of a sidecar: what the intentions deny is let through, counted, and refused again when the mode ends."""
+"""Sidecar audit mode: denied calls are allowed and counted, then rejected again when the mode is turned off."""
 
 from __future__ import annotations
 

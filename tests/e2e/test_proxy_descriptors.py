@@ -1,4 +1,4 @@
-"""A sidecar that has no descriptor left: connections wait or fail, and nobody else is blamed for it."""
+"""A sidecar out of file descriptors: connections wait or fail, and the failures are not attributed to peers."""
 
 from __future__ import annotations
 

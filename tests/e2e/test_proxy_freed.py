@@ -1,5 +1,6 @@
-"""What has ended is freed at once, and not when the cyclic collector comes by: in a sidecar that is seldom, and until
-then what sessions, streams, links and parsers hold adds up to megabytes."""
+"""Finished sessions, streams, links and parsers are freed by reference counting. The cyclic collector rarely runs in
+a sidecar, so cycles would accumulate megabytes.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What calls and sessions leave behind in a sidecar: nothing, and what slow readers hold is bounded."""
+"""Calls and sessions leak no memory in a sidecar, and buffering for slow readers is bounded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The page that Prometheus reads, judged by Prometheus' own tool, and what no page of the admin endpoint may show."""
+"""The Prometheus metrics page passes Prometheus' own linter, and no admin endpoint exposes secrets."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""Calls that the caller's own sidecar refuses are reported by it: the callee's sidecar, if there is one, never hears
-of them."""
+"""The caller's sidecar reports the calls that it rejects, since they never reach the destination's sidecar."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls that an instance cannot take: they are tried on another one, or end."""
+"""Calls that an instance cannot accept are retried on another instance, or fail."""
 
 from __future__ import annotations
 

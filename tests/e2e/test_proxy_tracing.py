@@ -1,4 +1,4 @@
-"""Traces through sidecars: each is a span between the caller's and the app's, on every version of HTTP."""
+"""Tracing through sidecars: each adds a span between the caller's and the app's, for every HTTP version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What operators do to a running cluster of real processes: servers come, go, lead, and the dead are cleaned up."""
+"""Operator actions on a real cluster: adding and removing servers, leadership transfer and dead server cleanup."""
 
 from __future__ import annotations
 

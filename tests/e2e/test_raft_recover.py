@@ -1,4 +1,4 @@
-"""A server whose raft data is damaged or lost comes back from its peers, and nobody ever counts its vote twice."""
+"""A server with damaged or lost Raft data recovers from its peers, and its vote is never counted twice."""
 
 from __future__ import annotations
 

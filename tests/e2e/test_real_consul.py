@@ -1,4 +1,4 @@
-"""Consul itself beside Lictor: its command, its proxy, and what it has, carried over.
+"""Real Consul with Lictor: its CLI, its proxy, and migration of its data.
 
 Runs where ``CONSUL_PROGRAM`` names Consul's program; `.ci/run` installs one where it can.
 """

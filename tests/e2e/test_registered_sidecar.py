@@ -1,4 +1,4 @@
-"""`lictor connect -sidecar-for`: a sidecar as an operator's own client has registered it, Consul's way."""
+"""`lictor connect -sidecar-for` runs a sidecar that another client registered through Consul's API."""
 
 from __future__ import annotations
 

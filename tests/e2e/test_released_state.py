@@ -1,4 +1,4 @@
-"""State written by version 0.1.0 opens whole.
+"""State written by version 0.1.0 loads completely.
 
 `tests/data/state-0.1.0.tar.xz` holds raft data of three servers, written at commit 7c9ef9a (state 2, snapshot file
 1, journal 1): 140 keys, ten deleted ones and the certificate authority, partly in a snapshot and partly in the log

@@ -1,4 +1,4 @@
-"""A limit that three gateways share: a busy client gets its share, and nobody else waits. Faults and copies."""
+"""A rate limit shared by three gateways throttles only the busy client. Also fault injection and mirroring."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A sidecar is replaced and restarted under load: no call is refused, and what is held goes on."""
+"""A sidecar is replaced and restarted under load: no call is rejected, and open connections survive."""
 
 from __future__ import annotations
 

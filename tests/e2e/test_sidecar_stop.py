@@ -1,4 +1,4 @@
-"""Stopping a sidecar: no call to the app is lost, and the app's own calls go on until it has ended."""
+"""Stopping a sidecar: no inbound call is lost, and the app's outbound calls work until it exits."""
 
 from __future__ import annotations
 

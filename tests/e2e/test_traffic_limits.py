@@ -1,4 +1,4 @@
-"""Times and limits that a service's entries set: for requests, WebSockets, connections and ejection."""
+"""Timeouts and limits from a service's config entries: requests, WebSockets, connections and outlier ejection."""
 
 from __future__ import annotations
 

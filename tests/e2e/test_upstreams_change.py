@@ -1,4 +1,4 @@
-"""The upstreams and addresses of a running sidecar follow its registration; what is connected goes on."""
+"""A running sidecar's upstreams and addresses follow its registration without closing open connections."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Vault and Terraform with Lictor in Consul's place: both keep their state and locks there; Vault registers itself.
+"""Vault and Terraform with Lictor replacing Consul: both use it for state and locks, and Vault registers itself.
 
 Runs where ``VAULT_PROGRAM`` and ``TERRAFORM_PROGRAM`` name the programs; `.ci/run` installs them where it can.
 """

@@ -1,4 +1,4 @@
-"""Blocking queries through changes of leader: every version is seen once, in order, and nothing else wakes one."""
+"""Blocking queries across leader changes see every version once and in order, with no spurious wakeups."""
 
 from __future__ import annotations
 

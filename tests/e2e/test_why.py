@@ -1,4 +1,4 @@
-"""``lictor why`` on calls that are broken for real: its first line names the cause, and its exit code says which."""
+"""``lictor why`` on real failures: the first line and the exit code identify the cause."""
 
 from __future__ import annotations
 

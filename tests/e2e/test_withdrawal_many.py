@@ -1,4 +1,4 @@
-"""A thousand live streams of twenty callers: a withdrawal ends those of one of them, and no other notices."""
+"""With 1,000 open streams from 20 callers, revoking one caller closes only its streams."""
 
 from __future__ import annotations
 

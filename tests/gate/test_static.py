@@ -1,4 +1,4 @@
-"""Style, types, arrows between packages, and the bans that keep the core pure. Each ban says why."""
+"""Style, types, import rules between packages, and the bans that keep the core pure, each with its reason."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Call from host to host while nodes change: ``python -m tests.hosts [--minutes 10]``. Needs root.
+"""Send calls between hosts while nodes change: ``python -m tests.hosts [--minutes 10]``. Needs root.
 
-Every node in turn is restarted, cut off, moved to another address and replaced. Exit code 1 when a call was lost that
-was not in progress on an instance that was just taken away.
+Each node in turn is restarted, partitioned, moved to another address and replaced. Exits with 1 if a call is lost,
+unless it was in flight on an instance that was just removed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""Calls from a test host, while what they pass through is replaced: ``python -m tests.hosts.calls PORT``.
+"""Send calls from a test host while proxies on their path are replaced: ``python -m tests.hosts.calls PORT``.
 
-New calls are made all the time, and some connections are held. Each line of standard input asks for something and
-is answered by one: ``hold`` makes the held ones anew, ``held`` tells whether they are ``live``, and ``until-cut`` for
-how many seconds they were. At its end the number of calls is printed, and those that were lost, as JSON.
+Makes new calls continuously and keeps some connections open. Each line on stdin is a command with a one-line reply:
+``hold`` reopens the long-lived connections, ``held`` reports whether they are ``live``, and ``until-cut`` reports how
+many seconds they stayed open. At EOF it prints the number of calls and the lost calls as JSON.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Calls from host to host while every node in turn is restarted, cut off, given another address and replaced.
+"""Calls between hosts while each node in turn is restarted, partitioned, moved to another address and replaced.
 
 Three hosts have a server each. Two have an instance of the called service behind a sidecar, and one has the caller.
 """

@@ -1,4 +1,4 @@
-"""A cluster whose nodes run on test hosts, set up as an operator does it: one file, certificates by `lictor tls`."""
+"""A cluster on test hosts, set up as an operator would: one configuration file and `lictor tls` certificates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A certificate by ACME: named by a listener, and there at all gateways, whoever leads; clients notice no renewal."""
+"""ACME certificates reach every gateway across leader changes, and renewal does not disrupt clients."""
 
 from __future__ import annotations
 

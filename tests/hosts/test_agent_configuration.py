@@ -1,4 +1,4 @@
-"""A client agent whose servers and address change while it runs, and while it does not."""
+"""A client agent whose server list and address change, both while it runs and while it is stopped."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls from host to host while nodes are restarted, cut off, moved and replaced."""
+"""Calls between hosts while nodes are restarted, partitioned, moved and replaced."""
 
 from __future__ import annotations
 

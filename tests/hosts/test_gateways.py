@@ -1,4 +1,4 @@
-"""Two gateways on hosts of their own, and programs outside on another: they go on when one gateway is killed."""
+"""Two gateways on separate hosts: external clients keep working when one gateway is killed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The test hosts themselves: what every other test in this folder relies on."""
+"""The test network itself, which every other test in this directory relies on."""
 
 from __future__ import annotations
 

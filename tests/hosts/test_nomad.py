@@ -1,5 +1,5 @@
-"""Nomad with Lictor in Consul's place: `nomad setup consul`, and a job with sidecars, upstreams, checks, exposed
-paths and gateways, on an agent with access control.
+"""Nomad with Lictor replacing Consul: `nomad setup consul`, and a job with sidecars, upstreams, checks, exposed paths
+and gateways, on an agent with ACLs enabled.
 
 Runs where ``NOMAD_PROGRAM`` names Nomad, and Debian's ``containernetworking-plugins`` and ``iptables`` are installed;
 `.ci/run` installs them where it can. With ``NOMAD_MINUTES=10`` the job has to stay healthy for so long.

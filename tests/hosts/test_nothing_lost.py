@@ -1,5 +1,6 @@
-"""Every agent and sidecar of five hosts is upgraded, and two sidecars are restarted, under load: no call is refused,
-and none is cut before the time to drain is over."""
+"""Under load, every agent and sidecar on five hosts is upgraded and two sidecars are restarted. No call is rejected,
+and none is closed before the drain timeout.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes need the same permissions in whatever way they are made: what one way refuses to a token, none allows."""
+"""A write needs the same permissions through every endpoint that can make it."""
 
 from __future__ import annotations
 

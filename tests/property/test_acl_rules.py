@@ -1,5 +1,4 @@
-"""Access rules: the compiled decisions are those of the rules read one by one, and no text does anything but parse or
-be refused."""
+"""ACL rules: compiled decisions match rule-by-rule evaluation, and any text either parses or is rejected cleanly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Durations and loosely spelled JSON: what is written is read back, what is junk is refused by name."""
+"""Durations and lenient JSON: valid values round-trip, and errors name the invalid field."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Upstream resolution against the rule, read plainly."""
+"""Upstream resolution compared with a naive reference implementation."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """The request that was authorized is the request that the app receives.
 
-Generated requests without a JWT pass through real proxies. Whatever reaches the app must not be, in any way that apps
-read it (`tests.support.app_readings`), a request that needs a JWT, is denied, is over a rate limit, or has left the
-prefix that its route rewrites it to.
+Generated requests without a JWT pass through real proxies. Under every interpretation in
+`tests.support.app_readings`, no request that reaches the app may require a JWT, be denied, exceed a rate limit, or
+escape the prefix that its route rewrites it to.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The compiled policy against its naive twin, which scans and sorts."""
+"""The compiled policy compared with a naive reference implementation that scans and sorts."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Hashing policies move few keys, weights and localities are kept to, newcomers are warmed up."""
+"""Hash policies remap few keys, weights and localities are respected, and new instances get a slow start."""
 
 from __future__ import annotations
 

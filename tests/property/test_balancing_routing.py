@@ -1,4 +1,4 @@
-"""Routes match as they say, splits give each its percentage, changes of headers do what they say in any order."""
+"""Route matching, split percentages, and header modifications in any order."""
 
 from __future__ import annotations
 

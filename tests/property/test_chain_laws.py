@@ -1,4 +1,4 @@
-"""Laws of compiled plans, over any entries of four services: one clear refusal, or a plan that can be followed."""
+"""Any config entries for four services compile to either one clear error or a valid plan."""
 
 from __future__ import annotations
 

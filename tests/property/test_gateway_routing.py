@@ -1,4 +1,4 @@
-"""A gateway finds the same rule as a search through all hosts and matches would, and in constant time."""
+"""A gateway selects the same rule as a linear search of all hosts and matches, in constant time."""
 
 from __future__ import annotations
 

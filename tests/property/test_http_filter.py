@@ -1,4 +1,4 @@
-"""Filter expressions against a naive reading of random ones, and junk against the parser."""
+"""Filter expressions: random ones compared with a naive evaluator, and parser fuzzing."""
 
 from __future__ import annotations
 

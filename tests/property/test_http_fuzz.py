@@ -1,4 +1,6 @@
-"""Any bytes, in any splits: the filter answers or closes, holds little, and the app sees the same requests."""
+"""For any bytes, however split, the filter responds or closes, memory is bounded, and the app gets the same
+requests.
+"""
 
 from __future__ import annotations
 

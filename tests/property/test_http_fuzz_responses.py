@@ -1,4 +1,6 @@
-"""Any answer of an app, in any splits: the client gets the same well-formed responses, a 502, or a cut connection."""
+"""For any app response, however split, the client gets the same well-formed responses, a 502, or a closed
+connection.
+"""
 
 from __future__ import annotations
 

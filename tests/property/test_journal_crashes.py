@@ -1,4 +1,4 @@
-"""Whatever happens before a crash, a restart finds everything that was synced, and nothing that never was."""
+"""After any crash, the journal has everything that was synced and nothing that was never written."""
 
 from __future__ import annotations
 

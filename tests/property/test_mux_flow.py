@@ -1,4 +1,4 @@
-"""Flow control of a mux stream: what its window counts, grants and refuses."""
+"""Mux stream flow control: window accounting, grants and violations."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Frames survive any cutting of the byte stream, and no bytes from a peer do more than raise BadFrame."""
+"""RPC frames survive any splitting of the byte stream, and invalid bytes only ever raise BadFrame."""
 
 from __future__ import annotations
 

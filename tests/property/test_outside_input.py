@@ -1,5 +1,6 @@
-"""What comes from outside as bytes or texts: DNS messages, query strings, Envoys' requests. All of it is answered or
-refused in words; nothing else is ever raised."""
+"""Fuzzing of untrusted input: DNS messages, query strings and xDS requests. Each gets a response or a clear error,
+never an unexpected exception.
+"""
 
 from __future__ import annotations
 

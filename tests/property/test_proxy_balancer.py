@@ -1,4 +1,4 @@
-"""The balancer: whom it picks, whom it leaves out and when it lets them back."""
+"""The load balancer: instance selection, ejection and readmission."""
 
 from __future__ import annotations
 

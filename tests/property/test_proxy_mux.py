@@ -1,4 +1,4 @@
-"""The mux layer: any bytes, any sizes, any order of taking and not taking."""
+"""The mux layer with arbitrary bytes, sizes and backpressure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Trace context against a reading of the specification word by word, and what is sent on against its own parser."""
+"""Trace context parsing compared with a literal implementation of the specification, and round trips."""
 
 from __future__ import annotations
 

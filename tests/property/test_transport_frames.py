@@ -1,4 +1,4 @@
-"""However the network cuts a stream of raft messages, the same ones are handed on, and each read is answered once."""
+"""However a Raft stream is split, the same messages are delivered and each read gets one reply."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every endpoint with the least that its token needs: with it one gets through, without it one does not."""
+"""Every endpoint succeeds with its minimum ACL permissions and is denied without them."""
 
 from __future__ import annotations
 

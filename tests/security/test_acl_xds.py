@@ -1,4 +1,4 @@
-"""An Envoy is told its sidecar's configuration, keys included, only by a token that may be that service."""
+"""An Envoy receives its configuration and keys only with a token that may act as that service."""
 
 from __future__ import annotations
 

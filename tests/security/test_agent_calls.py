@@ -1,5 +1,4 @@
-"""Access control at the servers: what a call of a client agent may do with its certificate alone, and with a
-token."""
+"""ACL enforcement at the servers: what a client agent's RPCs may do with only its certificate, and with a token."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""What an agent asks in whose name: leaves of any datacenter, on a full disk, and sidecars that claim too much."""
+"""Agent identity: leaf certificates in any datacenter and on a full disk, and sidecars that claim another
+identity.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Answers to 1190 recorded requests are those of a real Consul, but for the differences that are named."""
+"""Responses to 1190 recorded requests match real Consul's, except for the listed differences."""
 
 from __future__ import annotations
 

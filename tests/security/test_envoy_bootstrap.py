@@ -1,4 +1,4 @@
-"""The bootstrap of an Envoy: the agent is shown the token, and nobody else is."""
+"""Envoy's bootstrap sends the ACL token only to the agent."""
 
 from __future__ import annotations
 

@@ -1,5 +1,6 @@
-"""Requests from outside that two servers could read in two ways: a gateway refuses them, and no app sees what they
-smuggle. HTTP/2 is among them, which is translated for apps of HTTP/1.1."""
+"""A gateway rejects ambiguous requests, and smuggled requests never reach an app. This includes HTTP/2 requests that
+are translated for HTTP/1.1 apps.
+"""
 
 from __future__ import annotations
 

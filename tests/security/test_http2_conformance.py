@@ -1,11 +1,11 @@
-"""RFC 9113 and RFC 7541 section by section: what a client does wrong, and what is to become of it.
+"""Conformance to RFC 9113 and RFC 7541, section by section: client violations and how they are handled.
 
-Each case is played to a real side of a sidecar, in process: to the inbound and to the outbound one. Then a stream has
-been reset with this code, and all else goes on; or the connection has ended with this code; or neither. What goes on
-answers a ping. ``test_http2_conformance_servers.py`` has what servers do wrong, and what takes more than one step.
+Each case runs in process against both the inbound and the outbound side of a sidecar. It expects a stream reset with
+a given code, a connection error with a given code, or neither. A surviving connection must answer a ping.
+``test_http2_conformance_servers.py`` covers server violations and multi-step cases.
 
-Where the RFC leaves the choice (an error of a stream may be taken for one of the connection, section 5.4.1), the case
-says what we do and why. Section numbers without a name are RFC 9113's.
+Where the RFC allows a choice (section 5.4.1 lets a stream error be treated as a connection error), the case explains
+ours. Bare section numbers refer to RFC 9113.
 """
 
 from __future__ import annotations

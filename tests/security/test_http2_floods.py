@@ -1,8 +1,8 @@
-"""Floods of HTTP/2 frames, from a caller, from our own app and from an instance: what they make us hold, do and
-answer is bounded, by counts that have nothing to do with how fast anything is.
+"""HTTP/2 frame floods from a caller, the local app or an upstream instance cause bounded memory, work and responses.
+The bounds are counts, so they do not depend on timing.
 
-The names are those by which the attacks went: rapid reset (CVE-2023-44487), MadeYouReset (CVE-2025-8671),
-CONTINUATION floods (CVE-2024-27316 and others), and those of 2019: pings, settings, resets, empty frames.
+The attacks are rapid reset (CVE-2023-44487), MadeYouReset (CVE-2025-8671), CONTINUATION floods (CVE-2024-27316 and
+others), and the 2019 floods of pings, settings, resets and empty frames.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Floods of an HTTP/2 connection with data, windows and answers: what is held and done for them is bounded."""
+"""HTTP/2 floods of data, window updates and responses cause bounded memory and work."""
 
 from __future__ import annotations
 

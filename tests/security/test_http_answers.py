@@ -1,4 +1,4 @@
-"""Each answer of a catalog that has something of everything is what ``/v1/openapi.json`` says of it."""
+"""Responses from a fully populated catalog match ``/v1/openapi.json``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Every endpoint against junk: whatever comes, the answer is a status and a text of ours, never an internal error."""
+"""Fuzzing of every endpoint: any input gets a deliberate status and message, never an internal error."""
 
 from __future__ import annotations
 

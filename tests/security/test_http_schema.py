@@ -1,4 +1,4 @@
-"""schemathesis against a running server: every endpoint of its own description, by well and badly formed requests."""
+"""schemathesis sends valid and malformed requests to every endpoint in a running server's OpenAPI description."""
 
 from __future__ import annotations
 

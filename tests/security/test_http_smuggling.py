@@ -1,7 +1,7 @@
 """Known request smuggling forms against the filter, with an app behind it that counts the requests it saw.
 
-Whatever two parsers could disagree on is refused, or rewritten into a form with one reading. Sources: RFC 9112,
-section 11.2; PortSwigger's "HTTP Desync Attacks" and "HTTP/1 must die" series; llhttp's and gunicorn's advisories.
+Ambiguous requests are rejected or normalized. Sources: RFC 9112, section 11.2; PortSwigger's "HTTP Desync Attacks"
+and "HTTP/1 must die" series; llhttp's and gunicorn's advisories.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Known response smuggling forms: an app, or who speaks for it, answers what two parsers read differently.
+"""Known forms of response smuggling: an app or intermediary sends a response that parsers interpret differently.
 
-The next request on the connection gets its own answer or none, whatever came before. Sources: RFC 9112, sections 4, 6
-and 9.2; RFC 9110, sections 6.4.1, 8.6 and 15; PortSwigger, "HTTP/2: the sequel is always worse" (response queues).
+The next request on the connection must get its own response or none. Sources: RFC 9112, sections 4, 6 and 9.2; RFC
+9110, sections 6.4.1, 8.6 and 15; PortSwigger, "HTTP/2: the sequel is always worse" (response queues).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Further known request smuggling forms, by what two parsers have been seen to disagree on.
+"""More forms of request smuggling, based on known differences between parsers.
 
 Beside :mod:`tests.security.test_http_smuggling`. Sources: RFC 9112, sections 2.2,
 2.3, 3, 5, 6, 7 and 11.2; RFC 9110, sections 5.5, 7.6.1, 7.8, 8.6, 10.1.1; PortSwigger's series on desync attacks

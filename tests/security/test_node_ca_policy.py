@@ -1,4 +1,4 @@
-"""The certificate authority: which leaves are granted, sealing of keys, and the certificates."""
+"""The CA: which leaf certificates it issues, key encryption, and certificate contents."""
 
 from __future__ import annotations
 

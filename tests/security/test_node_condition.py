@@ -1,4 +1,4 @@
-"""Warnings about a node's certificate and clock: in its log, by a check, in `members` and metrics."""
+"""Warnings about a node's certificate and clock appear in its log, a health check, `members` and metrics."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""With acl_enabled, the file's management token has every right, and other tokens only their own."""
+"""With acl_enabled, the configured management token has all permissions, and other tokens only their own."""
 
 from __future__ import annotations
 

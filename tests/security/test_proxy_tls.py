@@ -1,4 +1,4 @@
-"""Who gets through a sidecar's handshake, and who does not: each bad peer is closed, logged once and counted."""
+"""A sidecar's mTLS handshake: each invalid peer is disconnected, logged once and counted."""
 
 from __future__ import annotations
 

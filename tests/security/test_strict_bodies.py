@@ -1,4 +1,4 @@
-"""A body with a misspelt field, or with a field of another type, is refused at every endpoint."""
+"""Every endpoint rejects a body with a misspelled or wrongly typed field."""
 
 from __future__ import annotations
 

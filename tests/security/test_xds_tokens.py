@@ -1,4 +1,4 @@
-"""Where tokens are asked for, an Envoy's stream shows one or gets nothing: no certificate, no key, no intention."""
+"""When ACL tokens are required, an xDS stream without one receives no certificate, key or intention."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Simulated clients: write, count and read through any server, retry with the same request id, give up at times."""
+"""Simulated clients that write, increment and read through any server, retry with the same id, and may give up."""
 
 from __future__ import annotations
 

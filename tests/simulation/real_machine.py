@@ -1,4 +1,4 @@
-"""The real state machine behind the small one's face: its key/value rows are the registers."""
+"""The real state machine behind the test machine's interface, with key/value rows as the registers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Run many seeds: `python -m tests.simulation.run --seeds 10000 --start 0`. Ends with 1 if any of them failed."""
+"""Run many seeds: `python -m tests.simulation.run --seeds 10000 --start 0`. Exits with 1 if any fails."""
 
 from __future__ import annotations
 

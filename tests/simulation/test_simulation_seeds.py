@@ -1,4 +1,4 @@
-"""Thousands of seeds without a violation; a seed reproduces exactly; seeds that once found something stay."""
+"""Thousands of seeds run without a violation, runs are reproducible, and past failing seeds are regression tests."""
 
 from __future__ import annotations
 

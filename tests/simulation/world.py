@@ -1,4 +1,4 @@
-"""Virtual time, one source of chance, and the transcript. Everything in a run happens as an event here."""
+"""Virtual time, a single random source, and the transcript. Everything in a run is an event scheduled here."""
 
 from __future__ import annotations
 

@@ -1,10 +1,9 @@
 """Soak the data plane: ``python -m tests.soak [--minutes 10] [--seed N] [--within 1.0]``.
 
-Mixed load (TCP, HTTP/1.1, WebSocket, gRPC) through sidecars on a real local cluster, while sidecars are killed,
-stopped and started, intentions flapped, the certificate authority rotated, the servers restarted in turn and the
-sidecars' clocks set wrong; the gRPC apps take few streams at once. Exit code 1 when anything was wrong: a wrong
-answer, a call served that the intentions in force forbade, an error that no killed instance explains, memory that
-grows, descriptors or calls left behind.
+Sends mixed load (TCP, HTTP/1.1, WebSocket, gRPC) through sidecars on a real local cluster. Meanwhile sidecars are
+killed and restarted, intentions flap, the CA rotates, servers restart in turn and sidecar clocks are skewed. The gRPC
+apps allow few concurrent streams. Exits with 1 on a wrong response, a call served despite a deny intention, an error
+that no killed instance explains, memory growth, or leaked descriptors or calls.
 """
 
 from __future__ import annotations

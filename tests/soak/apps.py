@@ -1,4 +1,4 @@
-"""The apps of a soak: they run beside the load, so one clock sees each request leave and arrive."""
+"""The soak test's apps. They run with the load generator, so one clock times each request's departure and arrival."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The load of a soak: one source's calls of each kind, each answer checked, each attempt told to the referee."""
+"""The soak test's load: each kind of call from one source, with responses checked and reported to the referee."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Judges a soak: every attempt of the load, every arrival at an app, against what was done to the mesh meanwhile."""
+"""Checks every attempted call and every arrival at an app against the faults injected during the soak test."""
 
 from __future__ import annotations
 

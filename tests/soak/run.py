@@ -1,4 +1,4 @@
-"""One soak: a real cluster of processes, sidecars, load, and what is done to them all meanwhile."""
+"""One soak run: a real cluster, sidecars, load and injected faults."""
 
 from __future__ import annotations
 

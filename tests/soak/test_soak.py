@@ -1,4 +1,4 @@
-"""The soak's referee convicts what it should, and a short soak finds nothing."""
+"""The soak test's referee detects violations, and a short run has none."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An API that asks for tokens, and tokens to ask with, for tests."""
+"""An API with ACLs enabled, and tokens to call it with."""
 
 from __future__ import annotations
 

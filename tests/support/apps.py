@@ -1,4 +1,4 @@
-"""Small apps for tests, each in a thread of its own for as long as it is needed."""
+"""Small test apps, each running in its own thread."""
 
 from __future__ import annotations
 

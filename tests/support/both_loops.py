@@ -1,6 +1,6 @@
-"""Running an async test on each event loop that a process of ours may run on.
+"""Runs an async test on each event loop that Lictor supports.
 
-They differ in when a connection is first read, and in what their clocks say.
+The loops differ in when they first read a connection, and in their clocks.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A certificate authority for tests: roots, leaves with a SPIFFE id and an instance id, bad ones on request."""
+"""A test CA: roots, leaf certificates with a SPIFFE id and an instance id, and invalid certificates on request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A cluster inside one event loop: real TLS on loopback, real journals, ports found free."""
+"""A cluster inside one event loop, with real TLS on loopback, real journals and free ports."""
 
 from __future__ import annotations
 

@@ -1,11 +1,10 @@
-"""Requests that a real Consul was sent, sent to an agent: where do its answers differ from Consul's?
+"""Replay requests recorded from real Consul against an agent, and report where the responses differ.
 
     python -m tests.support.consul_replay --address http://127.0.0.1:8500
 
-Ask a fresh cluster of one server: the lists show everything that is registered. Ids, indexes, times, node names,
-addresses and the order of lists don't count, nor does the wording of errors; status codes do. The differences that
-are right stand in ``tests/data/consul/accepted.json``, each with its reason and with patterns for the request, the
-field and both values.
+Use a fresh single-server cluster, because lists include everything that is registered. Status codes are compared.
+Ids, indexes, times, node names, addresses, list order and error wording are ignored. Accepted differences are in
+``tests/data/consul/accepted.json``, each with a reason and patterns for the request, the field and both values.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Servers outside of the mesh, and a terminating gateway that leads to them."""
+"""External servers, and a terminating gateway that routes to them."""
 
 from __future__ import annotations
 

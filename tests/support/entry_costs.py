@@ -1,4 +1,4 @@
-"""Takes configuration entries through all that a server, an agent, a proxy and xDS make of them, under a memory cap.
+"""Runs config entries through every processing stage (server, agent, proxy, xDS) under a memory limit.
 
 python -m tests.support.entry_costs [KIND…]     # prints what each shape of `tests.support.large_entries` costs
 """

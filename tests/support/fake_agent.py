@@ -1,4 +1,4 @@
-"""An HTTP server in the place of an agent, whose answers a test decides."""
+"""A fake agent: an HTTP server whose responses the test controls."""
 
 from __future__ import annotations
 

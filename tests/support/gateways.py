@@ -1,4 +1,4 @@
-"""A gateway without an agent, in front of services of a little mesh; its clients are real programs."""
+"""A gateway without an agent in front of a small mesh, with real programs as clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Test hosts: network namespaces on a bridge of their own, whose links can be cut, delayed and given new addresses.
+"""Test hosts: network namespaces on a private bridge, whose links can be cut, delayed and readdressed.
 
     with Network() as network:
         a, b = network.add("a"), network.add("b")
@@ -9,9 +9,9 @@
         a.change_address()
         network.remove(b)
 
-The bridge lies in a namespace too and has no route out of it: no packet of a test reaches this machine's networks.
-Closing a network removes its namespaces, processes and files. Where the test process is killed instead, a shell that
-watches it (the *janitor*) does so.
+The bridge is also in a namespace with no route out, so no test packet reaches this machine's networks. Closing a
+network removes its namespaces, processes and files. If the test process is killed, a watching shell (the *janitor*)
+removes them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""HTTP/2 by hand, for what no library would send: frames and header blocks, and what is to become of them."""
+"""Raw HTTP/2 frames and header blocks that no library would send, and their expected outcomes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The stage of the request smuggling tests: what is sent, and what may come of it.
+"""Setup for the request smuggling tests: the requests and their acceptable outcomes.
 
-What is smuggled asks for ``/evil``, which the policy denies: it has no other way in.
+Smuggled requests target ``/evil``. The policy denies that path, so only smuggling can reach it.
 """
 
 from __future__ import annotations

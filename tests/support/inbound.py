@@ -1,4 +1,4 @@
-"""The inbound pipeline of a sidecar, with a test's own decisions and connections to the app."""
+"""A sidecar's inbound pipeline, with authorization decisions and app connections supplied by the test."""
 
 from __future__ import annotations
 

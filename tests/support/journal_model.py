@@ -1,4 +1,4 @@
-"""Drives a journal through changes and crashes beside a naive model of what a restart may find."""
+"""Drives a journal through changes and crashes, and compares it with a naive model of the valid recovered states."""
 
 from __future__ import annotations
 

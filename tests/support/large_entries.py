@@ -1,4 +1,4 @@
-"""For each kind of configuration entry, the shapes that cost the most, each as large as the limits allow."""
+"""The most expensive shapes of each kind of config entry, at the maximum allowed size."""
 
 from __future__ import annotations
 

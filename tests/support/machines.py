@@ -1,7 +1,7 @@
 """Test machines: a test host with a root directory of its own, in which packages are installed and units started.
 
-Root directories are overlays on one base, so that a machine costs no copy. All mounts lie in the machine's own mount
-namespace: nothing of them is left when its first process ends.
+Root directories are overlays on a shared base, so nothing is copied. All mounts are in the machine's own mount
+namespace and disappear when its first process exits.
 """
 
 from __future__ import annotations

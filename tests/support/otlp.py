@@ -1,4 +1,4 @@
-"""A collector of traces: takes OTLP over HTTP in JSON, and nothing that the protocol's schema does not know."""
+"""A trace collector that accepts OTLP/HTTP JSON and rejects anything outside the schema."""
 
 from __future__ import annotations
 

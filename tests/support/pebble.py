@@ -1,4 +1,4 @@
-"""Pebble, Let's Encrypt's test server for ACME: an authority of a test's own."""
+"""Runs Pebble, Let's Encrypt's ACME test server, as a private CA for one test."""
 
 from __future__ import annotations
 

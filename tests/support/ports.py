@@ -1,4 +1,4 @@
-"""Ports for tests that run side by side: what is merely found free may be another process's before it is used."""
+"""Reserves ports for parallel tests, since another process could take a free port before it is used."""
 
 from __future__ import annotations
 

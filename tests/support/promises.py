@@ -1,9 +1,9 @@
-"""Times that the product promises, measured on a machine that others may load too.
+"""Checks the product's timing guarantees on a machine that may be under other load.
 
-A promise such as "a withdrawal takes less than a second" is about Lictor, not about how long its processes wait for a
-processor. The kernel counts how long some task that could have run had to wait for one (pressure stall information,
-docs.kernel.org/accounting/psi.html). That much is allowed beside what is promised, within bounds: on a quiet machine
-the promise is measured as it stands, on a crowded one what takes several times as long is still a failure.
+A guarantee such as "revocation takes less than a second" does not include time spent waiting for a CPU. The kernel
+reports that wait (pressure stall information, docs.kernel.org/accounting/psi.html), and it is added to the deadline,
+up to a limit. An idle machine must meet the guarantee exactly; a busy one still fails if it takes several times as
+long.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""An identity provider on loopback: its keys, tokens that it signs, and logins by browser that always succeed."""
+"""An identity provider on loopback: keys, signed JWTs, and browser logins that always succeed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fixtures for py-consul's own tests: a Lictor server where theirs start a container with Consul.
+"""Fixtures for py-consul's own tests, which start a Lictor server instead of a Consul container.
 
 `tests.e2e.test_pyconsul_suite` copies this file over the conftest.py of py-consul's source distribution.
 """

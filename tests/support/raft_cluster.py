@@ -1,4 +1,4 @@
-"""Replicas in one process on one event loop: real core, driver, journal and snapshots; peers hand over in memory."""
+"""Replicas on one event loop with the real core, driver, journal and snapshots, and an in-memory transport."""
 
 from __future__ import annotations
 

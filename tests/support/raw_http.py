@@ -1,4 +1,4 @@
-"""HTTP/1.1 by hand: bytes out, whole answers in. For what no client library would send."""
+"""Raw HTTP/1.1 for requests that no client library would send: writes bytes and reads complete responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Foreign TLS peers that resume sessions, on blocking sockets, and may be stopped within the handshake."""
+"""Third-party TLS peers on blocking sockets that resume sessions and can pause during the handshake."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""RPC ends for tests: a listener on a free port with certificates of its own, and ways to knock on it."""
+"""RPC test endpoints: a listener on a free port with its own certificates, and helpers to connect to it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sidecars without agents: a little mesh on loopback whose configuration the test pushes by hand."""
+"""Sidecars without agents: a small mesh on loopback whose configuration the test pushes directly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Random commands for the state machine, and a naive twin of its queries that scans every row."""
+"""Random state machine commands, and a naive reference implementation of the queries that scans every row."""
 
 from __future__ import annotations
 

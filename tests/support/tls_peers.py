@@ -1,4 +1,4 @@
-"""Foreign TLS peers for tests: what Envoy or an attacker would do, with the ssl module alone."""
+"""TLS peers that act like Envoy or an attacker, using only the ssl module."""
 
 from __future__ import annotations
 

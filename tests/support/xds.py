@@ -1,4 +1,4 @@
-"""Snapshots for xDS tests, and Envoy's RBAC rules played by hand."""
+"""Snapshots for xDS tests, and an evaluator for Envoy's RBAC rules."""
 
 from __future__ import annotations
 

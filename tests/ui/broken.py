@@ -1,4 +1,4 @@
-"""A mesh of 60 services, ways to break it, and pictures of what the web page then shows.
+"""A mesh of 60 services, ways to break it, and screenshots of the resulting web UI.
 
     python -m tests.ui.broken FOLDER [WORD]     # a picture of each state, or of those whose names have the word
 

@@ -1,4 +1,4 @@
-"""A browser for each file of tests, and a site and a page for each test. All of it runs on the file's event loop."""
+"""One browser per test file, and a site and a page per test, all on the file's event loop."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Traffic of meshes that do not run: what ``/v1/mesh/traffic`` says of a shop, and of hundreds of services."""
+"""Synthetic ``/v1/mesh/traffic`` responses for a shop and for hundreds of services."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The web page over a real node API and state machine; what a running cluster would report is given."""
+"""The web UI on a real node API and state machine, with canned data for what a running cluster would report."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Twenty ways to break a mesh of 60 services: the page and ``lictor status`` name the cause first, and what to do."""
+"""Twenty ways to break a mesh of 60 services: the web UI and ``lictor status`` lead with the cause and the fix."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Configuration entries in the web page: made from a template, checked while one types, saved and deleted."""
+"""Config entries in the web UI: created from a template, validated while typing, saved and deleted."""
 
 from __future__ import annotations
 

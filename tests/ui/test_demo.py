@@ -1,4 +1,4 @@
-"""A new user's first minutes: ``lictor demo -keep``, then the page at the address that it ends with."""
+"""A new user's first minutes: ``lictor demo -keep``, then the web UI at the address that it prints."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What people do in the web page, in a real browser."""
+"""Common user flows in the web UI, in a real browser."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the web page says of intentions is what sidecars decide."""
+"""The intention results shown in the web UI match the sidecars' decisions."""
 
 from __future__ import annotations
 

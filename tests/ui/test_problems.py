@@ -1,4 +1,4 @@
-"""What the page shows of a mesh in trouble: the cause, what to do, and nothing once it is over."""
+"""The web UI shows each mesh problem with its cause and fix, and clears it once it is resolved."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sessions in the web page: what they hold, and their end."""
+"""Sessions in the web UI: listing their locks, and destroying them."""
 
 from __future__ import annotations
 

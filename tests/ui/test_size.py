@@ -1,4 +1,4 @@
-"""A cluster of 5,000 services in the web page."""
+"""A cluster of 5,000 services in the web UI."""
 
 from __future__ import annotations
 

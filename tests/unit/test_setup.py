@@ -1,4 +1,4 @@
-"""What compiles the data plane, on a checkout with one small module."""
+"""The build step that compiles the data plane, run on a checkout with one small module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the data plane's benchmark puts into documents."""
+"""The tables and charts that the data plane benchmark writes into documents."""
 
 from __future__ import annotations
 

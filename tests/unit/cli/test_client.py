@@ -1,4 +1,4 @@
-"""The API client: bounded waiting through elections, safe retries, and an exit code for each way to fail."""
+"""The API client: bounded waiting during elections, safe retries, and an exit code for each kind of failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is said of compiled modules that are not what their sources say."""
+"""Warnings about compiled modules that are out of date with their sources."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where an agent is and how it is reached: the flags and variables mean what they mean for Consul's command."""
+"""Agent address and connection settings: flags and environment variables mean the same as in Consul's CLI."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The help of ``lictor`` itself, completion, the web page's address, and servers that are no agents."""
+"""Top-level ``lictor`` help, completion, the web UI's address, and servers that are not agents."""
 
 from __future__ import annotations
 

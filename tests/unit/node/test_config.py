@@ -1,4 +1,4 @@
-"""cluster.toml: the sample loads, faults come all at once, and nothing unsafe is accepted."""
+"""cluster.toml: the sample loads, all errors are reported together, and unsafe settings are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a configuration registers with a running agent."""
+"""Registering the definitions in configuration files with a running agent."""
 
 from __future__ import annotations
 

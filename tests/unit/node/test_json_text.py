@@ -1,4 +1,4 @@
-"""JSON with the mistakes that people make in it."""
+"""JSON with common syntax mistakes."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who is near: same node, same zone, same region, the rest; over HTTP and in DNS."""
+"""Sorting by locality (node, zone, region, then the rest) over HTTP and DNS."""
 
 from __future__ import annotations
 

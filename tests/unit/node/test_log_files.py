@@ -1,4 +1,4 @@
-"""A node's log beyond stderr: files that are rotated, and syslog, neither of which can stop the node."""
+"""Logging to rotated files and syslog, whose failures must not stop the node."""
 
 from __future__ import annotations
 

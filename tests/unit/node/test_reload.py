@@ -1,4 +1,4 @@
-"""Which changes of ``cluster.toml`` a running node takes over."""
+"""Which changes to ``cluster.toml`` a running node applies on reload."""
 
 from __future__ import annotations
 

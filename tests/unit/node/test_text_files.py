@@ -1,4 +1,4 @@
-"""Files as people save them."""
+"""Reading text files as editors save them."""
 
 from __future__ import annotations
 

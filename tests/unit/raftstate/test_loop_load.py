@@ -1,4 +1,4 @@
-"""Each request that a server's event loop takes in beside raft is counted once, whichever interface it came by."""
+"""Each non-Raft request on a server's event loop is counted once, whichever interface it arrives on."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The registry of metrics: what is declared, counted and remembered."""
+"""The metrics registry: declaration, counting and retention."""
 
 from __future__ import annotations
 

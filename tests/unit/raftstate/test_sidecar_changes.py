@@ -1,4 +1,4 @@
-"""Changes among the instances of upstreams give exactly the new upstreams, and are as small as what changed."""
+"""Upstream instance deltas are minimal, and applying them reproduces the new upstreams exactly."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The measure of promised times can fail: on a quiet machine at once, on a crowded one within bounds."""
+"""Timing checks can fail: immediately on an idle machine, and within a bounded allowance on a busy one."""
 
 from __future__ import annotations
 

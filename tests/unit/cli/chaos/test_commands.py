@@ -1,4 +1,4 @@
-"""``lictor chaos run`` before anything starts."""
+"""Argument validation in ``lictor chaos run``."""
 
 from __future__ import annotations
 

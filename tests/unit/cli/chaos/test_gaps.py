@@ -1,4 +1,4 @@
-"""Which times of a chaos run count as gaps in writing, and what they are laid to."""
+"""Detecting write gaps in a chaos run, and attributing them to faults."""
 
 from __future__ import annotations
 

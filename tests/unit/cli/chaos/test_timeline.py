@@ -1,4 +1,4 @@
-"""The picture of a chaos run: every kind of fault has its own colour, and hides no leader."""
+"""The timeline chart of a chaos run: each kind of fault has its own colour and does not hide the leader."""
 
 from __future__ import annotations
 

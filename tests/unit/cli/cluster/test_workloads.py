@@ -1,4 +1,4 @@
-"""The services and gateways of a cluster.toml: validation, and the processes that follow from them."""
+"""The services and gateways of a cluster.toml: validation, and the processes started for them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``consul acl`` through a link of that name: the lines that scripts read."""
+"""``consul acl`` through a symlink named ``consul``: the output that scripts parse."""
 
 from __future__ import annotations
 

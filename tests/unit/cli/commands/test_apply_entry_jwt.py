@@ -1,4 +1,4 @@
-"""``lictor apply``, ``export`` and ``connect expose`` keep what protects a service."""
+"""``lictor apply``, ``export`` and ``connect expose`` preserve a service's JWT requirements."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What commands print and return when they are typed as ``consul``, which scripts rely on."""
+"""Output and exit codes of commands invoked as ``consul``, which scripts rely on."""
 
 from __future__ import annotations
 

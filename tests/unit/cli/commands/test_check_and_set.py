@@ -1,4 +1,4 @@
-"""``-cas`` and ``-modify-index`` of ``lictor kv`` and ``lictor config``: the same words, the same deeds."""
+"""``-cas`` and ``-modify-index`` behave the same in ``lictor kv`` and ``lictor config``."""
 
 from __future__ import annotations
 

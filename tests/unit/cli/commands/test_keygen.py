@@ -1,4 +1,4 @@
-"""``lictor keygen``: a key that the agent takes for ``encrypt``."""
+"""``lictor keygen`` prints a key that the agent accepts for ``encrypt``."""
 
 from __future__ import annotations
 

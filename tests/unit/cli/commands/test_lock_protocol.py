@@ -1,4 +1,4 @@
-"""Locks that cannot be had: what they find is left as it was."""
+"""A failed attempt to acquire a lock leaves the existing keys unchanged."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``lictor validate`` of the configuration of one of Consul's agents."""
+"""``lictor validate`` on a Consul agent's configuration."""
 
 from __future__ import annotations
 

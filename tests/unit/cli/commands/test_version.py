@@ -1,4 +1,4 @@
-"""``lictor version``, and what ``consul version`` prints where Lictor stands in Consul's place."""
+"""The output of ``lictor version``, and of ``consul version`` when Lictor is invoked as ``consul``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where a sidecar listens, by its registration."""
+"""How a sidecar's registration determines its listen address."""
 
 from __future__ import annotations
 

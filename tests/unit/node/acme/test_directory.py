@@ -1,4 +1,4 @@
-"""Orders at a real ACME server, and what is told of those that fail."""
+"""Orders against a real ACME server, and how failures are reported."""
 
 from __future__ import annotations
 

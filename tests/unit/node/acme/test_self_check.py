@@ -1,4 +1,4 @@
-"""Whether hosts lead to gateways that answer, as a server sees it."""
+"""A server's self-check that hostnames resolve to responding gateways."""
 
 from __future__ import annotations
 

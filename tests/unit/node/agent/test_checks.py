@@ -1,4 +1,4 @@
-"""Health checks: what each kind sees, thresholds, bounds, and that runs never overlap."""
+"""Health checks: results of each kind, thresholds, limits, and that runs never overlap."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What gateways and callers are told of services outside of the mesh."""
+"""The external service configuration that gateways and callers receive."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HTTP checks: what they send, the answers that they take, redirects and certificates."""
+"""HTTP checks: requests, accepted responses, redirects and certificates."""
 
 from __future__ import annotations
 

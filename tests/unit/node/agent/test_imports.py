@@ -1,4 +1,4 @@
-"""What a client agent does not load when it starts: its memory is mostly code, and each shows in every agent."""
+"""Modules that a client agent must not import at startup, since code accounts for most of its memory."""
 
 from __future__ import annotations
 

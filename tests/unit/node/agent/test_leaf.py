@@ -1,4 +1,4 @@
-"""Leaves of services whose names do not fit a SPIFFE id as they are."""
+"""Leaf certificates for services whose names are not valid in a SPIFFE id."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The agent's promises: registrations survive, the catalog follows, one stream per sidecar, leaves are renewed."""
+"""Agent guarantees: persistent registrations, catalog sync, one stream per sidecar, and certificate renewal."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent remembers nothing of the services that have left it."""
+"""An agent keeps no state for deregistered services."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A key that its issuer has withdrawn stops being valid, for sidecars and for logins."""
+"""A key that its issuer has revoked stops being valid, for sidecars and for logins."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Another process takes a sidecar's place: it gets the stream, and the check stays as it is."""
+"""When a new process replaces a sidecar, it takes over the stream and the check's status does not change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Views: shared, kept for a while after their last reader, and true to what they follow."""
+"""Views are shared, cached for a while after their last reader, and consistent with their source."""
 
 from __future__ import annotations
 

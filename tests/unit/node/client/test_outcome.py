@@ -1,4 +1,4 @@
-"""What a client agent's backend says of a write whose attempts ended differently, and of a wait that is refused."""
+"""How a client agent reports a write whose attempts had different outcomes, and a rejected blocking query."""
 
 from __future__ import annotations
 

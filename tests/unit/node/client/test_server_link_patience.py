@@ -1,4 +1,4 @@
-"""A link whose servers are slow, because everyone comes back to them at once, gives them more time and gets in."""
+"""A server link extends its timeouts and connects when mass reconnection makes the servers slow."""
 
 from __future__ import annotations
 

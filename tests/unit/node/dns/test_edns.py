@@ -1,4 +1,4 @@
-"""What a request's OPT record asks for, and what the reply's says."""
+"""EDNS: the OPT record in queries and responses."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Repeated questions: what is sent again, and when it is made anew."""
+"""The DNS response cache: hits and invalidation."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""DNS: what names mean, what is left out, how replies are cut, and that junk ends nothing."""
+"""DNS: name lookup, filtering, truncation, and malformed queries."""
 
 from __future__ import annotations
 

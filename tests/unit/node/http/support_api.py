@@ -1,4 +1,4 @@
-"""What tests of the HTTP API share."""
+"""Shared helpers for tests of the HTTP API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the API and ``lictor`` tell of a certificate that the servers order, and what they keep to themselves."""
+"""What the API and CLI report about an ACME certificate, and what they keep secret."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Figures of ``/v1/agent/self`` under the names by which scripts know them from Consul."""
+"""``/v1/agent/self`` statistics use Consul's names, which scripts rely on."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Small things in which Consul's answers are matched exactly, so that programs written against it find them."""
+"""Details in which responses match Consul's exactly, because client programs depend on them."""
 
 from __future__ import annotations
 

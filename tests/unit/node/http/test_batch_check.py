@@ -1,4 +1,4 @@
-"""``PUT /v1/batch/check`` refuses what ``PUT /v1/batch`` refuses, and writes nothing."""
+"""``PUT /v1/batch/check`` rejects the same input as ``PUT /v1/batch``, and writes nothing."""
 
 from __future__ import annotations
 

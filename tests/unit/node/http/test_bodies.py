@@ -1,4 +1,4 @@
-"""Bodies that are not what they should be: each route says so, and none takes one for something else."""
+"""Every route reports an invalid request body instead of misinterpreting it."""
 
 from __future__ import annotations
 

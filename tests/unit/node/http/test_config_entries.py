@@ -1,4 +1,4 @@
-"""``/v1/config`` and ``/v1/discovery-chain`` and ``lictor config``: written, checked, shown, compared and deleted."""
+"""Config entries through ``/v1/config``, ``/v1/discovery-chain`` and ``lictor config``."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests as Consul's own command sends them."""
+"""Requests as Consul's CLI sends them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Intentions, keys, sessions and transactions by the HTTP API."""
+"""Intentions, keys, sessions and transactions through the HTTP API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The log as a stream: its own level, one line an entry, and no trace of a reader that has gone."""
+"""Log streaming: a level per reader, one line per entry, and cleanup after a reader disconnects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Nomad's command for the bootstrap of an Envoy that it starts."""
+"""The command that Nomad runs to generate an Envoy bootstrap."""
 
 from __future__ import annotations
 

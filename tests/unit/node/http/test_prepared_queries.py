@@ -1,4 +1,4 @@
-"""``/v1/query`` in Consul's shapes, and what running a query finds."""
+"""Consul-compatible ``/v1/query`` endpoints, and the results of executing a query."""
 
 from __future__ import annotations
 

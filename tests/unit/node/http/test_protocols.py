@@ -1,4 +1,4 @@
-"""Which services and gateways can have limits on requests, injected faults and copies."""
+"""Which services and gateways support rate limits, fault injection and mirroring."""
 
 from __future__ import annotations
 

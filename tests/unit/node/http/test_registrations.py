@@ -1,4 +1,4 @@
-"""Registrations in the catalog that say a thing in the wrong place: each refusal says where it belongs."""
+"""Catalog registrations with a misplaced field are rejected with an error that says where it belongs."""
 
 from __future__ import annotations
 

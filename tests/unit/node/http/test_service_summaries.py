@@ -1,4 +1,4 @@
-"""The summary of services for the web page: as well as their callers find them."""
+"""Service summaries for the web UI report health as callers see it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The addresses of the HTTP API, all at once, and who may use them."""
+"""The HTTP API's listen addresses, and who may use each."""
 
 from __future__ import annotations
 

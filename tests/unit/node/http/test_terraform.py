@@ -1,5 +1,6 @@
-"""What Terraform's Consul provider sends for its resources: each is created, changed and deleted, and read as it was
-written, so that the next plan is empty. The provider says ``Content-Type`` twice with every write."""
+"""Requests from Terraform's Consul provider: each resource is created, updated, deleted and read back as written, so
+that the next plan is empty. The provider sends ``Content-Type`` twice with every write.
+"""
 
 from __future__ import annotations
 

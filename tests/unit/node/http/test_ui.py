@@ -1,4 +1,4 @@
-"""The files of the web page: what is sent, with which headers, and that every package has them."""
+"""The web UI's static files: content, response headers, and inclusion in every package."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""From claims to what a token gets."""
+"""Binding rules: mapping JWT claims to an ACL token's permissions."""
 
 from __future__ import annotations
 

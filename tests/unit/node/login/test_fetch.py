@@ -1,4 +1,4 @@
-"""What a provider may send: one JSON object, bounded in size and time."""
+"""Fetching from an identity provider: one JSON object, with size and time limits."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An agent's memory of calls: totals that only grow, rates of the last seconds."""
+"""An agent's call statistics: monotonic totals and recent rates."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One limit at several gateways, played without clocks: what a client gets through all of them together."""
+"""A rate limit shared by several gateways, in simulated time: a client's total rate across all of them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Each trouble is named once, by its cause, with the calls that fail for it; the worst comes first."""
+"""Each problem is reported once, with its cause and the affected calls, most severe first."""
 
 from __future__ import annotations
 

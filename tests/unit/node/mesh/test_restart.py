@@ -1,4 +1,4 @@
-"""What is advised for a sidecar or gateway that is down changes nothing that is registered."""
+"""The restart command suggested for a stopped sidecar or gateway does not change its registration."""
 
 from __future__ import annotations
 

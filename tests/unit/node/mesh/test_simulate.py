@@ -1,4 +1,4 @@
-"""What a change of intentions would do to the calls that were seen."""
+"""Simulating the effect of an intention change on observed calls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The backend in one process: writes once, reads, blocks, and follows views by deltas."""
+"""The in-process backend: exactly-once writes, reads, blocking queries and view deltas."""
 
 from __future__ import annotations
 

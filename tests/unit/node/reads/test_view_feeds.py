@@ -1,4 +1,4 @@
-"""Views pushed over RPC: begun, resumed, held back for a slow peer, ended, and freed with their connection."""
+"""Views streamed over RPC: subscription, resumption, backpressure, cancellation and cleanup on disconnect."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`leaf_ttl`: the file's value holds for new certificates, also when it is changed later."""
+"""The configured `leaf_ttl` applies to new certificates, including after it is changed."""
 
 from __future__ import annotations
 

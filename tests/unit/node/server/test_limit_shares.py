@@ -1,4 +1,4 @@
-"""The leader's answers to agents that report what is asked for of shared limits."""
+"""How the leader divides shared rate limits among the agents that report demand."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A server's part in the live traffic: when reports are due, and what is gathered from all servers."""
+"""Live traffic on a server: report scheduling, and aggregation across servers."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which nodes the leader judges: right after each change, and read no oftener than needed."""
+"""The set of nodes that the leader monitors is current after each change, and is read only when needed."""
 
 from __future__ import annotations
 

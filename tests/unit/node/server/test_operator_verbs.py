@@ -1,4 +1,4 @@
-"""Operator verbs whose answer gets lost as leadership moves: made again, they do not undo or double themselves."""
+"""Operator commands are safe to retry when their response is lost in a leader change."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A crash while a cluster is founded leaves its first entries whole, or a disk that counts as empty."""
+"""A crash during bootstrap leaves either all of the initial entries or a disk that counts as empty."""
 
 from __future__ import annotations
 

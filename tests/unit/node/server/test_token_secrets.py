@@ -1,4 +1,4 @@
-"""Sealed secrets of tokens."""
+"""Encryption of ACL token secrets."""
 
 from __future__ import annotations
 

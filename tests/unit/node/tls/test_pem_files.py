@@ -1,4 +1,4 @@
-"""Certificates and keys from users' files: an error names the file and the cause, and nobody is asked anything."""
+"""Loading users' certificates and keys: errors name the file and the cause, and there is never a prompt."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A public listener from ``proxy-defaults``: what it adds is kept, what authorizes callers stays."""
+"""A custom public listener from ``proxy-defaults`` keeps its additions and cannot remove authorization."""
 
 from __future__ import annotations
 

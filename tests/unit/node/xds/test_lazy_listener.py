@@ -1,4 +1,4 @@
-"""The xDS port: what is behind it is made by its first visitor, and bytes go through whole, both ways."""
+"""The xDS server starts on the first connection, and bytes are relayed intact in both directions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An Envoy whose configuration is quiet pings every half minute, and keeps its stream."""
+"""An idle Envoy pings every 30 seconds and keeps its stream."""
 
 from __future__ import annotations
 

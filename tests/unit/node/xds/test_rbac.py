@@ -1,4 +1,4 @@
-"""Envoy's RBAC admits exactly whom Lictor's own evaluator admits; with requests, never more."""
+"""Envoy's RBAC allows the same connections as Lictor's evaluator, and never allows more requests."""
 
 from __future__ import annotations
 

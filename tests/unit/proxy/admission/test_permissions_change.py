@@ -1,4 +1,4 @@
-"""What the HTTP filters do with requests under way when permissions change."""
+"""How the HTTP filters handle in-flight requests when permissions change."""
 
 from __future__ import annotations
 

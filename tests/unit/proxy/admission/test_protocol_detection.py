@@ -1,4 +1,4 @@
-"""The version of HTTP that a caller speaks, told by its first bytes, and what comes before them."""
+"""Detecting a caller's HTTP version from its first bytes, and behaviour before they arrive."""
 
 from __future__ import annotations
 

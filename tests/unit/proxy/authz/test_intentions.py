@@ -1,4 +1,4 @@
-"""The intention evaluator: which intention decides, and what its permissions say of a request."""
+"""The intention evaluator: precedence, and matching permissions against a request."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which links to an instance are opened, and which are not."""
+"""When the HTTP/2 pool opens a connection to an instance."""
 
 from __future__ import annotations
 

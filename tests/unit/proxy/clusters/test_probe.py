@@ -1,4 +1,4 @@
-"""Trial calls to real sidecars: each ends with the cause that a call would meet, and the app sees nothing of it."""
+"""Probes to real sidecars report the same failure cause as a real call, and never reach the app."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an upstream's registration says in vain is told in the sidecar's log, once."""
+"""A sidecar logs each ineffective setting in an upstream's registration once."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Injected faults: which requests they meet, and what becomes of these."""
+"""Fault injection: which requests are affected, and how."""
 
 from __future__ import annotations
 

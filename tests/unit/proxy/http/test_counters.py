@@ -1,4 +1,4 @@
-"""What callers choose the names of cannot grow the counters."""
+"""Names chosen by callers cannot increase the counters' cardinality."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sessions of TLS that clients resume at other workers, and after a certificate was replaced."""
+"""TLS session resumption across workers, and after a certificate is replaced."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How many requests a second are admitted, and what those beyond are told."""
+"""The rate limiter: requests admitted per second, and the response to those over the limit."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Exposed paths: they answer to anybody, without mutual TLS; all else is refused."""
+"""Exposed paths are served to any client without mTLS, and all other paths are rejected."""
 
 from __future__ import annotations
 

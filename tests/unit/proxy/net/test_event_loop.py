@@ -1,4 +1,4 @@
-"""A sidecar's own event loop, with sockets of the kernel: what asyncio promises holds while a poller leads."""
+"""The sidecar's event loop keeps asyncio's guarantees on real sockets while a poller drives it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Pollers on a sidecar's event loop: one leads, others are nested, and each may be closed or fail."""
+"""Pollers on a sidecar's event loop: one is primary, others are nested, and any may close or fail."""
 
 from __future__ import annotations
 

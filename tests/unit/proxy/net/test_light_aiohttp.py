@@ -1,4 +1,4 @@
-"""What importing aiohttp quickly leaves behind: nothing. And who does that."""
+"""The fast import of aiohttp has no side effects, and the expected modules use it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Trying whether a port takes connections, without its program seeing one."""
+"""Checking that a port accepts connections without the listening program seeing one."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How long the addresses of a name are valid, as its name server says; and other ways to know a name."""
+"""The resolver honours DNS TTLs, and falls back to other sources of names."""
 
 from __future__ import annotations
 

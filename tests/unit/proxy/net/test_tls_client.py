@@ -1,4 +1,4 @@
-"""Servers outside of the mesh: their certificates are judged alike by every version of Python."""
+"""External servers' certificates are verified the same way on every Python version."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A terminating gateway: who may call which service outside of the mesh, and what is wrong where none answers."""
+"""A terminating gateway: authorization of calls to external services, and errors when they are unreachable."""
 
 from __future__ import annotations
 

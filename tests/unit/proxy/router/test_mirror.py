@@ -1,4 +1,4 @@
-"""Copies of requests for another service: they delay and change nothing, and their answers are compared."""
+"""Request mirroring never delays or changes the original request, and the responses are compared."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Failures are counted by reason code, and reported for as long as they go on."""
+"""Failures are counted by reason code, and reported for as long as they continue."""
 
 from __future__ import annotations
 

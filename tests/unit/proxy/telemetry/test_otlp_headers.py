@@ -1,4 +1,4 @@
-"""Which headers a collector is shown, by the environment."""
+"""Headers sent to an OTLP collector, as configured by environment variables."""
 
 import logging
 

@@ -1,4 +1,4 @@
-"""Trace context: what is one, what a sidecar makes of it, and by what it decides to record."""
+"""Trace context: parsing, propagation and sampling decisions."""
 
 from __future__ import annotations
 

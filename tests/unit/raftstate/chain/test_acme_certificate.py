@@ -1,4 +1,4 @@
-"""What an ``acme-certificate`` may say, and how people are told what has become of it."""
+"""Validation of ``acme-certificate`` entries, and how their status is reported."""
 
 from __future__ import annotations
 

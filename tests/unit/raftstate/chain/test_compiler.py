@@ -1,4 +1,4 @@
-"""Configuration entries become one plan; what cannot is refused with the field at fault."""
+"""Config entries compile to one plan, or are rejected with an error that names the invalid field."""
 
 from __future__ import annotations
 

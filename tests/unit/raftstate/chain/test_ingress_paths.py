@@ -1,4 +1,4 @@
-"""The ways by which clients outside reach services."""
+"""The paths by which ingress clients reach services."""
 
 from __future__ import annotations
 

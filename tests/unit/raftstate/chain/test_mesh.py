@@ -1,4 +1,4 @@
-"""The ``mesh`` entry: what asks for what is done anyway is taken, and all else is refused by its name."""
+"""The ``mesh`` entry accepts settings that match existing behaviour, and rejects others by name."""
 
 from __future__ import annotations
 

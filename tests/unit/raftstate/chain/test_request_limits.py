@@ -1,4 +1,4 @@
-"""The kind ``request-limits``."""
+"""The ``request-limits`` config entry."""
 
 from __future__ import annotations
 

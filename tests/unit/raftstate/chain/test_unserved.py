@@ -1,4 +1,4 @@
-"""What Consul knows and nothing here acts on is refused by its name; what asks for nothing is taken."""
+"""Unsupported Consul settings are rejected by name, unless their value has no effect."""
 
 from __future__ import annotations
 

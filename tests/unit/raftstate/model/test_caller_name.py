@@ -1,4 +1,4 @@
-"""The server name by which a sidecar hints who calls: it fits DNS whatever the names are, and tells callers apart."""
+"""The SNI name that identifies a caller is always a valid DNS name and is distinct for each caller."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which addresses lead inside."""
+"""Which addresses count as internal."""
 
 from __future__ import annotations
 

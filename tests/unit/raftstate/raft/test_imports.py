@@ -1,4 +1,4 @@
-"""What importing the adapter does to the rest of the process: nothing."""
+"""Importing the adapter has no side effects on the process."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Writes of callers that have no task: each is told its outcome once, after the core is done with it."""
+"""Writes submitted with a callback get their outcome once, after the core has finished with them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Access control's rows: links, the builtin ones, the first token, and what a secret comes to."""
+"""ACL state: links, built-in objects, the bootstrap token, and resolving a secret."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Auth methods, binding rules and templated policies as the state keeps them, and rows of older versions."""
+"""Stored auth methods, binding rules and templated policies, including rows from older versions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Autopilot's settings in the state: checked, replaced whole, kept by snapshots."""
+"""Stored autopilot settings are validated, replaced as a whole, and kept in snapshots."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The short look at a text takes nothing that the rule itself refuses."""
+"""The fast path of name validation accepts nothing that the full rule rejects."""
 
 from __future__ import annotations
 

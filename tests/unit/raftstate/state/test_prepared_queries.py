@@ -1,4 +1,4 @@
-"""Prepared queries in the state: names, templates, and sessions that end them."""
+"""Stored prepared queries: names, templates, and deletion with their session."""
 
 from __future__ import annotations
 

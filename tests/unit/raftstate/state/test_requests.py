@@ -1,4 +1,4 @@
-"""A request id stands for one command: repeated it is answered alike, used for another one it is refused."""
+"""Repeating a request id returns the same result, and reusing it for another command is rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tests of the journal share."""
+"""Shared helpers for tests of the journal."""
 
 from __future__ import annotations
 

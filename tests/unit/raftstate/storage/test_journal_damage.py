@@ -1,4 +1,4 @@
-"""A journal that is damaged or incomplete: what is refused, and what a crash may leave."""
+"""Damaged or incomplete journals: which are rejected, and which are valid results of a crash."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Snapshot files: whole or not at all, and the newest good one is found."""
+"""Snapshot files are written atomically, and the newest valid one is loaded."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tests of access control by HTTP share."""
+"""Shared helpers for tests of the ACL HTTP API."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``/v1/acl`` in Consul's shapes, and what becomes of a request whose token changes while it is under way."""
+"""Consul-compatible ``/v1/acl`` endpoints, and in-flight requests whose token changes."""
 
 from __future__ import annotations
 

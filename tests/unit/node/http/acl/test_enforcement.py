@@ -1,4 +1,4 @@
-"""What tokens may do at the HTTP API, DNS and streams, and when they end."""
+"""ACL enforcement in the HTTP API, DNS and streams, and token expiry."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Heads of HTTP requests: which are read here, and which are left to aiohttp."""
+"""Which HTTP request heads the fast path parses, and which fall back to aiohttp."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests that repeat header fields: what does no harm is taken, and what proxies may read otherwise is refused."""
+"""Repeated request headers: harmless ones are accepted, and ambiguous ones are rejected."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What tests of inbound HTTP/1.1 share."""
+"""Shared helpers for tests of inbound HTTP/1.1."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The local app behind inbound HTTP/1.1: connections that end, break, hang or answer what is no response."""
+"""Inbound HTTP/1.1 with a local app that closes, resets, hangs or sends an invalid response."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What HTTP/1.1 holds of heads and trailers that do not arrive whole counts in the memory budget."""
+"""Incomplete HTTP/1.1 heads and trailers count against the memory budget."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An inbound HTTP/2 connection between a client and an app that a test plays."""
+"""An inbound HTTP/2 connection between a scripted client and a scripted app."""
 
 from __future__ import annotations
 

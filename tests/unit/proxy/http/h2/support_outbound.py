@@ -1,4 +1,4 @@
-"""An outbound HTTP/2 connection between an app and instances that a test plays."""
+"""An outbound HTTP/2 connection between a scripted app and scripted instances."""
 
 from __future__ import annotations
 

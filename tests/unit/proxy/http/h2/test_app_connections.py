@@ -1,4 +1,4 @@
-"""Connections of HTTP/2 to the local app: its stream limit, its notice to leave, its loss."""
+"""HTTP/2 connections to the local app: stream limits, GOAWAY and connection loss."""
 
 from __future__ import annotations
 

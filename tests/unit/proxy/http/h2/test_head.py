@@ -1,4 +1,4 @@
-"""Which fields of a list reach the filters and the other side."""
+"""Which headers of an HTTP/2 header list reach the filters and the peer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The HTTP/2 filter in memory: what a client that misbehaves can make it hold, and what it holds back."""
+"""The inbound HTTP/2 filter, in memory: buffer limits and backpressure with a misbehaving client."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The caller's side of HTTP/2 in memory: what is sent again or not, what it holds, and junk from both ends."""
+"""Outbound HTTP/2, in memory: retries, buffering, and invalid input from either end."""
 
 from __future__ import annotations
 

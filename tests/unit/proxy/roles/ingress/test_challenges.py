@@ -1,4 +1,4 @@
-"""A gateway answers authorities that ask about its hosts, and serves everybody else as ever."""
+"""A gateway answers ACME challenges for its hostnames without affecting other clients."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Tokens of clients outside, which a gateway's listener checks."""
+"""JWT verification of ingress clients at a gateway's listener."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Requests of clients outside beyond a gateway's limits."""
+"""Rate limiting of ingress clients at a gateway."""
 
 from __future__ import annotations
 

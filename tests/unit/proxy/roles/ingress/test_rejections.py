@@ -1,4 +1,4 @@
-"""Calls that a gateway sends to no instance count as calls to the service that was asked for."""
+"""Calls that a gateway rejects are counted against the requested service."""
 
 from __future__ import annotations
 

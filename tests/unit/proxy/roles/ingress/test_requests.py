@@ -1,4 +1,4 @@
-"""Requests at a gateway's listener: routed or refused, and what apps behind it are told of the client."""
+"""Requests at a gateway's listener: routing, rejection, and the client information forwarded to apps."""
 
 from __future__ import annotations
 

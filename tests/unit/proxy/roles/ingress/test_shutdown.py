@@ -1,4 +1,4 @@
-"""Ends at a gateway: its own, which lets requests finish, and that of an intention, which does not."""
+"""Gateway shutdown lets in-flight requests finish, while revoking an intention aborts them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Load balancers in front of a gateway: whose word is believed, and what the access log has of clients."""
+"""Load balancers in front of a gateway: which are trusted, and which client address is logged."""
 
 from __future__ import annotations
 
