@@ -77,9 +77,9 @@ def _kinds() -> bytes:
 def _described(kind: Kind) -> dict[str, object]:
     return {
         "label": kind.page.label,
-        "description": kind.page.description,
+        "what": kind.page.description,
         "fields": kind.page.fields,
-        "template": kind.page.template,
+        "fresh": kind.page.template,
         "name": kind.only_name,
         "alwaysIncluded": kind.always_included,
         "secrets": SECRET_FIELDS.get(kind.name, ()),
