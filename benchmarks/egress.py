@@ -76,7 +76,7 @@ def lictor(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
         intentions=(intention,),
     )
     gateway = sidecars.first_update(ca, intention, TCP, "egress", public, 0, ())
-    gateway = msgspec.structs.replace(gateway, outside=(service,))
+    gateway = msgspec.structs.replace(gateway, external=(service,))
     endpoint = Endpoint("n", "127.0.0.1", public, "backend", "egress-1", gateway="egress")
     spec = SidecarUpstream("backend", "backend", "127.0.0.1", upstream, protocol, endpoints=(endpoint,))
     caller = sidecars.first_update(ca, intention, protocol, "web", own, 0, (spec,))

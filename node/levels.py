@@ -34,7 +34,7 @@ def check_leader(needed: RequiredLevel, leader_level: int | None) -> None:
     A leader checks only the other servers. Release 0.3.0 supports level 1, and responds with None.
     """
     if needed.level > (leader_level or 1):
-        raise level_error(needed.by, ["the leader runs an older release"])
+        raise level_error(needed.feature, ["the leader runs an older release"])
 
 
 def level_error(what: str, older: Iterable[str]) -> Refused:

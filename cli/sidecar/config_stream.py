@@ -165,9 +165,9 @@ class UpdateStream:
                         if update.watch is not None:
                             self._traffic.watch(update.watch)
                             self._poll_failures()
-                        if update.trials is not None:
-                            self._prober.start(update.trials)
-                        yield msgspec.structs.replace(update, watch=None, trials=None)
+                        if update.probes is not None:
+                            self._prober.start(update.probes)
+                        yield msgspec.structs.replace(update, watch=None, probes=None)
                         self._version = update.version
                         self._on_applied()
                         self._upstreams_known |= update.upstreams is not None
@@ -288,9 +288,9 @@ class UpdateStream:
             now = asyncio.get_running_loop().time()
             ack = msgspec.structs.replace(
                 self._traffic.next_ack(now, self._version),
-                left=former,
+                former_endpoints=former,
                 draining=self._draining,
-                tried=self._prober.outcomes(),
+                probe_reports=self._prober.outcomes(),
             )
             body = to_json(ack) if ack != SidecarAck() else None
             try:

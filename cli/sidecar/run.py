@@ -388,12 +388,12 @@ class Runner:
                 if not config.registered
                 else f"{self.plan.service_id} is registered again, and accepts calls"
             )
-        if config.outside is not None:
-            for _, _, changed in difference(self._printed_external, config.outside):
+        if config.external is not None:
+            for _, _, changed in difference(self._printed_external, config.external):
                 for service in changed:
                     self._print_upstream_line(service.name, _external_service_line(service))
-            self._printed_external = config.outside
-            if not config.outside:
+            self._printed_external = config.external
+            if not config.external:
                 self._print_upstream_line(
                     "",
                     "The gateway has no external services: write a terminating-gateway entry named "

@@ -25,7 +25,7 @@ def unusable_files(update: SidecarUpdate) -> Iterator[str]:
                     yield from _load(where, certificate.certificate, certificate.private_key)
             if tls.client_validation is not None and tls.client_validation.ca_file:
                 yield from _load(where, tls.client_validation.ca_file)
-    for service in update.outside or ():
+    for service in update.external or ():
         if service.tls is not None and service.tls.cert_file:
             yield from _load(f"service {service.name}", service.tls.cert_file, service.tls.key_file)
         if service.tls is not None and service.tls.ca_file:

@@ -152,7 +152,7 @@ class TrafficReports:
             demands=sidecar.take_demands(),
             mirrored=report.mirrored,
             log=self._backlog.drain() if is_current else (),
-            outside=_truncate_states(report.external) if is_current else report.external,
+            external=_truncate_states(report.external) if is_current else report.external,
         )
 
     def calls(self) -> tuple[TappedCall, ...]:

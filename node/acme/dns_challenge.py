@@ -40,7 +40,7 @@ async def published(challenges: Iterable[AcmeChallenge], publish: Publish) -> As
     try:
         for challenge in challenges:
             name = f"_acme-challenge.{challenge.host.removeprefix('*.')}."
-            records.append((name, base64url(hashlib.sha256(challenge.answer.encode()).digest())))
+            records.append((name, base64url(hashlib.sha256(challenge.key_authorization.encode()).digest())))
             try:
                 await publish(PRESENT, *records[-1])
             except OrderError as error:

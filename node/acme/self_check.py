@@ -67,7 +67,7 @@ async def _probe_http(address: str, challenge: AcmeChallenge) -> bool:
         data = b""
         while len(data) < RESPONSE_BYTES_MAX and (chunk := await reader.read(RESPONSE_BYTES_MAX)):
             data += chunk
-        return data.rstrip().endswith(challenge.answer.encode())
+        return data.rstrip().endswith(challenge.key_authorization.encode())
     finally:
         writer.close()
 
@@ -80,7 +80,9 @@ async def _probe_tls(address: str, challenge: AcmeChallenge) -> bool:
     try:
         presented = x509.load_der_x509_certificate(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
         value = presented.extensions.get_extension_for_oid(ACME_IDENTIFIER_OID).value
-        return isinstance(value, x509.UnrecognizedExtension) and value.value == acme_identifier(challenge.answer)
+        return isinstance(value, x509.UnrecognizedExtension) and value.value == acme_identifier(
+            challenge.key_authorization
+        )
     except x509.ExtensionNotFound:
         return False
     finally:

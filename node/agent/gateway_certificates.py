@@ -118,7 +118,7 @@ class GatewayCertificates:
         leaf = self._leaf.leaf
         if leaf is None or not self._leaf.covers_hosts:
             return None
-        return (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem, of_mesh=True),)
+        return (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem, mesh_issued=True),)
 
     def _stored(self, ref: CertificateRef) -> tuple[ListenerCertificate, ...] | None:
         """Return an entry's certificate, or an empty tuple; None while it or its key has yet to arrive."""

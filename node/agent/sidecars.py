@@ -162,25 +162,25 @@ class SidecarFeed:
     @property
     def external_names(self) -> list[str]:
         """The names of the external services sent to a terminating gateway."""
-        return [service.name for service in self._sent.get("outside") or ()]
+        return [service.name for service in self._sent.get("external") or ()]
 
     @property
     def limits(self) -> tuple[RequestLimits, ...]:
         """The rate limits sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestLimits, ...] = self._sent.get("limits", ())
-        return (*found, *_collect_field(self._sent.get("outside"), "limits"))
+        return (*found, *_collect_field(self._sent.get("external"), "limits"))
 
     @property
     def tests(self) -> tuple[RequestTests, ...]:
         """The faults and mirrors sent to the sidecar, including those of a gateway's external services."""
         found: tuple[RequestTests, ...] = self._sent.get("tests", ())
-        return (*found, *_collect_field(self._sent.get("outside"), "tests"))
+        return (*found, *_collect_field(self._sent.get("external"), "tests"))
 
     @property
     def rules(self) -> str:
         """The names of the entries that currently limit, delay, abort or mirror requests; empty if none do."""
-        tests = [test.named for test in self.tests if time.time() < test.until]
-        return " and ".join([*(limit.named for limit in self.limits), *tests])
+        tests = [test.display_name for test in self.tests if time.time() < test.until]
+        return " and ".join([*(limit.display_name for limit in self.limits), *tests])
 
     @property
     def unsupported_configuration(self) -> str:
@@ -349,7 +349,7 @@ class SidecarFeed:
                     continue
                 if self._probe_requests:
                     probes, self._probe_requests = tuple(self._probe_requests), []
-                    yield self._update({"trials": probes})
+                    yield self._update({"probes": probes})
                     continue
                 delay_s = self._options.heartbeat_s
                 if self.watch is not None:
@@ -373,7 +373,7 @@ class SidecarFeed:
 
     def _update(self, sections: dict[str, Any]) -> SidecarUpdate:
         self._version += 1
-        if sections.keys() - {"watch", "trials", "shares"}:
+        if sections.keys() - {"watch", "probes", "shares"}:
             self._config_version = self._version
         return SidecarUpdate(version=self._version, **sections)
 
@@ -392,7 +392,7 @@ class SidecarFeed:
         )
         external = self._external_sections()
         egress_jwts = self._external.jwt_requirements() if self._external is not None else ()
-        trust = self._trust.current(external.get("outside") or ())
+        trust = self._trust.current(external.get("external") or ())
         return {
             "self": self._self_section(bundle) if bundle is not None and self._entries_known else None,
             "leaf": leaf.leaf,
@@ -430,7 +430,7 @@ class SidecarFeed:
             return {}
         rules = self._known_rules
         services = self._external.services(self._proxy_defaults.row, rules) if rules is not None else None
-        return {"hosts": self._external.hosts(), "outside": services}
+        return {"hosts": self._external.hosts(), "external": services}
 
     def _match_params(self, side: str) -> dict[str, str]:
         return {"by": side, "name": self._proxy.destination_service_name, "instance": self._identity.instance}

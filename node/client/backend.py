@@ -156,9 +156,11 @@ class RpcBackend:
         """
         if needed.level:
             try:
-                check_leader(needed, await call_verb(self, RaiseFeatureLevel(needed.level, needed.by)))
+                check_leader(needed, await call_verb(self, RaiseFeatureLevel(needed.level, needed.feature)))
             except BadRequest:
-                raise level_error(needed.by, [f"{self.link.server} or the leader runs an older release"]) from None
+                raise level_error(
+                    needed.feature, [f"{self.link.server} or the leader runs an older release"]
+                ) from None
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
         """See Backend.submit. A client agent never applies writes itself."""

@@ -27,7 +27,7 @@ async def validate_batch(ctx: Context, command: c.Batch, policies: Mapping[str, 
     ``policies`` maps the IDs of the stored ACL policies to their names.
     """
     if (needed := required_level(command)).level:
-        await call_verb(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.by))
+        await call_verb(ctx.unfiltered, RaiseFeatureLevel(needed.level, needed.feature))
     command = await with_sealed_keys(ctx.backend, command)
     store = scratch_store(
         ctx.agent.options.datacenter,

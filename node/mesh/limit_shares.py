@@ -72,7 +72,7 @@ class LimitShares:
                     continue
                 key = keys[demand.key] = _Key(at=now)
                 self._count += 1
-            key.asked[proxy] = demand.asked, now
+            key.asked[proxy] = demand.requested, now
             key.ahead_s = max(0.0, key.ahead_s - (now - key.at)) + demand.admitted_s
             key.burst_s, key.at = demand.burst_s, now
 

@@ -70,10 +70,12 @@ class FeatureLevel:
         """Return once the cluster has reached a level. Raises Refused, naming the servers that do not support it."""
         try:
             check_leader(
-                needed, await self._operator(RaiseFeatureLevel.verb, {"level": needed.level, "by": needed.by})
+                needed, await self._operator(RaiseFeatureLevel.verb, {"level": needed.level, "by": needed.feature})
             )
         except BadRequest:  # the leader is older and does not know the verb
-            raise level_error(needed.by, _describe_older_servers(await self._query_levels(), needed.level)) from None
+            raise level_error(
+                needed.feature, _describe_older_servers(await self._query_levels(), needed.level)
+            ) from None
 
     # -- older servers ---------------------------------------------------------------------------------------------
 

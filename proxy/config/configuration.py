@@ -73,7 +73,7 @@ class Configuration:
         self.upstreams_known = False
         self.listeners = ListenerSpecs()
         """The listeners that ``upstreams`` describes."""
-        self.outside: tuple[ExternalService, ...] | None = None
+        self.external: tuple[ExternalService, ...] | None = None
         """For a terminating gateway: its external services."""
         self.hosts: tuple[str, ...] = ()
         """The addresses of the mesh's hosts. An external service's hostname must not resolve to one of them."""
@@ -122,7 +122,7 @@ class Configuration:
             self.upstreams_known = True
             self.listeners = listener_specs(self.upstreams)
             changed.add(UPSTREAMS)
-        if self._store_sections(update, "hosts", "outside"):
+        if self._store_sections(update, "hosts", "external"):
             changed.add(EXTERNAL_SERVICES)
         if update.registered is not None:
             changed |= self.set_registered(update.registered)

@@ -58,7 +58,7 @@ class ChallengeCertificates:
     """The certificates for pending challenges. Each is created on first use."""
 
     def __init__(self, challenges: Iterable[AcmeChallenge]) -> None:
-        self._key_authorizations = {challenge.host: challenge.answer for challenge in challenges}
+        self._key_authorizations = {challenge.host: challenge.key_authorization for challenge in challenges}
         self._contexts: dict[str, ssl.SSLContext] = {}
 
     def __bool__(self) -> bool:

@@ -391,7 +391,7 @@ def _read(source: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ti
     label = f"the certificate {source.certificate}" if source.from_files else "a certificate"
     try:
         chain, key = (_content(source, part) for part in (source.certificate, source.private_key))
-        return _Loaded(chain, key, tls, alpn, ticket_keys, auto_renewed=source.of_mesh)
+        return _Loaded(chain, key, tls, alpn, ticket_keys, auto_renewed=source.mesh_issued)
     except OSError as error:
         if isinstance(error, ssl.SSLError):
             raise BadIngressCertificate(f"{label} cannot be loaded: {_load_error(error)}") from None

@@ -93,13 +93,13 @@ class _Limit:
 
     def __init__(self, entry: RequestLimits, number: int) -> None:
         limit = self._limit = entry.limits[number]
-        self.id = f"{entry.named} {number}"
+        self.id = f"{entry.display_name} {number}"
         self.per_second: float = limit.requests_per_second
         self.burst: float = limit.burst
         self.conditions = Conditions(limit.match)
         self.by_values = limit.match.uses_headers_or_query
         self.by_method = bool(limit.match.methods)
-        self.text = f"{_describe(limit, entry.shared)}, by {entry.named}"
+        self.text = f"{_describe(limit, entry.shared)}, by {entry.display_name}"
         """The message of a rejection. Agents before 0.4.0 parse the entry's name from the end of it."""
         self.entry: tuple[str, ...] = entry.entry
         self.buckets: dict[str, _Bucket] = {}
@@ -157,7 +157,7 @@ class _Limit:
                 admitted_s, burst_s = bucket.admitted / self.per_second, self.burst / self.per_second
                 found.append(Demand(self.id, key, round(requested, 4), round(admitted_s, 4), round(burst_s, 4)))
             bucket.requested = bucket.admitted = 0
-        found.sort(key=attrgetter("asked"), reverse=True)
+        found.sort(key=attrgetter("requested"), reverse=True)
         return found[:DEMANDS_MAX]
 
 

@@ -78,7 +78,9 @@ class IngressUpstream(Upstream):
                 self.trusted = TrustedProxies(listener.trusted_proxies)
             if _connection_settings(listener) != _connection_settings(self._listener):
                 self._drain_connections()
-            challenges = {challenge_path(challenge.token): challenge.answer for challenge in listener.challenges}
+            challenges = {
+                challenge_path(challenge.token): challenge.key_authorization for challenge in listener.challenges
+            }
             self._listener, self._settings = listener, replace(self._settings, acme_challenges=challenges)
         if spec is not None and spec.plan is not None and spec.plan.client_addresses != self._client_addresses:
             self._restrict_clients(spec.plan.client_addresses)

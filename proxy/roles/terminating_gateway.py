@@ -74,7 +74,7 @@ class TerminatingGatewayRole(Role):
             self._hosts = gateway.hosts
             self._mesh_addresses = frozenset(ipaddress.ip_address(host) for host in gateway.hosts if is_ip(host))
         if sections.EXTERNAL_SERVICES in changed:
-            self._update_services(gateway.outside or ())
+            self._update_services(gateway.external or ())
         if changed & _GATEWAY_SECTIONS:
             for service in self._services.values():
                 service.calls.apply(service.config.update_from(gateway, service.spec))

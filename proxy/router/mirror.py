@@ -154,7 +154,7 @@ class _MirrorClient:
                 other=int(not same),
                 differed="" if same else f"{outcome} in place of {self._original}",
                 request_s=self._original_s,
-                copy_s=monotonic() - self._started,
+                mirror_s=monotonic() - self._started,
             )
         )
 

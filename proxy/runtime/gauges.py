@@ -43,7 +43,7 @@ def register_gauges(context: ProxyContext, roles: Roles, mesh: MeshListener, rea
     gauges["lictor_request_copies_seconds_total"] = lambda: [
         ((("destination", item.service), ("of", of)), seconds)
         for item in mirrored()
-        for of, seconds in (("copies", item.copy_s), ("requests", item.request_s))
+        for of, seconds in (("copies", item.mirror_s), ("requests", item.request_s))
     ]
     gauges["lictor_audit_mode"] = lambda: [((), int(config.mode == AUDIT))]
     gauges["lictor_ready"] = lambda: [((), int(ready()))]

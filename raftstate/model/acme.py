@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+import msgspec
+
 from raftstate.model.wire import Row, Wire
 
 
@@ -13,8 +15,8 @@ class AcmeChallenge(Wire, frozen=True):
     host: str
     token: str
     """The last segment of the challenge's URL path."""
-    answer: str
-    """The key authorization: the token with the thumbprint of the account's key."""
+    key_authorization: str = msgspec.field(name="Answer")
+    """The response: the token with the thumbprint of the account's key."""
 
 
 class AcmeCertificate(Row, frozen=True):

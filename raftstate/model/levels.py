@@ -55,7 +55,7 @@ class RequiredLevel(msgspec.Struct, frozen=True, order=True):
     """A required level, and the user-facing name of the feature that requires it."""
 
     level: int
-    by: str
+    feature: str
 
 
 NO_LEVEL = RequiredLevel(0, "")

@@ -296,7 +296,9 @@ class Plan(Wire, frozen=True):
 
 
 TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "entrances": str}
-"""The fields of a plan that grow with the configuration, with the types of their values. Changes are sent by key."""
+"""The fields of a plan that grow with the configuration, with the types of their values. Changes are sent by key,
+prefixed with the field's name, so these names are part of the wire format.
+"""
 
 
 def without_tables(plan: Plan) -> Plan:

@@ -39,7 +39,7 @@ class RequestLimit(Wire, frozen=True, omit_defaults=True):
 class RequestLimits(Wire, frozen=True, omit_defaults=True):
     """The limits of one configuration entry."""
 
-    named: str
+    display_name: str = msgspec.field(name="Named")
     """The entry's display name, such as ``service-defaults 'api'``."""
     limits: tuple[RequestLimit, ...]
     first_only: bool = False
@@ -56,7 +56,7 @@ class Demand(Wire, frozen=True):
     limit: str
     """The entry and the limit's index in it."""
     key: str
-    asked: float
+    requested: float = msgspec.field(name="Asked")
     """The request rate as a multiple of the limit."""
     admitted_s: float
     """The requests admitted since the last report, expressed in seconds at the limit's rate."""
@@ -79,7 +79,7 @@ class LimitShare(Wire, frozen=True):
 def limit_ids(entries: tuple[RequestLimits, ...]) -> tuple[str, ...]:
     """Return the IDs of the shared limits, as used in reports."""
     return tuple(
-        f"{entry.named} {number}" for entry in entries if entry.shared for number in range(len(entry.limits))
+        f"{entry.display_name} {number}" for entry in entries if entry.shared for number in range(len(entry.limits))
     )
 
 

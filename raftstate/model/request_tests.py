@@ -67,12 +67,12 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
     """Requests that were not mirrored, because the body was too large or too many were in flight."""
     request_s: float = 0.0
     """Total duration of the original requests whose mirrored request got a response."""
-    copy_s: float = 0.0
+    mirror_s: float = msgspec.field(default=0.0, name="CopyS")
     """Total duration of those mirrored requests."""
 
     def __add__(self, other: MirrorCounts) -> MirrorCounts:
         """Return the sum of both; ``other`` is the newer one."""
-        summed = ("same", "other", "lost", "skipped", "request_s", "copy_s")
+        summed = ("same", "other", "lost", "skipped", "request_s", "mirror_s")
         changes: dict[str, Any] = {name: getattr(self, name) + getattr(other, name) for name in summed}
         return MirrorCounts(self.service, differed=other.differed or self.differed, **changes)
 
@@ -84,7 +84,7 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
             return f"{self.service} has not responded to a mirrored request yet" + (
                 f"; {self.lost} got no response" if self.lost else ""
             )
-        times = f"{1000 * self.copy_s / responses:.1f} ms (originals: {1000 * self.request_s / responses:.1f} ms)"
+        times = f"{1000 * self.mirror_s / responses:.1f} ms (originals: {1000 * self.request_s / responses:.1f} ms)"
         text = (
             f"{self.service} responded to {responses} mirrored requests, "
             f"{100 * self.same / responses:.0f} % with the same status"
@@ -104,7 +104,7 @@ def merged_mirror_counts(parts: Iterable[MirrorCounts]) -> tuple[MirrorCounts, .
 class RequestTests(Wire, frozen=True, omit_defaults=True):
     """The faults and mirrors of one configuration entry."""
 
-    named: str
+    display_name: str = msgspec.field(name="Named")
     """The entry's display name, such as ``request-tests 'api'``."""
     until: float
     """When it expires, in seconds since the epoch."""
@@ -120,4 +120,4 @@ class RequestTests(Wire, frozen=True, omit_defaults=True):
         active = "; ".join(
             [fault.description for fault in self.faults] + [mirror.description for mirror in self.mirrors]
         )
-        return f"{active} until {format_time(self.until)}, as configured by {self.named}"
+        return f"{active} until {format_time(self.until)}, as configured by {self.display_name}"

@@ -161,7 +161,7 @@ class ListenerCertificate(Wire, frozen=True):
     """The PEM key, or with ``from_files`` the path of a file that contains it."""
     from_files: bool = False
     """The sidecar reads both files on its host, and reloads them when they change."""
-    of_mesh: bool = False
+    mesh_issued: bool = msgspec.field(default=False, name="OfMesh")
     """Issued by the mesh CA and renewed by the agent."""
 
     def __repr__(self) -> str:
@@ -315,7 +315,7 @@ class ProbeReport(Wire, frozen=True):
     """The results of one probe, in the order of its instances."""
 
     id: str
-    tried: tuple[ProbeResult, ...]
+    results: tuple[ProbeResult, ...] = msgspec.field(name="Tried")
 
 
 LOG_LINES_MAX, LOG_CHARS_MAX = 300, 1000
@@ -335,7 +335,7 @@ class LogLine(Wire, frozen=True):
 class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """What a sidecar may report when it acknowledges a line of its stream."""
 
-    left: dict[str, tuple[Endpoint, ...]] = {}
+    former_endpoints: dict[str, tuple[Endpoint, ...]] = msgspec.field(default_factory=dict, name="Left")
     """By upstream: former endpoints that the agent has not reported as deregistered. Sent after the stream is
     reopened, because a restarted agent does not know about them.
     """
@@ -345,7 +345,7 @@ class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """Sent only to an agent that requested it with a :class:`Watch`."""
     calls: tuple[TappedCall, ...] = ()
     """Calls that match the taps of that watch."""
-    tried: tuple[ProbeReport, ...] = ()
+    probe_reports: tuple[ProbeReport, ...] = msgspec.field(default=(), name="Tried")
     version: int = 0
     """The version of the last applied line; 0 if the agent has not requested ``details``."""
     error: str = msgspec.field(default="", name="Trouble")
@@ -356,7 +356,7 @@ class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """JWT providers for which a JWT was signed with an unknown key, which may have been added recently."""
     mirrored: tuple[MirrorCounts, ...] = msgspec.field(default=(), name="Copied")
     """The results of mirrored requests. Sent with ``version``."""
-    outside: tuple[ExternalState, ...] = ()
+    external: tuple[ExternalState, ...] = msgspec.field(default=(), name="Outside")
     """From a terminating gateway: the status of its external services. Sent with ``version``."""
     log: tuple[LogLine, ...] = ()
     """What it has logged since the last acknowledgement. Sent only if the agent sets ``Watch.reason_codes``."""
@@ -428,12 +428,12 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     """
     watch: Watch | None = None
     """The sidecar reports no traffic until this is sent."""
-    trials: tuple[ProbeRequest, ...] | None = None
+    probes: tuple[ProbeRequest, ...] | None = msgspec.field(default=None, name="Trials")
     """Probes for the sidecar to run once."""
-    outside: tuple[ExternalService, ...] | None = None
+    external: tuple[ExternalService, ...] | None = msgspec.field(default=None, name="Outside")
     """For a terminating gateway: the external services that it forwards to."""
-    outside_changes: dict[str, ExternalService | None] | None = None
-    """The changed services, sent instead of ``outside`` to a gateway that supports this. None removes a service."""
+    external_changes: dict[str, ExternalService | None] | None = msgspec.field(default=None, name="OutsideChanges")
+    """The changed services, sent instead of ``external`` to a gateway that supports this. None removes a service."""
     hosts: tuple[str, ...] | None = None
     """For a terminating gateway: the addresses of mesh hosts, which external hostnames must not resolve to."""
     token_error: str | None = None

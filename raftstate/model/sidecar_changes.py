@@ -110,10 +110,10 @@ class DeltaEncoder:
             before, self._upstreams = self._upstreams, update.upstreams
             if before is not None and (changes := changes_of(before, update.upstreams, accepts)) is not None:
                 update = replace(update, upstreams=None, changes=changes)
-        if update.outside is not None and accepts >= Accepts.ALL:
-            existing, self._external = self._external, by_name(update.outside)
+        if update.external is not None and accepts >= Accepts.ALL:
+            existing, self._external = self._external, by_name(update.external)
             if existing is not None:
-                update = replace(update, outside=None, outside_changes=changed_items(existing, self._external))
+                update = replace(update, external=None, external_changes=changed_items(existing, self._external))
         return update
 
 
@@ -130,11 +130,11 @@ class DeltaDecoder:
             line = replace(line, upstreams=with_changes(self._upstreams, line.changes), changes=None)
         if line.upstreams is not None:
             self._upstreams = line.upstreams
-        if line.outside is not None:
-            self._external = by_name(line.outside)
-        elif line.outside_changes is not None:
-            services = self._external = with_items(self._external, line.outside_changes)
-            line = replace(line, outside=tuple(map(services.__getitem__, sorted(services))), outside_changes=None)
+        if line.external is not None:
+            self._external = by_name(line.external)
+        elif line.external_changes is not None:
+            services = self._external = with_items(self._external, line.external_changes)
+            line = replace(line, external=tuple(map(services.__getitem__, sorted(services))), external_changes=None)
         return line
 
 

@@ -196,10 +196,10 @@ class KVDelete(Command, frozen=True):
 
 
 class KVDeleteTree(Command, frozen=True):
-    """Delete every key that begins with ``prefix``, except those that begin with ``spared``. Value: True."""
+    """Delete every key that begins with ``prefix``, except those that begin with ``keep_prefix``. Value: True."""
 
     prefix: str
-    spared: str = ""
+    keep_prefix: str = ""
     """The prefix of the keys to keep; empty keeps none."""
 
 

@@ -78,7 +78,7 @@ def kv_delete(step: Step, command: KVDelete) -> bool:
 def kv_delete_tree(step: Step, command: KVDeleteTree) -> bool:
     """Delete every key with a prefix."""
     for key in list(step.store.kv.order.with_prefix(command.prefix)):
-        if not (command.spared and key.startswith(command.spared)):
+        if not (command.keep_prefix and key.startswith(command.keep_prefix)):
             remove_key(step, key)
     return True
 

@@ -55,4 +55,6 @@ def _entry_level(command: SetConfigEntry) -> RequiredLevel:
         level_required_by_keys(entry, shape_of(KINDS[kind].form)),
     )
     needed = by_key if by_key.level > by_value.level else by_value
-    return RequiredLevel(needed.level, f"{needed.by} of {kind}") if needed.level > kind_level.level else kind_level
+    return (
+        RequiredLevel(needed.level, f"{needed.feature} of {kind}") if needed.level > kind_level.level else kind_level
+    )

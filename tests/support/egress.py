@@ -66,7 +66,7 @@ class Egress:
 
     async def lead(self, *services: ExternalService, route: bool = True) -> None:
         """Lead calls to these services; those of ``web`` go to the first."""
-        await self.gateway.push(outside=services)
+        await self.gateway.push(external=services)
         if route:
             await self.caller.route("backend", self.endpoint(services[0].name))
 

@@ -164,7 +164,7 @@ class SidecarStreams:
             return False
         sidecar.acked_at = asyncio.get_running_loop().time()
         sidecar.applied = ack.version or sidecar.applied
-        sidecar.feed.remember(ack.left)
+        sidecar.feed.remember(ack.former_endpoints)
         sidecar.feed.refetch_keys(ack.unknown_keys)
         self.probes.record_ack(ack)
         self.logs.add(sidecar.service, sidecar.instance, ack.log)

@@ -54,7 +54,7 @@ class SidecarProbes:
 
     def record_ack(self, ack: SidecarAck) -> None:
         """Deliver the results in an acknowledgement."""
-        for outcome in ack.tried:
+        for outcome in ack.probe_reports:
             result = self._pending.get(outcome.id)
             if result is not None and not result.done():
-                result.set_result(outcome.tried)
+                result.set_result(outcome.results)

@@ -54,7 +54,7 @@ class TrafficReports:
         """Record the report in an acknowledgement."""
         if ack.calls:
             self.on_calls(ack.calls)
-        sidecar.mirrored, sidecar.external = ack.mirrored, ack.outside
+        sidecar.mirrored, sidecar.external = ack.mirrored, ack.external
         if ack.traffic is None:
             return
         sidecar.ejected = ack.traffic.ejected

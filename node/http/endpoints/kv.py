@@ -132,7 +132,9 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     if "recurse" in request.query:
         if cas is not None:
             raise BadRequest("Conflicting flags: cas and recurse")
-        return json_response(await write(ctx, request, commands.KVDeleteTree(prefix=key, spared=RESERVED_PREFIX)))
+        return json_response(
+            await write(ctx, request, commands.KVDeleteTree(prefix=key, keep_prefix=RESERVED_PREFIX))
+        )
     if not key:
         raise BadRequest("Missing key name")
     return json_response(await write(ctx, request, commands.KVDelete(key=key, cas_index=cas)))

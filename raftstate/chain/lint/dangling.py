@@ -48,8 +48,8 @@ def dangling_in_intention(view: ClusterView, intention: Intention) -> Problems:
     yield from _in_parts(view, intention)
 
 
-def _in_parts(view: ClusterView, whole: Any) -> Problems:
-    for at, part in parts_of(whole):
+def _in_parts(view: ClusterView, value: Any) -> Problems:
+    for at, part in parts_of(value):
         if isinstance(part, ProviderRef):
             yield from missing_entry(view, at, (JWT_PROVIDER.name, part.name))
         elif isinstance(part, CertificateRef):
@@ -79,8 +79,8 @@ def _misspelled(view: ClusterView, at: str, name: str) -> Problems:
     if name == WILDCARD or not view.lacks_service(name) or any((kind, name) in view.entries for kind in _GATEWAYS):
         return
     known = (*view.services, *(gateway for kind in _GATEWAYS for gateway in view.names(kind)))
-    if near := nearest(name, (other for other in known if _is_typo(name, other))):
-        yield at, f"service {name!r} is not registered; did you mean {near!r}?"
+    if suggestion := nearest(name, (other for other in known if _is_typo(name, other))):
+        yield at, f"service {name!r} is not registered; did you mean {suggestion!r}?"
 
 
 def _is_typo(name: str, other: str) -> bool:

@@ -27,8 +27,11 @@ def includes(first: Match, second: Match) -> bool:
         return False
     return (
         _includes_path(first, second)
-        and all(any(_implies(own, wanted) for own in _headers(second)) for wanted in first.header)
-        and all(any(_implies(own, _as_header(wanted)) for own in _query(second)) for wanted in first.query_param)
+        and all(any(_implies(condition, required) for condition in _headers(second)) for required in first.header)
+        and all(
+            any(_implies(condition, _as_header(required)) for condition in _query(second))
+            for required in first.query_param
+        )
     )
 
 
@@ -93,21 +96,21 @@ def with_lower_case_headers(match: Match) -> Match:
     return replace(match, header=tuple(replace(header, name=header.name.lower()) for header in match.header))
 
 
-def _implies(known: HeaderMatch, wanted: HeaderMatch) -> bool:
-    """Whether a request that satisfies ``known`` also satisfies ``wanted``."""
-    if known == wanted:
+def _implies(known: HeaderMatch, required: HeaderMatch) -> bool:
+    """Whether a request that satisfies ``known`` also satisfies ``required``."""
+    if known == required:
         return True
-    if known.name != wanted.name or known.invert or wanted.invert:
+    if known.name != required.name or known.invert or required.invert:
         return False
-    if wanted.present:
+    if required.present:
         return True
-    if known.ignore_case and not wanted.ignore_case:
+    if known.ignore_case and not required.ignore_case:
         return False
     if known.exact:
-        return _accepts(wanted, known.exact)
-    if known.prefix and (wanted.prefix or wanted.contains):
-        return _accepts(wanted, known.prefix)
-    return bool(known.suffix and (wanted.suffix or wanted.contains)) and _accepts(wanted, known.suffix)
+        return _accepts(required, known.exact)
+    if known.prefix and (required.prefix or required.contains):
+        return _accepts(required, known.prefix)
+    return bool(known.suffix and (required.suffix or required.contains)) and _accepts(required, known.suffix)
 
 
 def _excludes(first: HeaderMatch, second: HeaderMatch) -> bool:

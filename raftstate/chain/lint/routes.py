@@ -70,7 +70,7 @@ class GatewayRoutes:
         if key[0] == HTTP_ROUTE.name:
             yield from self._unserved_hostnames(key)
             yield from self._unreachable_matches(key)
-        elif earlier := [name for _, name in self._rivals(key) if name < key[1]]:
+        elif earlier := [name for _, name in self._competing_routes(key) if name < key[1]]:
             text = f"{TCP_ROUTE.name} {earlier[0]!r} uses the same listener, and the first route by name wins"
             yield "Parents", f"gets no connections: {text}"
 
@@ -89,17 +89,17 @@ class GatewayRoutes:
             return
         listeners: tuple[Listener, ...] = self._view.form(gateway).listeners
         selected = [item for item in listeners if parent.selects(item.name, item.port)]
-        named, names = f"{API_GATEWAY.name} {parent.name!r}", [item.name for item in listeners]
+        label, names = f"{API_GATEWAY.name} {parent.name!r}", [item.name for item in listeners]
         if parent.section_name and parent.section_name not in names:
             known = f"; it has {', '.join(map(repr, names[:8]))}" if names else ""
             advice = did_you_mean(parent.section_name, names) or known
-            yield f"{at}.SectionName", f"{named} has no listener {parent.section_name!r}{advice}"
+            yield f"{at}.SectionName", f"{label} has no listener {parent.section_name!r}{advice}"
         elif not selected:
             which = f" {parent.section_name!r}" if parent.section_name else ""
-            yield at, f"{named} has no listener{which}" + (f" on port {parent.port}" if parent.port else "")
+            yield at, f"{label} has no listener{which}" + (f" on port {parent.port}" if parent.port else "")
         elif not self._listeners(kind, parent):
             protocol = selected[0].protocol
-            text = f"listener {selected[0].name!r} of {named} has Protocol {protocol}"
+            text = f"listener {selected[0].name!r} of {label} has Protocol {protocol}"
             yield at, f"{text}, so it accepts only {ROUTES[protocol].name} entries"
 
     def _unserved_hostnames(self, key: EntryKey) -> Problems:
@@ -122,18 +122,18 @@ class GatewayRoutes:
         scope = self._scope(key)
         by_path = self._table(min(scope)) if scope else _by_path(self._ranked(key[1]))
         regexes = by_path.get(("", ""), [])
-        for own in self._ranked(key[1]):
-            if reason := contradiction(own.match):
-                yield own.at, f"can never match: {reason}"
+        for candidate in self._ranked(key[1]):
+            if reason := contradiction(candidate.match):
+                yield candidate.at, f"can never match: {reason}"
                 continue
             # A more specific path has precedence, so only the same path or a regex can take all its requests.
-            same_path = by_path[own.match.path_exact, own.match.path_prefix]
+            same_path = by_path[candidate.match.path_exact, candidate.match.path_prefix]
             for other in islice(chain(same_path, regexes), EARLIER_MAX):
-                if other.rank >= own.rank or not scope <= self._scope((key[0], other.route)):
+                if other.rank >= candidate.rank or not scope <= self._scope((key[0], other.route)):
                     continue
-                if includes(other.match, own.match):
-                    named = other.at if other.route == own.route else f"{other.at} of {key[0]} {other.route!r}"
-                    yield own.at, f"can never match: {named} takes precedence and matches all of its requests"
+                if includes(other.match, candidate.match):
+                    winner = other.at if other.route == candidate.route else f"{other.at} of {key[0]} {other.route!r}"
+                    yield candidate.at, f"can never match: {winner} takes precedence and matches all of its requests"
                     break
 
     def _table(self, binding: Binding) -> PathTable:
@@ -152,7 +152,7 @@ class GatewayRoutes:
                     found.append(_RankedMatch(route, at, match, (*precedence(match), route, len(found))))
         return self._matches[route]
 
-    def _rivals(self, key: EntryKey) -> list[EntryKey]:
+    def _competing_routes(self, key: EntryKey) -> list[EntryKey]:
         """Return the other routes that are served wherever this one is."""
         scope = self._scope(key)
         sharing = self._by_binding[min(scope)] if scope else ()

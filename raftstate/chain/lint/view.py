@@ -41,7 +41,7 @@ class ClusterView:
 
     def names(self, kind: str) -> list[str]:
         """Return the names of a kind's entries."""
-        return [name for of_kind, name in self.entries if of_kind == kind]
+        return [name for entry_kind, name in self.entries if entry_kind == kind]
 
     def lacks(self, key: EntryKey) -> bool:
         """Whether an entry is known not to exist."""
@@ -60,5 +60,5 @@ class ClusterView:
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return the end of a message that suggests the nearest name; empty if none is close."""
-    near = nearest(name, known)
-    return f"; did you mean {near!r}?" if near else ""
+    suggestion = nearest(name, known)
+    return f"; did you mean {suggestion!r}?" if suggestion else ""

@@ -105,7 +105,7 @@ external = tables([1, 2]).map(
     )
 )
 updates = st.builds(
-    SidecarUpdate, st.just(1), upstreams=st.none() | st.tuples(upstreams), outside=st.none() | external
+    SidecarUpdate, st.just(1), upstreams=st.none() | st.tuples(upstreams), external=st.none() | external
 )
 
 
@@ -116,6 +116,6 @@ def test_a_stream_of_changes_gives_the_same_updates(sent: list[SidecarUpdate], a
         line = msgspec.json.decode(to_json(shortener.encode_delta(update, accepts)), type=SidecarUpdate)
         assert expander.apply_delta(line) == update
         if accepts < Accepts.ALL:
-            assert line.outside_changes is None
+            assert line.external_changes is None
             for one in line.changes or ():
                 assert one == UpstreamChange(one.name, one.endpoints, one.targets, one.deregistered)

@@ -157,9 +157,9 @@ def test_an_acknowledgement_has_a_bounded_number_of_states_with_failures_first()
 
     reports = TrafficReports(Gateway(), 5.0)
     reports.watch(Watch(10.0, details=True, reason_codes=True))
-    assert reports.next_ack(0.0, 1).outside == (states[700], *states[: STATES_MAX - 1])
+    assert reports.next_ack(0.0, 1).external == (states[700], *states[: STATES_MAX - 1])
     reports.watch(Watch(10.0, details=True))
-    assert reports.next_ack(0.0, 1).outside == states, "an older agent selects taps by these names"
+    assert reports.next_ack(0.0, 1).external == states, "an older agent selects taps by these names"
 
 
 def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:

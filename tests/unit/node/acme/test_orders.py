@@ -96,7 +96,7 @@ async def leader(pebble: LocalPebble, monkeypatch: pytest.MonkeyPatch) -> AsyncI
         return ["127.0.0.1"] if host != "nowhere.example" else None
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        answers = {f"/.well-known/acme-challenge/{one.token}": one.answer for one in made.row.challenges}
+        answers = {f"/.well-known/acme-challenge/{one.token}": one.key_authorization for one in made.row.challenges}
         with closing(writer), suppress(asyncio.IncompleteReadError):  # some only look whether anybody listens
             path = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
             writer.write(f"HTTP/1.1 200 OK\r\n\r\n{answers.get(path, '')}".encode())

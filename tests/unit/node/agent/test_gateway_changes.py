@@ -157,7 +157,7 @@ async def new_external_service(stream: Stream, count: int) -> Change:
     async def add(numbers: range) -> None:
         for n in numbers:
             await stream.register(ServiceInstance("other", f"x{n}", f"x{n}", port=30000 + n))
-        await stream.until(lambda: len(stream.known.outside or ()) == numbers.stop)
+        await stream.until(lambda: len(stream.known.external or ()) == numbers.stop)
 
     await stream.write(entry("terminating-gateway", "edge", Services=[{"Name": "*"}]))
     await add(range(count))

@@ -82,7 +82,7 @@ def test_a_client_that_turns_to_another_gateway_has_its_share_there_soon() -> No
 
 def test_one_place_alone_and_a_limit_that_is_not_reached_have_no_shares() -> None:
     shares = LimitShares()
-    shares.take("one", ("a 0",), [Demand("a 0", "", asked=9.0, admitted_s=2.0, burst_s=1.0)], 2.0)
+    shares.take("one", ("a 0",), [Demand("a 0", "", requested=9.0, admitted_s=2.0, burst_s=1.0)], 2.0)
     assert shares.of("one", ("a 0",), 2.0) == ()
     shares.take("two", ("a 0",), (), 2.0)
     (ours,), (theirs,) = shares.of("one", ("a 0",), 2.0), shares.of("two", ("a 0",), 2.0)

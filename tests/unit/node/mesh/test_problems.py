@@ -282,7 +282,7 @@ def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_a
         (one,) = found(traffic=meshes.traffic([], [meshes.sidecar("api") | done] * 2))
         return one
 
-    one = tested(MirrorCounts("next", same=3, other=1, differed="404 in place of 200", request_s=0.04, copy_s=0.08))
+    one = tested(MirrorCounts("next", same=3, other=1, differed="404 in place of 200", request_s=0.04, mirror_s=0.08))
     assert (one.cause, one.level, one.service) == ("tested", INFO, "api")
     assert one.text == (
         "api: all requests are copied to next, by request-tests 'api'; next responded to 8 mirrored requests, "

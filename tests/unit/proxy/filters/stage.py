@@ -193,7 +193,7 @@ class Stage:
     async def _configure(self, member: Member, **sections: Any) -> None:
         if self.external is not None:
             self.external = msgspec.structs.replace(self.external, **sections)
-            sections = {"outside": (self.external,)}
+            sections = {"external": (self.external,)}
         await member.push(**sections)
 
     async def route(self, *, config: dict[str, object] | None = None, **action: Any) -> None:

@@ -26,9 +26,9 @@ async def lines_run_for_one_change(count: int) -> int:
     async with Mesh() as mesh:
         gateway = await mesh.member("egress", "egress-1")
         first, *others = (service(f"x{number}", 30000 + number) for number in range(count))
-        await gateway.push(outside=(first, *others))
+        await gateway.push(external=(first, *others))
         proxy, tracer = gateway.sidecar, sys.gettrace()
-        update = SidecarUpdate(version=proxy.config.version + 1, outside=(service(first.name, 443), *others))
+        update = SidecarUpdate(version=proxy.config.version + 1, external=(service(first.name, 443), *others))
         sys.settrace(trace)
         try:
             await proxy.apply(update)

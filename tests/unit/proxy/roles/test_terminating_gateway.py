@@ -124,7 +124,7 @@ async def test_live_calls_end_when_the_intention_goes(tmp_path: Path) -> None:
             await reader.readline()
         await way.lead(db)
         reader, _ = await way.caller.talk()
-        await way.gateway.push(outside=())
+        await way.gateway.push(external=())
         with pytest.raises(ConnectionResetError):
             await reader.readline()
         assert way.gateway.sidecar.live_calls() == 0
@@ -230,7 +230,7 @@ async def test_a_request_is_told_why_a_service_outside_is_not_reached() -> None:
 
 async def test_an_older_name_is_no_service() -> None:
     async with Mesh() as mesh, egress(mesh) as way:
-        await way.gateway.push(outside=())
+        await way.gateway.push(external=())
         await way.caller.route("backend", way.endpoint("db"))
         assert await way.caller.ask() == b""
         await until(lambda: way.gateway.sidecar.live_calls() == 0)

@@ -65,7 +65,7 @@ async def test_a_copy_goes_to_the_other_service_and_its_answer_is_compared() -> 
         assert seen.header("x-lictor-copy-of") == ["api"]
         (counts,) = api.sidecar.report().mirrored
         assert (counts.same, counts.differed, counts.lost) == (0, "404 in place of 200", 0)
-        assert counts.copy_s > counts.request_s > 0
+        assert counts.mirror_s > counts.request_s > 0
         await ask(b"x" * (request_copies.BODY_BYTES_MAX + 1))
         assert api.sidecar.report().mirrored[0].skipped == 1
         new.answer = simple()

@@ -28,7 +28,7 @@ def test_routes_come_first_and_the_general_limit_last() -> None:
     }
     (found,) = rate_limits(stored(level))
     assert found.first_only
-    assert found.named == "service-defaults 'api'"
+    assert found.display_name == "service-defaults 'api'"
     assert found.limits == (
         RequestLimit(111, 222, Match(path_exact="/foo")),
         RequestLimit(333, 0, Match(path_prefix="/admin")),

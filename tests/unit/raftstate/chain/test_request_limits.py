@@ -25,7 +25,7 @@ def test_limits_as_people_write_them() -> None:
         {"Per": "claim", "Claim": "sub", "RequestsPerSecond": 5},
     )
     found = limits_of("api", msgspec.convert(entry, LimitsEntry))
-    assert (found.named, found.shared, found.first_only) == ("request-limits 'api'", True, False)
+    assert (found.display_name, found.shared, found.first_only) == ("request-limits 'api'", True, False)
     assert found.limits == (
         RequestLimit(10, 20, per="client"),
         RequestLimit(0.5, 0, Match(path_prefix="/v1"), "header", "x-key"),

@@ -230,7 +230,7 @@ async def test_the_pool_of_a_removed_service_is_closed(stage: Stage) -> None:
     stage.close()
     gateway = stage.gateway.gateway
     await until(lambda: not gateway.sidecar.live_calls())
-    await gateway.push(outside=())
+    await gateway.push(external=())
     gateway.sidecar.roles.tick(time.monotonic(), sweep=False)
     await until(lambda: not stage.one.open)
 
