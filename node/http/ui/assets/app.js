@@ -15,14 +15,14 @@
 // `page.unsaved` may be set to a function that reports unsaved changes, so that leaving needs confirmation.
 // An error that `show` throws is shown in place of the content. `go("/ui/keys")` navigates; so do ordinary links.
 // Styles: use the classes of style.css; colours are its custom properties, so both colour schemes work.
-import { access, events, follow, get, noteQuorum, onTokenNeeded, quorum, token } from "./api.js";
+import { access, events, follow, get, setQuorumLost, onTokenNeeded, quorum, token } from "./api.js";
 import { fill, h } from "./dom.js";
 import { confirm, dialog } from "./parts/dialog.js";
 import { field, form } from "./parts/form.js";
 import { icon } from "./parts/icon.js";
 import { failed, loading } from "./parts/states.js";
 import { plural } from "./parts/format.js";
-import { beat, onBeat } from "./pulse.js";
+import { pollStatus, onStatus } from "./status.js";
 
 // Path, module in views/, and navigation label and icon. A path without a label belongs to the entry above it.
 const VIEWS = [
@@ -42,12 +42,12 @@ const VIEWS = [
 ];
 
 const main = document.getElementById("main");
-const trouble = h("p", { class: "trouble", role: "alert", hidden: true });
-const leaderless = h("div", { class: "trouble", role: "alert", hidden: true });
-const cut = h("p", { class: "trouble note", role: "status", hidden: true });
-let leave = new AbortController();
+const connectionBanner = h("p", { class: "trouble", role: "alert", hidden: true });
+const quorumBanner = h("div", { class: "trouble", role: "alert", hidden: true });
+const filteredBanner = h("p", { class: "trouble note", role: "status", hidden: true });
+let navigation = new AbortController();
 let unsaved = () => false;
-let opened = false;
+let hasNavigated = false;
 
 /** Navigate to another view. `replace`: do not add a history entry. */
 export function go(to, { replace = false } = {}) {
@@ -70,20 +70,20 @@ function match(pattern, parts) {
 }
 
 async function open() {
-  leave.abort();
-  leave = new AbortController();
-  const { signal } = leave;
+  navigation.abort();
+  navigation = new AbortController();
+  const { signal } = navigation;
   dispatchEvent(new Event("lictor:navigate"));
   const parts = location.pathname.replace(/^\/ui\/?|\/$/g, "").split("/").map(decode);
   if (!parts[0]) return go(`/ui/${VIEWS[0][0]}`, { replace: true });
   const [view, params] = VIEWS.map((one) => [one, match(one[0], parts)]).find(([, found]) => found) ?? [];
-  mark(parts[0]);
+  markCurrentLink(parts[0]);
   const root = h("div", { class: "view" });
   const heading = h("h1", { tabindex: "-1", dir: "auto" });
   const actions = h("div", { class: "actions" });
-  const above = view && !view[2] && VIEWS.find((one) => one[0] === parts[0]);
-  const up = above && h("a", { class: "up", href: `/ui/${above[0]}` }, `← ${above[2]}`);
-  fill(main, trouble, leaderless, cut, h("div", { class: "head" }, up, heading, actions), root);
+  const parentView = view && !view[2] && VIEWS.find((one) => one[0] === parts[0]);
+  const up = parentView && h("a", { class: "up", href: `/ui/${parentView[0]}` }, `← ${parentView[2]}`);
+  fill(main, connectionBanner, quorumBanner, filteredBanner, h("div", { class: "head" }, up, heading, actions), root);
   const title = (text, ...more) => {
     fill(heading, text);
     fill(actions, more);
@@ -94,13 +94,13 @@ async function open() {
   unsaved = () => Boolean(page.unsaved?.());
   const page = {
     root, params, signal, title,
-    async follow(where, onData, options) {
+    async follow(url, onData, options) {
       const first = (data) => {
         root.querySelector(":scope > .loading")?.remove();
         onData(data);
       };
       try {
-        await follow(where, first, options?.signal ?? signal, options);
+        await follow(url, first, options?.signal ?? signal, options);
       } catch (error) {
         fail(error);
       }
@@ -108,9 +108,9 @@ async function open() {
   };
   title(view ? (view[2] ?? parts.at(-1)) : "Not found");
   scrollTo(0, 0);
-  beat(parts[0] === "mesh" ? 2 : 4);
-  if (opened) heading.focus({ preventScroll: true }); // the focused element is gone; on first load the browser sets focus
-  opened = true;
+  pollStatus(parts[0] === "mesh" ? 2 : 4);
+  if (hasNavigated) heading.focus({ preventScroll: true }); // the focused element is gone; on first load the browser sets focus
+  hasNavigated = true;
   try {
     if (!view) throw Object.assign(new Error("There is no page at this address."), { status: 404 });
     const { show } = await import(`./views/${view[1]}.js`);
@@ -134,23 +134,23 @@ function decode(text) {
 
 // The navigation
 
-const links = VIEWS.filter((one) => one[2]).map(([to, , label, sign]) =>
-  h("a", { href: `/ui/${to}`, data: { part: to.split("/")[0] } }, icon(sign), h("span", {}, label)),
+const links = VIEWS.filter((one) => one[2]).map(([to, , label, iconName]) =>
+  h("a", { href: `/ui/${to}`, data: { part: to.split("/")[0] } }, icon(iconName), h("span", {}, label)),
 );
-const place = h("p", { class: "place", dir: "auto" });
+const nodeLabel = h("p", { class: "place", dir: "auto" });
 const login = h("button", { class: "quiet", type: "button", onclick: () => askForToken() }, icon("user"), h("span", {}));
 const theme = h("button", { class: "quiet", type: "button", onclick: nextTheme }, icon("theme"), h("span", {}));
-const state = h("a", { class: "pulse", href: "/ui/mesh" });
+const statusLink = h("a", { class: "pulse", href: "/ui/mesh" });
 fill(
   document.getElementById("side"),
   h("a", { class: "brand", href: "/ui/" }, h("img", { src: "/ui/assets/mark.svg", alt: "", width: 26, height: 26 }), "Lictor"),
-  place,
-  state,
+  nodeLabel,
+  statusLink,
   h("nav", { "aria-label": "Main" }, links),
   h("div", { class: "foot" }, login, theme),
 );
 
-function mark(part) {
+function markCurrentLink(part) {
   for (const link of links) {
     if (link.dataset.part === part) {
       link.setAttribute("aria-current", "page");
@@ -175,46 +175,46 @@ setTheme(localStorage.getItem("lictor-theme") in THEMES ? localStorage.getItem("
 // Connection and access
 
 events.addEventListener("state", ({ detail }) => {
-  trouble.hidden = !detail;
-  fill(trouble, detail && [icon("warning"), h("b", {}, "Not connected. "), `${detail} Trying again…`]);
+  connectionBanner.hidden = !detail;
+  fill(connectionBanner, detail && [icon("warning"), h("b", {}, "Not connected. "), `${detail} Trying again…`]);
 });
 
 // Mesh status
 
 let remedy = "";
-onBeat(({ Troubles }) => {
+onStatus(({ Troubles }) => {
   const lost = Troubles.find(({ Cause }) => Cause === "quorum");
   remedy = lost?.Remedy ?? "";
-  noteQuorum(lost?.Text ?? "");
-  const bad = Troubles.filter(({ Level }) => Level < 2).length;
-  const text = bad ? plural(bad, "problem") : Troubles.length ? plural(Troubles.length, "warning") : access.cut ? "" : "All is well";
-  if (state.textContent !== text) fill(state, text && icon(Troubles.length ? "warning" : "check"), text);
-  state.className = `pulse ${bad ? "bad" : Troubles.length ? "warn" : "good"}`;
+  setQuorumLost(lost?.Text ?? "");
+  const problemCount = Troubles.filter(({ Level }) => Level < 2).length;
+  const text = problemCount ? plural(problemCount, "problem") : Troubles.length ? plural(Troubles.length, "warning") : access.cut ? "" : "All is well";
+  if (statusLink.textContent !== text) fill(statusLink, text && icon(Troubles.length ? "warning" : "check"), text);
+  statusLink.className = `pulse ${problemCount ? "bad" : Troubles.length ? "warn" : "good"}`;
   showQuorum();
 });
 events.addEventListener("quorum", showQuorum);
 function showQuorum() {
   const text = `${quorum.lost}. This page shows the last known state.`;
   main.classList.toggle("past", Boolean(quorum.lost));
-  leaderless.hidden = !quorum.lost;
-  if (!quorum.lost || leaderless.dataset.text === text + remedy) return;
-  leaderless.dataset.text = text + remedy;
-  fill(leaderless, icon("warning"), h("p", {}, h("b", {}, text)), remedy && h("p", {}, `To fix it: ${remedy}`));
+  quorumBanner.hidden = !quorum.lost;
+  if (!quorum.lost || quorumBanner.dataset.text === text + remedy) return;
+  quorumBanner.dataset.text = text + remedy;
+  fill(quorumBanner, icon("warning"), h("p", {}, h("b", {}, text)), remedy && h("p", {}, `To fix it: ${remedy}`));
 }
 
 events.addEventListener("access", showAccess);
 function showAccess() {
   login.hidden = !access.on && !token.get();
   fill(login.lastChild, token.get() ? "Token in use" : "Use a token");
-  cut.hidden = !access.cut;
-  fill(cut, icon("access"), "Some results are hidden because your token lacks permission to read them. ", h("button", { class: "link", type: "button", onclick: () => askForToken() }, "Use another token"));
+  filteredBanner.hidden = !access.cut;
+  fill(filteredBanner, icon("access"), "Some results are hidden because your token lacks permission to read them. ", h("button", { class: "link", type: "button", onclick: () => askForToken() }, "Use another token"));
 }
 showAccess();
 
-/** Ask for a token, and return whether it changed. `why`: a sentence that explains the prompt. `writing`: a write is waiting for it. */
-async function askForToken(why = "", writing = false) {
+/** Ask for a token, and return whether it changed. `reason`: a sentence that explains the prompt. `writing`: a write is waiting for it. */
+async function askForToken(reason = "", writing = false) {
   const changed = await dialog("Access token", (close) => [
-    why && h("p", { class: "hint" }, why),
+    reason && h("p", { class: "hint" }, reason),
     form({
       fields: [
         field("secret", "Secret ID", {
@@ -247,8 +247,8 @@ async function askForToken(why = "", writing = false) {
 onTokenNeeded(askForToken);
 
 const showPlace = () => get("/v1/agent/self", { quiet: true })
-  .then(({ Config }) => fill(place, Config.Datacenter, h("span", {}, " · "), Config.NodeName))
-  .catch(() => fill(place, location.host));
+  .then(({ Config }) => fill(nodeLabel, Config.Datacenter, h("span", {}, " · "), Config.NodeName))
+  .catch(() => fill(nodeLabel, location.host));
 events.addEventListener("token", showPlace);
 showPlace();
 
@@ -260,8 +260,8 @@ document.addEventListener("click", async (event) => {
   const to = new URL(link.href, location.href);
   if (to.origin !== location.origin || !to.pathname.startsWith("/ui/") || link.target || to.hash) return;
   event.preventDefault();
-  const stays = unsaved() && !(await confirm("Leave without saving?", "Your unsaved changes will be lost.", "Leave"));
-  if (!stays) go(to.pathname + to.search);
+  const isCancelled = unsaved() && !(await confirm("Leave without saving?", "Your unsaved changes will be lost.", "Leave"));
+  if (!isCancelled) go(to.pathname + to.search);
 });
 addEventListener("popstate", open);
 addEventListener("beforeunload", (event) => unsaved() && event.preventDefault());

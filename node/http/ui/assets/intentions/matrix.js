@@ -5,16 +5,16 @@ import { count, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { ANY, PAIR, decider, effect, ofInstance } from "./decide.js";
 
-const SIDE_MAX = 50;
-const SIGNS = { allow: "check", deny: "cross", requests: "configuration" };
-const WORDS = { allow: "allowed", deny: "denied", requests: "decided by request" };
+const AXIS_MAX = 50;
+const ICONS = { allow: "check", deny: "cross", requests: "configuration" };
+const LABELS = { allow: "allowed", deny: "denied", requests: "decided by request" };
 const order = new Intl.Collator("en", { numeric: true }).compare;
-const named = (name) => (name === ANY ? "All services" : name);
+const displayName = (name) => (name === ANY ? "All services" : name);
 const sorted = (names) => [...names].sort((a, b) => (b === ANY) - (a === ANY) || order(a, b));
 
 /** Return the matrix: `element`, and `update(state, words)`. `open(source, destination)` is called for a chosen cell. */
 export function matrix(open) {
-  const body = h("tbody", { onkeydown: move, onfocusin: ({ target }) => tell(target), onmouseover: ({ target }) => tell(target.closest?.("button")) });
+  const body = h("tbody", { onkeydown: onKeyDown, onfocusin: ({ target }) => describeCell(target), onmouseover: ({ target }) => describeCell(target.closest?.("button")) });
   const head = h("tr", {});
   const grid = h("table", { class: "matrix", "aria-label": "Intentions by source and destination" }, h("thead", {}, head), body);
   const line = h("p", { class: "telling faint" });
@@ -24,17 +24,17 @@ export function matrix(open) {
   const cells = new Map();
   let shape = "";
 
-  const tell = (cell) => fill(line, cell?.title || rest);
+  const describeCell = (cell) => fill(line, cell?.title || rest);
 
   function update({ intentions, traffic, byDefault }, words) {
     const calls = new Map((traffic?.Pairs ?? []).filter((one) => one.Calls || one.Refusals || one.Active).map((one) => [PAIR(one.Source, one.Destination), one]));
     const own = new Map(intentions.filter((row) => !ofInstance(row)).map((row) => [PAIR(row.SourceName, row.DestinationName), row]));
     const decide = decider(intentions);
     const pairs = [...new Set([...own.keys(), ...calls.keys()])].map((one) => one.split("\n"));
-    const fits = pairs.filter((pair) => words.every((word) => pair.some((name) => name.toLowerCase().includes(word))));
-    const sides = [0, 1].map((n) => sorted(new Set(fits.map((pair) => pair[n]))));
-    const [sources, destinations] = sides.map((side) => side.slice(0, SIDE_MAX));
-    grid.hidden = line.hidden = !fits.length;
+    const matching = pairs.filter((pair) => words.every((word) => pair.some((name) => name.toLowerCase().includes(word))));
+    const sides = [0, 1].map((n) => sorted(new Set(matching.map((pair) => pair[n]))));
+    const [sources, destinations] = sides.map((side) => side.slice(0, AXIS_MAX));
+    grid.hidden = line.hidden = !matching.length;
     const next = JSON.stringify([sources, destinations]);
     if (next !== shape) build(sources, destinations);
     shape = next;
@@ -44,23 +44,23 @@ export function matrix(open) {
         draw(cells.get(key), source, destination, own.get(key), calls.get(key), decide(source, destination), byDefault);
       }
     }
-    const left = sides.some((side) => side.length > SIDE_MAX);
-    fill(more, left && `${count(sides[0].length)} sources and ${count(sides[1].length)} destinations; the first ${SIDE_MAX} of each are shown. Search to see others.`);
-    return fits.length;
+    const isTruncated = sides.some((side) => side.length > AXIS_MAX);
+    fill(more, isTruncated && `${count(sides[0].length)} sources and ${count(sides[1].length)} destinations; the first ${AXIS_MAX} of each are shown. Search to see others.`);
+    return matching.length;
   }
 
   function build(sources, destinations) {
     const focus = document.activeElement?.dataset?.pair;
     cells.clear();
     const first = h("th", { class: "corner" }, h("span", {}, "From ↓ to →"));
-    fill(head, first, destinations.map((name) => h("th", { scope: "col", title: named(name) }, h("span", { dir: "auto", class: name === ANY ? "any" : null }, named(name)))));
+    fill(head, first, destinations.map((name) => h("th", { scope: "col", title: displayName(name) }, h("span", { dir: "auto", class: name === ANY ? "any" : null }, displayName(name)))));
     fill(
       body,
       sources.map((source) =>
         h(
           "tr",
           {},
-          h("th", { scope: "row", dir: "auto", title: named(source), class: source === ANY ? "any" : null }, h("span", {}, named(source))),
+          h("th", { scope: "row", dir: "auto", title: displayName(source), class: source === ANY ? "any" : null }, h("span", {}, displayName(source))),
           destinations.map((destination) => {
             const pair = PAIR(source, destination);
             const cell = h("button", { type: "button", tabindex: "-1", data: { pair }, onclick: () => open(source, destination) });
@@ -73,7 +73,7 @@ export function matrix(open) {
     const entry = cells.get(focus) ?? body.querySelector("button");
     entry?.setAttribute("tabindex", "0");
     if (cells.has(focus)) entry.focus();
-    tell(null);
+    describeCell(null);
   }
 
   function draw(cell, source, destination, own, calls, decided, byDefault) {
@@ -83,17 +83,17 @@ export function matrix(open) {
     const refused = result !== "allow" && calls?.RefusalsPerSecond > 0;
     const live = refused ? calls.RefusalsPerSecond : (calls?.CallsPerSecond ?? 0);
     const state = own ? `own ${result}` : calls || refused ? `seen ${result}` : decided ? `implied ${result}` : "none";
-    const why = own ? `${WORDS[result]} by this intention` : decided ? `${WORDS[result]} by ${named(decided.SourceName)} → ${named(decided.DestinationName)}` : `no intention: ${WORDS[byDefault] ?? "the default decides"}`;
+    const reason = own ? `${LABELS[result]} by this intention` : decided ? `${LABELS[result]} by ${displayName(decided.SourceName)} → ${displayName(decided.DestinationName)}` : `no intention: ${LABELS[byDefault] ?? "the default decides"}`;
     const flow = live ? `, ${rate(live)} ${refused ? "rejected" : "calls"} per second` : calls ? ", calls were seen" : "";
-    const text = `${named(source)} → ${named(destination)}: ${why}${flow}`;
-    const mark = `${state}|${text}`;
-    if (cell.dataset.mark === mark) return;
-    cell.dataset.mark = mark;
+    const text = `${displayName(source)} → ${displayName(destination)}: ${reason}${flow}`;
+    const signature = `${state}|${text}`;
+    if (cell.dataset.signature === signature) return;
+    cell.dataset.signature = signature;
     set(cell, { class: `${state}${refused ? " refused" : ""}${same ? " same" : ""}`, "aria-label": text, title: text });
-    fill(cell, own && icon(SIGNS[result]), !own && refused && icon("warning"), live > 0 && h("span", {}, rate(live)));
+    fill(cell, own && icon(ICONS[result]), !own && refused && icon("warning"), live > 0 && h("span", {}, rate(live)));
   }
 
-  function move(event) {
+  function onKeyDown(event) {
     const from = event.target.closest("td");
     const steps = { ArrowUp: [0, -1], ArrowDown: [0, 1], ArrowLeft: [-1, 0], ArrowRight: [1, 0] }[event.key];
     if (!from || !steps) return;

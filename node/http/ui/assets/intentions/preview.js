@@ -4,8 +4,8 @@ import { fill, h } from "../dom.js";
 import { plural, rate } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 
-const SHOWN = 6;
-const PAUSE_MS = 200;
+const ROWS_MAX = 6;
+const DEBOUNCE_MS = 200;
 const GROUPS = [
   ["cut", "bad", "cross", "Blocks live calls"],
   ["allowed", "good", "check", "Allows calls that are currently denied"],
@@ -32,46 +32,46 @@ const change = (before, after) => {
  */
 export function preview(state) {
   const element = h("section", { class: "preview", "aria-live": "polite", "aria-label": "Effect on live calls" });
-  const say = (...text) => fill(element, h("p", { class: "hint" }, ...text));
-  let asked = "";
+  const showHint = (...text) => fill(element, h("p", { class: "hint" }, ...text));
+  let latestBody = "";
   let timer = 0;
-  const ask = async (body) => {
+  const simulate = async (body) => {
     let effects;
     try {
       effects = await send("PUT", "/v1/mesh/simulate", body);
     } catch (error) {
-      if (body === asked) say(`Cannot preview the effect on live calls: ${error.message}`);
+      if (body === latestBody) showHint(`Cannot preview the effect on live calls: ${error.message}`);
       return;
     }
-    if (body !== asked) return;
-    const content = GROUPS.map(([name, ...how]) => [effects.filter((one) => one.Effect === name), how]).filter(([found]) => found.length);
-    if (!content.length) return say(icon("check"), " No observed call would be blocked or newly allowed.");
-    fill(element, content.map(([found, how]) => group(...how, found, state.traffic)));
+    if (body !== latestBody) return;
+    const content = GROUPS.map(([name, ...style]) => [effects.filter((one) => one.Effect === name), style]).filter(([found]) => found.length);
+    if (!content.length) return showHint(icon("check"), " No observed call would be blocked or newly allowed.");
+    fill(element, content.map(([found, style]) => group(...style, found, state.traffic)));
   };
   return {
     element,
     show(before, after) {
       const body = JSON.stringify(change(before, after));
-      if (body === asked) return;
-      asked = body;
+      if (body === latestBody) return;
+      latestBody = body;
       clearTimeout(timer);
-      timer = setTimeout(() => ask(body), PAUSE_MS);
+      timer = setTimeout(() => simulate(body), DEBOUNCE_MS);
     },
   };
 }
 
-const group = (tone, sign, title, effects, traffic) =>
+const group = (tone, iconName, title, effects, traffic) =>
   h(
     "div",
     { class: `effect ${tone}` },
-    h("h3", {}, icon(sign), title),
+    h("h3", {}, icon(iconName), title),
     h(
       "ul",
       {},
       effects
         .toSorted((a, b) => b.Calls - a.Calls)
-        .slice(0, SHOWN)
+        .slice(0, ROWS_MAX)
         .map((one) => h("li", {}, h("span", { dir: "auto" }, h("bdi", {}, one.Source), " → ", h("bdi", {}, one.Destination)), h("span", { class: "faint" }, figures(one, traffic)))),
-      effects.length > SHOWN && h("li", { class: "faint" }, `and ${plural(effects.length - SHOWN, "more")}`),
+      effects.length > ROWS_MAX && h("li", { class: "faint" }, `and ${plural(effects.length - ROWS_MAX, "more")}`),
     ),
   );

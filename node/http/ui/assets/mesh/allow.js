@@ -9,7 +9,7 @@ import { confirm, dialog } from "../parts/dialog.js";
 import { icon } from "../parts/icon.js";
 import { toast } from "../parts/toast.js";
 
-const REPORTED_MS = 15000;
+const REPORT_DELAY_MS = 15000;
 const allowed = new Map();
 
 const granted = () => h("p", { class: "granted" }, badge("Allowed from the next call", "good"));
@@ -19,8 +19,8 @@ export function allowButton({ Source, Destination, RefusedBy }) {
   if (!["denied", ""].includes(RefusedBy.Reason)) return null;
   const pair = `${Source}\n${Destination}`;
   // Sidecar reports lag by a few seconds, so the pair still appears denied until its next call is reported.
-  if (Date.now() - (allowed.get(pair) ?? 0) < REPORTED_MS) return granted();
-  const act = async (event) => {
+  if (Date.now() - (allowed.get(pair) ?? 0) < REPORT_DELAY_MS) return granted();
+  const onClick = async (event) => {
     const button = event.currentTarget;
     button.disabled = true;
     try {
@@ -34,25 +34,25 @@ export function allowButton({ Source, Destination, RefusedBy }) {
       button.disabled = false;
     }
   };
-  const words = `Allow ${Source} to call ${Destination}`;
-  return h("button", { class: "button primary allow", type: "button", title: words, onclick: act }, icon("check"), h("span", { dir: "auto" }, words));
+  const label = `Allow ${Source} to call ${Destination}`;
+  return h("button", { class: "button primary allow", type: "button", title: label, onclick: onClick }, icon("check"), h("span", { dir: "auto" }, label));
 }
 
 /** Allow a pair by the intentions as they are now, since a sidecar's report may be stale. Return whether it is allowed. */
 async function allow(source, destination) {
   const [rows] = Object.values(await get(path`/v1/connect/intentions/match?by=destination&name=${destination}`));
-  const deciding = decider(rows)(source, destination);
-  if (deciding && effect(deciding) === "allow") return true;
-  const own = deciding?.SourceName === source && deciding.DestinationName === destination ? deciding : null;
+  const matching = decider(rows)(source, destination);
+  if (matching && effect(matching) === "allow") return true;
+  const exact = matching?.SourceName === source && matching.DestinationName === destination ? matching : null;
   // Once a pair's own denial is changed to allow, it also overrides the next intention that matches.
-  const overridden = own?.Action === "deny" ? decider(rows.filter((row) => row !== own))(source, destination) : deciding;
+  const overridden = exact?.Action === "deny" ? decider(rows.filter((row) => row !== exact))(source, destination) : matching;
   if (overridden?.Permissions?.length) return explainPermissions(overridden);
   const question = `Allow ${source} to call ${destination}?`;
-  const outcome = own ? "It will be changed to allow them." : "A new one for exactly this pair will take precedence.";
-  if (deciding && !(await confirm(question, `The intention ${pairOf(deciding)} denies these calls. ${outcome}`, "Allow"))) return false;
-  const body = { SourceName: source, DestinationName: destination, Action: "allow", JWT: own?.JWT ?? overridden?.JWT };
+  const outcome = exact ? "It will be changed to allow them." : "A new one for exactly this pair will take precedence.";
+  if (matching && !(await confirm(question, `The intention ${pairOf(matching)} denies these calls. ${outcome}`, "Allow"))) return false;
+  const body = { SourceName: source, DestinationName: destination, Action: "allow", JWT: exact?.JWT ?? overridden?.JWT };
   // Both requests fail if the pair's intention was changed concurrently.
-  if (own) await send("PUT", "/v1/batch", [{ Index: own.ModifyIndex, Intention: { ...body, ID: own.ID, Description: own.Description, Meta: own.Meta } }]);
+  if (exact) await send("PUT", "/v1/batch", [{ Index: exact.ModifyIndex, Intention: { ...body, ID: exact.ID, Description: exact.Description, Meta: exact.Meta } }]);
   else await send("POST", "/v1/connect/intentions", body);
   return true;
 }

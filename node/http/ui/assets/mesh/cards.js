@@ -8,7 +8,7 @@ import { pairName } from "./panel.js";
 const LISTED_MAX = 3;
 const COMMAND = /((?:lictor|systemctl) [^;,()]*)/;
 /** By problem level. */
-const MOODS = ["bad", "bad", "warn", "warn"];
+const TONES = ["bad", "bad", "warn", "warn"];
 
 /** Return the cards, or false if there are no problems. `all`: do not truncate the list. */
 export function cards(problems, traffic, select, { all, showAll }) {
@@ -22,8 +22,8 @@ export function cards(problems, traffic, select, { all, showAll }) {
 function card(problem, { Pairs }, select) {
   const { Source, Service, Node, Callers, Cause, Level, Text, Remedy } = problem;
   const pair = Source && Pairs.find((one) => one.Source === Source && one.Destination === Service);
-  const because = pair && (Cause === "audited" ? pair.AuditedBy : pair.RefusedBy);
-  const allows = pair && Callers.length < 2 && allowButton({ ...pair, RefusedBy: because });
+  const reason = pair && (Cause === "audited" ? pair.AuditedBy : pair.RefusedBy);
+  const button = pair && Callers.length < 2 && allowButton({ ...pair, RefusedBy: reason });
   const name = pair
     ? h("button", { class: "link pair", type: "button", onclick: () => select(`${Source}\n${Service}`) }, pairName(pair))
     : Service
@@ -31,9 +31,9 @@ function card(problem, { Pairs }, select) {
       : Node && h("a", { class: "pair", href: path`/ui/nodes/${Node}`, dir: "auto" }, Node);
   return h(
     "li",
-    { class: MOODS[Level] ?? "warn" },
-    h("div", {}, name, h("p", {}, Text), !allows && Remedy && h("p", { class: "remedy" }, withCommands(Remedy))),
-    allows,
+    { class: TONES[Level] ?? "warn" },
+    h("div", {}, name, h("p", {}, Text), !button && Remedy && h("p", { class: "remedy" }, withCommands(Remedy))),
+    button,
   );
 }
 

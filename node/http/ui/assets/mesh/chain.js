@@ -6,7 +6,7 @@ import { line } from "./line.js";
 
 const MARGIN = 12;
 const [STEP_X, STEP_Y] = [WIDTH + 112, HEIGHT + 22];
-const SPARE_WIDTH = 130;
+const FAILOVER_WIDTH = 130;
 
 /** Return a chain's cards and lines: the service, each of its routes, and the targets. Pure. */
 export function parts(chain) {
@@ -16,54 +16,54 @@ export function parts(chain) {
 
   function target(id) {
     const { Service, ServiceSubset, Subset, Datacenter } = chain.Targets[id];
-    const more = Subset?.Filter ? readable(Subset.Filter) : "all instances";
+    const more = Subset?.Filter ? shortenFilter(Subset.Filter) : "all instances";
     if (!seen.has(id)) nodes.push({ id: `t${id}`, column: 2, title: ServiceSubset ? `${Service} · ${ServiceSubset}` : Service, more, full: `${Service} in ${Datacenter}: ${more}` });
     seen.add(id);
     return `t${id}`;
   }
 
-  function lead(from, key, label = "") {
+  function addEdges(from, key, label = "") {
     const node = chain.Nodes[key];
     if (node.Type === "splitter") {
-      for (const split of node.Splits) lead(from, split.NextNode, [label, `${Number(split.Weight.toFixed(2))} %`].filter(Boolean).join(", "));
+      for (const split of node.Splits) addEdges(from, split.NextNode, [label, `${Number(split.Weight.toFixed(2))} %`].filter(Boolean).join(", "));
     } else if (node.Type === "router") {
       for (const [n, route] of node.Routes.entries()) {
         const id = `r${n}`;
-        const matched = matches(route.Definition?.Match?.HTTP);
-        nodes.push({ id, column: 1, title: matched[0], more: [...matched.slice(1), ...changes(route.Definition?.Destination)].join(", ") });
+        const matched = describeMatch(route.Definition?.Match?.HTTP);
+        nodes.push({ id, column: 1, title: matched[0], more: [...matched.slice(1), ...describeChanges(route.Definition?.Destination)].join(", ") });
         edges.push({ from, to: id, label: node.Routes.length > 1 ? `${n + 1}.` : "" });
-        lead(id, route.NextNode);
+        addEdges(id, route.NextNode);
       }
     } else {
       edges.push({ from, to: target(node.Resolver.Target), label });
       for (const [n, other] of (node.Resolver.Failover?.Targets ?? []).entries()) {
-        const spare = { from: `t${node.Resolver.Target}`, to: target(other), label: n ? `failover ${n + 1}` : "failover", spare: true };
-        if (!edges.some((one) => one.from === spare.from && one.to === spare.to)) edges.push(spare);
+        const failover = { from: `t${node.Resolver.Target}`, to: target(other), label: n ? `failover ${n + 1}` : "failover", failover: true };
+        if (!edges.some((one) => one.from === failover.from && one.to === failover.to)) edges.push(failover);
       }
     }
   }
-  lead("0", chain.StartNode);
+  addEdges("0", chain.StartNode);
   return { nodes, edges };
 }
 
 /** Return each card's position: routes in order, and targets next to the routes that point to them. Pure. */
-function stand(nodes, edges) {
+function position(nodes, edges) {
   const height = new Map();
   const [routes, targets] = [1, 2].map((column) => nodes.filter((one) => one.column === column));
   routes.forEach((one, n) => height.set(one.id, n * STEP_Y));
-  const wanted = new Map(
+  const preferred = new Map(
     targets.map(({ id }) => {
       const from = edges.filter((edge) => edge.to === id && height.has(edge.from)).map((edge) => height.get(edge.from));
       return [id, from.length ? from.reduce((sum, one) => sum + one) / from.length : Infinity];
     }),
   );
   let next = 0;
-  for (const { id } of [...targets].sort((a, b) => (wanted.get(a.id) === wanted.get(b.id) ? 0 : wanted.get(a.id) - wanted.get(b.id)))) {
-    height.set(id, Math.max(next, Number.isFinite(wanted.get(id)) ? wanted.get(id) : 0));
+  for (const { id } of [...targets].sort((a, b) => (preferred.get(a.id) === preferred.get(b.id) ? 0 : preferred.get(a.id) - preferred.get(b.id)))) {
+    height.set(id, Math.max(next, Number.isFinite(preferred.get(id)) ? preferred.get(id) : 0));
     next = height.get(id) + STEP_Y;
   }
-  const beside = edges.filter((edge) => edge.from === "0").map((edge) => height.get(edge.to));
-  height.set("0", (Math.min(...beside) + Math.max(...beside)) / 2);
+  const firstHops = edges.filter((edge) => edge.from === "0").map((edge) => height.get(edge.to));
+  height.set("0", (Math.min(...firstHops) + Math.max(...firstHops)) / 2);
   return new Map(
     nodes.map(({ id, column }) => {
       const at = column === 2 && !routes.length ? 1 : column;
@@ -73,50 +73,50 @@ function stand(nodes, edges) {
 }
 
 /** Return a subset's filter without the common prefixes and quotes. */
-const readable = (filter) => filter.replaceAll(/Service\.(Meta\.)?/g, "").replaceAll(/[`"]/g, "");
+const shortenFilter = (filter) => filter.replaceAll(/Service\.(Meta\.)?/g, "").replaceAll(/[`"]/g, "");
 
 /** Describe a route's match conditions. */
-function matches(http) {
+function describeMatch(http) {
   if (!http || JSON.stringify(http) === '{"PathPrefix":"/"}') return ["Everything else"];
-  const words = [];
-  if (http.PathExact) words.push(http.PathExact);
-  if (http.PathPrefix) words.push(`${http.PathPrefix}…`);
-  if (http.PathRegex) words.push(`path matches ${http.PathRegex}`);
-  if (http.Methods?.length) words.push(http.Methods.join(" or "));
+  const phrases = [];
+  if (http.PathExact) phrases.push(http.PathExact);
+  if (http.PathPrefix) phrases.push(`${http.PathPrefix}…`);
+  if (http.PathRegex) phrases.push(`path matches ${http.PathRegex}`);
+  if (http.Methods?.length) phrases.push(http.Methods.join(" or "));
   for (const one of http.Header ?? []) {
-    const [how, value] = ["Exact", "Prefix", "Suffix", "Regex", "Contains"].map((name) => [name, one[name]]).find(([, held]) => held) ?? [];
-    const test = how === "Exact" ? ` is ${value}` : how ? ` ${how.toLowerCase()} ${value}` : " is present";
-    words.push(`${one.Name}${one.Invert ? " not" : ""}${test}`);
+    const [operator, value] = ["Exact", "Prefix", "Suffix", "Regex", "Contains"].map((name) => [name, one[name]]).find(([, text]) => text) ?? [];
+    const test = operator === "Exact" ? ` is ${value}` : operator ? ` ${operator.toLowerCase()} ${value}` : " is present";
+    phrases.push(`${one.Name}${one.Invert ? " not" : ""}${test}`);
   }
-  for (const one of http.QueryParam ?? []) words.push(`?${one.Name}${one.Exact ? `=${one.Exact}` : one.Regex ? `~${one.Regex}` : ""}`);
-  return words.length ? words : ["Every request"];
+  for (const one of http.QueryParam ?? []) phrases.push(`?${one.Name}${one.Exact ? `=${one.Exact}` : one.Regex ? `~${one.Regex}` : ""}`);
+  return phrases.length ? phrases : ["Every request"];
 }
 
-function changes(destination) {
-  const words = [];
-  if (destination?.PrefixRewrite) words.push(`as ${destination.PrefixRewrite}`);
-  if (destination?.NumRetries) words.push(`${destination.NumRetries} retries`);
-  if (destination?.RequestTimeout) words.push(`within ${destination.RequestTimeout}`);
-  return words;
+function describeChanges(destination) {
+  const phrases = [];
+  if (destination?.PrefixRewrite) phrases.push(`as ${destination.PrefixRewrite}`);
+  if (destination?.NumRetries) phrases.push(`${destination.NumRetries} retries`);
+  if (destination?.RequestTimeout) phrases.push(`within ${destination.RequestTimeout}`);
+  return phrases;
 }
 
 /** Return the picture of a chain. */
 export function chainPicture(chain) {
   const { nodes, edges } = parts(chain);
-  const places = stand(nodes, edges);
+  const positions = position(nodes, edges);
   const drawn = edges.map((edge) => {
-    const { d, end, middle } = line(places.get(edge.from), places.get(edge.to), []);
-    const [x, y, way] = end;
+    const { d, end, middle } = line(positions.get(edge.from), positions.get(edge.to), []);
+    const [x, y, direction] = end;
     return s(
       "g",
-      { class: `edge ${edge.spare ? "spare" : "live"}` },
+      { class: `edge ${edge.failover ? "spare" : "live"}` },
       s("path", { class: "line", d }),
-      s("path", { class: "tip", d: `M${x - 7 * way} ${y - 4.5}L${x} ${y}L${x - 7 * way} ${y + 4.5}` }),
+      s("path", { class: "tip", d: `M${x - 7 * direction} ${y - 4.5}L${x} ${y}L${x - 7 * direction} ${y + 4.5}` }),
       s("text", { class: "rate", "text-anchor": "middle", x: middle[0], y: middle[1] + 4 }, edge.label),
     );
   });
   const cards = nodes.map((node) => {
-    const { x, y } = places.get(node.id);
+    const { x, y } = positions.get(node.id);
     return s(
       "g",
       { class: "node plain", transform: `translate(${x} ${y})` },
@@ -126,13 +126,13 @@ export function chainPicture(chain) {
       s("text", { class: "more", x: -WIDTH / 2 + 14, y: 17 }, fit(node.more, (WIDTH - 28) * 1.15)),
     );
   });
-  const all = [...places.values()];
-  const [left, right] = [-MARGIN, Math.max(...all.map(({ x }) => x)) + WIDTH / 2 + (edges.some((edge) => edge.spare) ? SPARE_WIDTH : MARGIN)];
+  const all = [...positions.values()];
+  const [left, right] = [-MARGIN, Math.max(...all.map(({ x }) => x)) + WIDTH / 2 + (edges.some((edge) => edge.failover) ? FAILOVER_WIDTH : MARGIN)];
   const [top, bottom] = [Math.min(...all.map(({ y }) => y)) - HEIGHT / 2 - MARGIN, Math.max(...all.map(({ y }) => y)) + HEIGHT / 2 + MARGIN];
-  const spoken = edges.map((edge) => {
+  const ariaLabel = edges.map((edge) => {
     const name = (id) => nodes.find((node) => node.id === id).title;
     return `${name(edge.from)} routes to ${name(edge.to)}${edge.label ? ` (${edge.label})` : ""}`;
   });
   const size = { viewBox: `${left} ${top} ${right - left} ${bottom - top}`, width: right - left, height: bottom - top };
-  return h("div", { class: "chain", tabindex: "0", role: "group", "aria-label": "Discovery chain" }, s("svg", { role: "img", "aria-label": spoken.join("; "), ...size }, drawn, cards));
+  return h("div", { class: "chain", tabindex: "0", role: "group", "aria-label": "Discovery chain" }, s("svg", { role: "img", "aria-label": ariaLabel.join("; "), ...size }, drawn, cards));
 }

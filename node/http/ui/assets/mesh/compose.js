@@ -7,53 +7,53 @@
 export const SHOWN_MAX = 64;
 /** Only this many of the busiest lines are drawn, plus all lines of the selection. */
 export const LINES_MAX = 160;
-const REST = "group:";
+const GROUP_PREFIX = "group:";
 const SEPARATOR = /[-_.:/]/;
 const WORDS_MAX = 6;
 
 /** Return the edges to draw: rejected calls, those of the selected node, then those with the most calls. */
 export function busiest(edges, selected) {
   if (edges.length <= LINES_MAX) return edges;
-  const rank = (edge) => (edge.figures.refused || [edge.id, edge.from, edge.to].includes(selected) ? Infinity : edge.figures.made);
+  const rank = (edge) => (edge.figures.refused || [edge.id, edge.from, edge.to].includes(selected) ? Infinity : edge.figures.totalCalls);
   const ranks = new Map(edges.map((edge) => [edge, rank(edge)]));
   const sorted = [...edges].sort((a, b) => (ranks.get(a) === ranks.get(b) ? (a.id < b.id ? -1 : 1) : ranks.get(b) - ranks.get(a)));
   return sorted.filter((edge, n) => n < LINES_MAX || ranks.get(edge) === Infinity);
 }
 
 /** Return the first words of a name, by which services are grouped. */
-const family = (name, words) => name.split(/([-_.:/])/).slice(0, 2 * words - 1).join("") || name;
+const prefixOf = (name, words) => name.split(/([-_.:/])/).slice(0, 2 * words - 1).join("") || name;
 
 /** Group names by prefix: by the first word, or by more words if most names share the first. */
-function families(names) {
-  const found = Map.groupBy(names, (name) => family(name, 1));
+function groupByPrefix(names) {
+  const found = Map.groupBy(names, (name) => prefixOf(name, 1));
   for (let words = 2; words <= WORDS_MAX; words++) {
-    const [first, members] = [...found].reduce((most, one) => (one[1].length > most[1].length ? one : most), ["", []]);
+    const [first, members] = [...found].reduce((largest, one) => (one[1].length > largest[1].length ? one : largest), ["", []]);
     if (members.length < 2 || members.length <= names.length / 2) break;
     found.delete(first);
-    for (const [longer, some] of Map.groupBy(members, (name) => family(name, words))) found.set(longer, some);
+    for (const [longer, some] of Map.groupBy(members, (name) => prefixOf(name, words))) found.set(longer, some);
   }
   return found;
 }
 
 /** Whether an ID refers to a group. */
-export const isGroup = (id) => id.startsWith(REST);
+export const isGroup = (id) => id.startsWith(GROUP_PREFIX);
 
 /**
  * Return `{ nodes, edges, idle }`. A node is `{ id, name, members }`; an edge is `{ id, from, to, pairs }`; `idle` are
  * services without calls. `focus`: the id of a node, or "".
  */
 export function compose(services, pairs, focus = "") {
-  const calling = new Set(pairs.flatMap((pair) => [pair.Source, pair.Destination]));
-  const idle = services.filter((name) => !calling.has(name));
-  const inFocus = memberTest(calling, pairs, focus);
+  const active = new Set(pairs.flatMap((pair) => [pair.Source, pair.Destination]));
+  const idle = services.filter((name) => !active.has(name));
+  const inFocus = focusPredicate(active, pairs, focus);
   const shown = focus ? pairs.filter((pair) => inFocus(pair.Source) || inFocus(pair.Destination)) : pairs;
   const names = [...new Set(shown.flatMap((pair) => [pair.Source, pair.Destination]))].sort();
   if (focus && !isGroup(focus) && !names.includes(focus)) names.push(focus);
-  const groups = grouped(names, shown, focus ? inFocus : () => false);
+  const groups = assignGroups(names, shown, focus ? inFocus : () => false);
   const nodes = new Map();
   for (const name of names) {
     const id = groups.get(name) ?? name;
-    if (!nodes.has(id)) nodes.set(id, { id, name: isGroup(id) ? id.slice(REST.length) : name, members: [] });
+    if (!nodes.has(id)) nodes.set(id, { id, name: isGroup(id) ? id.slice(GROUP_PREFIX.length) : name, members: [] });
     nodes.get(id).members.push(name);
   }
   const edges = new Map();
@@ -67,23 +67,23 @@ export function compose(services, pairs, focus = "") {
   return { nodes: [...nodes.values()], edges: [...edges.values()], idle };
 }
 
-function memberTest(calling, pairs, focus) {
+function focusPredicate(active, pairs, focus) {
   if (!isGroup(focus)) return (name) => name === focus;
-  const first = focus.slice(REST.length);
+  const first = focus.slice(GROUP_PREFIX.length);
   if (first) return (name) => name.startsWith(first) && (name === first || SEPARATOR.test(name[first.length]));
-  const rest = grouped([...calling].sort(), pairs, () => false);
-  return (name) => rest.get(name) === REST;
+  const rest = assignGroups([...active].sort(), pairs, () => false);
+  return (name) => rest.get(name) === GROUP_PREFIX;
 }
 
 /** Return the group of each grouped service. */
-function grouped(names, pairs, inFocus) {
+function assignGroups(names, pairs, inFocus) {
   const groups = new Map();
   if (names.length <= SHOWN_MAX) return groups;
   const inside = names.filter(inFocus);
-  const alone = inside.length <= SHOWN_MAX ? inFocus : () => false;
+  const isUngrouped = inside.length <= SHOWN_MAX ? inFocus : () => false;
   for (const part of [inside, names.filter((name) => !inFocus(name))]) {
-    for (const [first, members] of families(part.filter((name) => !alone(name)))) {
-      if (members.length > 1) for (const name of members) groups.set(name, `${REST}${first}`);
+    for (const [first, members] of groupByPrefix(part.filter((name) => !isUngrouped(name)))) {
+      if (members.length > 1) for (const name of members) groups.set(name, `${GROUP_PREFIX}${first}`);
     }
   }
   const neighbours = new Map();
@@ -94,10 +94,10 @@ function grouped(names, pairs, inFocus) {
       neighbours.get(one).add(other);
     }
   }
-  const nodes = [...neighbours.keys()].filter((id) => !alone(id));
+  const nodes = [...neighbours.keys()].filter((id) => !isUngrouped(id));
   if (nodes.length <= SHOWN_MAX) return groups;
   nodes.sort((a, b) => neighbours.get(b).size - neighbours.get(a).size || (a < b ? -1 : 1));
   const rest = new Set(nodes.slice(SHOWN_MAX - 1));
-  for (const name of names) if (!alone(name) && rest.has(groups.get(name) ?? name)) groups.set(name, REST);
+  for (const name of names) if (!isUngrouped(name) && rest.has(groups.get(name) ?? name)) groups.set(name, GROUP_PREFIX);
   return groups;
 }

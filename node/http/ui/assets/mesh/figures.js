@@ -3,24 +3,24 @@ import { ms, rate, share } from "../parts/format.js";
 
 const ERRORS_WARN = 0.01;
 const RECENT_MS = 15 * 60 * 1000;
-const REPORTED_MS = 15000;
+const REPORT_DELAY_MS = 15000;
 
 /** Sum the statistics of pairs. Latencies take the maximum. */
 export function total(pairs) {
   const sum = (name) => pairs.reduce((found, pair) => found + pair[name], 0);
-  const most = (name) => Math.max(0, ...pairs.map((pair) => pair[name]));
+  const maximum = (name) => Math.max(0, ...pairs.map((pair) => pair[name]));
   const [calls, errors, refusals] = ["CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond"].map(sum);
-  const seen = pairs.filter(isMeasured).reduce((found, pair) => found + pair.CallsPerSecond, 0);
+  const measuredCalls = pairs.filter(isMeasured).reduce((found, pair) => found + pair.CallsPerSecond, 0);
   return {
     calls,
     refusals,
-    errorShare: seen ? errors / seen : 0,
-    measured: seen > 0 || !calls,
+    errorShare: measuredCalls ? errors / measuredCalls : 0,
+    measured: measuredCalls > 0 || !calls,
     active: sum("Active"),
-    made: sum("Calls"),
-    p50: most("P50Ms"),
-    p99: most("P99Ms"),
-    refused: pairs.some(isRefused),
+    totalCalls: sum("Calls"),
+    p50: maximum("P50Ms"),
+    p99: maximum("P99Ms"),
+    refused: pairs.some(isRejected),
     audited: pairs.some(isAudited),
   };
 }
@@ -29,24 +29,24 @@ export function total(pairs) {
 const isMeasured = (pair) => pair.Protocol !== "tcp" || pair.ErrorsPerSecond > 0;
 
 /** Format the error rate. */
-export const errorsOf = (figures) => (figures.measured ? share(figures.errorShare) : "not measured");
+export const formatErrorRate = (figures) => (figures.measured ? share(figures.errorShare) : "not measured");
 
-const refusedPairs = new Set();
+const deniedPairs = new Set();
 
 /** Record which pairs are denied, according to the problems that the servers report. */
-export function noteRefused(problems) {
-  refusedPairs.clear();
+export function recordDeniedPairs(problems) {
+  deniedPairs.clear();
   for (const one of problems.filter(({ Cause }) => Cause === "denied")) {
-    for (const caller of one.Callers) refusedPairs.add(`${caller}\n${one.Service}`);
+    for (const caller of one.Callers) deniedPairs.add(`${caller}\n${one.Service}`);
   }
 }
 
 /** Whether a pair's calls are being rejected, or would be if retried. */
-export const isRefused = (pair) => pair.RefusalsPerSecond > 0 || refusedPairs.has(`${pair.Source}\n${pair.Destination}`);
+export const isRejected = (pair) => pair.RefusalsPerSecond > 0 || deniedPairs.has(`${pair.Source}\n${pair.Destination}`);
 
 /** Whether a pair's latest calls passed only because of audit mode. Calls are counted a few seconds late. */
 export const isAudited = (pair) =>
-  Date.now() - new Date(pair.LastAudited || 0) < RECENT_MS && new Date(pair.LastCall) - new Date(pair.LastAudited) < REPORTED_MS;
+  Date.now() - new Date(pair.LastAudited || 0) < RECENT_MS && new Date(pair.LastCall) - new Date(pair.LastAudited) < REPORT_DELAY_MS;
 
 /** Return the tone: bad for rejected calls, warn for errors and audited calls, otherwise live, or still if idle. */
 export function tone({ refused, audited, errorShare, calls, active }) {
@@ -56,12 +56,12 @@ export function tone({ refused, audited, errorShare, calls, active }) {
 }
 
 /** Describe statistics for screen readers. */
-export function spoken(figures) {
-  const words = [`${rate(figures.calls)} calls per second`];
-  if (figures.errorShare) words.push(`${share(figures.errorShare)} errors`);
-  if (figures.refusals) words.push(`${rate(figures.refusals)} rejected per second`);
-  else if (figures.refused) words.push("rejected");
-  if (figures.audited) words.push("allowed by audit mode");
-  if (figures.p99) words.push(`p99 latency ${ms(figures.p99)}`);
-  return words.join(", ");
+export function describeFigures(figures) {
+  const phrases = [`${rate(figures.calls)} calls per second`];
+  if (figures.errorShare) phrases.push(`${share(figures.errorShare)} errors`);
+  if (figures.refusals) phrases.push(`${rate(figures.refusals)} rejected per second`);
+  else if (figures.refused) phrases.push("rejected");
+  if (figures.audited) phrases.push("allowed by audit mode");
+  if (figures.p99) phrases.push(`p99 latency ${ms(figures.p99)}`);
+  return phrases.join(", ");
 }

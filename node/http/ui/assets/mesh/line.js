@@ -10,8 +10,8 @@ export function line(from, to, lanes, { width, gapX } = LARGE) {
     const [x, y] = [from.x + width / 2, from.y];
     return { d: `M${x} ${y - 12}c40 -34 40 58 0 24`, end: [x, y + 12, -1], middle: [x + 44, y] };
   }
-  const way = to.column > from.column ? 1 : to.column < from.column ? -1 : 0;
-  if (!way) {
+  const direction = to.column > from.column ? 1 : to.column < from.column ? -1 : 0;
+  if (!direction) {
     const [x, reach] = [from.x + width / 2, gapX * 0.6 + Math.abs(to.y - from.y) / 8];
     return {
       d: `M${x} ${from.y}C${x + reach} ${from.y} ${x + reach} ${to.y} ${x} ${to.y}`,
@@ -19,8 +19,8 @@ export function line(from, to, lanes, { width, gapX } = LARGE) {
       middle: [x + reach * 0.75, (from.y + to.y) / 2],
     };
   }
-  const shift = way < 0 ? 12 : 0; // beside the line of the calls in the other direction
-  const half = (width / 2) * way;
+  const shift = direction < 0 ? 12 : 0; // beside the line of the calls in the other direction
+  const half = (width / 2) * direction;
   const points = [
     [from.x + half, from.y + shift],
     ...lanes.flatMap((lane) => [[lane.x - half, lane.y], [lane.x + half, lane.y]]),
@@ -29,14 +29,14 @@ export function line(from, to, lanes, { width, gapX } = LARGE) {
   const parts = points.slice(1).map(([x, y], n) => {
     const [left, top] = points[n];
     if (n % 2) return `L${x} ${y}`;
-    const merged = x - gapX * TRUNK * way;
+    const merged = x - gapX * TRUNK * direction;
     const bend = (merged - left) / 2;
     return `C${left + bend} ${top} ${merged - bend} ${y} ${merged} ${y}L${x} ${y}`;
   });
   const [[x0, y0], [x1, y1]] = points;
   return {
     d: `M${x0} ${y0}${parts.join("")}`,
-    end: [...points.at(-1), way],
+    end: [...points.at(-1), direction],
     middle: [x0 + (x1 - x0) * 0.4, y0 + (y1 - y0) * 0.31],
   };
 }

@@ -7,39 +7,39 @@ import { icon } from "../parts/icon.js";
 import { isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { allowButton } from "./allow.js";
 import { isGroup } from "./compose.js";
-import { errorsOf, isAudited, isRefused, tone, total } from "./figures.js";
+import { formatErrorRate, isAudited, isRejected, tone, total } from "./figures.js";
 
-const SIDES_MAX = 40;
+const NEIGHBOURS_MAX = 40;
 
 /** Return the two names of a pair with an arrow between them. */
 export const pairName = ({ Source, Destination }) => [
   h("bdi", {}, Source), h("span", { class: "to", "aria-label": "calls" }, "→"), h("bdi", {}, Destination),
 ];
 
-const figure = (label, value, mood) => h("div", { class: mood ?? null }, h("dt", {}, label), h("dd", {}, value));
+const figure = (label, value, style) => h("div", { class: style ?? null }, h("dt", {}, label), h("dd", {}, value));
 
-/** Details of the calls from one service to another. `past`: the history of calls and rejections per second. */
-export function pairPanel(pair, past) {
+/** Details of the calls from one service to another. `samples`: the history of calls and rejections per second. */
+export function pairPanel(pair, samples) {
   const figures = total([pair]);
-  const refused = isRefused(pair);
+  const refused = isRejected(pair);
   const audited = !refused && isAudited(pair);
-  const because = refused ? pair.RefusedBy : pair.AuditedBy;
+  const reason = refused ? pair.RefusedBy : pair.AuditedBy;
   return [
     h("h2", { class: "pair" }, pairName(pair)),
     h("p", {}, refused ? badge("Rejected", "bad") : audited ? badge("Allowed by audit mode", "warn") : badge("Allowed", "good"), " ", badge(pair.Protocol || "tcp")),
-    (refused || audited) && h("div", { class: refused ? "reason" : "reason warn" }, h("p", {}, because.Text), allowButton({ ...pair, RefusedBy: because })),
+    (refused || audited) && h("div", { class: refused ? "reason" : "reason warn" }, h("p", {}, reason.Text), allowButton({ ...pair, RefusedBy: reason })),
     h(
       "dl",
       { class: "figures" },
       refused && figure("Rejected", `${rate(figures.refusals)}/s`, "bad"),
       (figures.calls > 0 || !refused) && [
         figure("Calls", `${rate(figures.calls)}/s`),
-        figure("Errors", errorsOf(figures), tone({ ...figures, refused: false, audited: false })),
+        figure("Errors", formatErrorRate(figures), tone({ ...figures, refused: false, audited: false })),
         figures.p99 > 0 && [figure("p50", ms(figures.p50)), figure("p99", ms(figures.p99))],
         figure("Active", count(pair.Active)),
       ],
     ),
-    chart(past),
+    chart(samples),
     h(
       "dl",
       { class: "terms" },
@@ -56,15 +56,15 @@ export function pairPanel(pair, past) {
 export function nodePanel(node, pairs, status, { select, focus, focused }) {
   const members = new Set(node.members);
   const callers = pairs.filter((pair) => members.has(pair.Destination) && !members.has(pair.Source));
-  const called = pairs.filter((pair) => members.has(pair.Source) && !members.has(pair.Destination));
-  const side = (title, rows, name) => [
+  const callees = pairs.filter((pair) => members.has(pair.Source) && !members.has(pair.Destination));
+  const neighbourList = (title, rows, name) => [
     h("h3", {}, title),
     rows.length
       ? h(
           "ul",
           { class: "sides" },
-          rows.slice(0, SIDES_MAX).map((pair) =>
-            h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isRefused(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)),
+          rows.slice(0, NEIGHBOURS_MAX).map((pair) =>
+            h("li", {}, h("button", { class: `link ${tone(total([pair]))}`, type: "button", dir: "auto", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, isGroup(node.id) ? pairName(pair) : pair[name]), h("span", {}, isRejected(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)),
           ),
         )
       : h("p", { class: "faint" }, "None observed."),
@@ -74,26 +74,26 @@ export function nodePanel(node, pairs, status, { select, focus, focused }) {
     h("h2", { dir: "auto" }, node.name || "Others"),
     isGroup(node.id) ? h("p", { class: "faint" }, node.name ? `${plural(node.members.length, "service")} whose names begin with “${node.name}”` : plural(node.members.length, "service with few neighbours", "services with few neighbours")) : h("p", {}, health(status), " ", kindLabel(node.kind)),
     h("p", { class: "actions" }, button, !isGroup(node.id) && h("a", { class: "button small", href: serviceLink(node.name, node.kind) }, isGateway(node.kind) ? "Open the gateway" : "Open the service")),
-    side("Called by", callers, "Source"),
-    side("Calls", called, "Destination"),
+    neighbourList("Called by", callers, "Source"),
+    neighbourList("Calls", callees, "Destination"),
   ];
 }
 
 /** Several pairs between two groups. */
 export const edgePanel = (edge, select) => [
   h("h2", {}, plural(edge.pairs.length, "pair")),
-  h("ul", { class: "sides" }, edge.pairs.map((pair) => h("li", {}, h("button", { class: `link pair ${tone(total([pair]))}`, type: "button", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, pairName(pair)), h("span", {}, isRefused(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)))),
+  h("ul", { class: "sides" }, edge.pairs.map((pair) => h("li", {}, h("button", { class: `link pair ${tone(total([pair]))}`, type: "button", onclick: () => select(`${pair.Source}\n${pair.Destination}`) }, pairName(pair)), h("span", {}, isRejected(pair) ? "rejected" : `${rate(pair.CallsPerSecond)}/s`)))),
 ];
 
 /** A stacked area chart of the last few minutes: served calls, and rejected calls in red. */
-function chart(past) {
-  if (past.length < 3) return null;
+function chart(samples) {
+  if (samples.length < 3) return null;
   const [width, height] = [300, 56];
-  const top = Math.max(1, ...past.map(([calls, refusals]) => calls + refusals));
-  const x = (n) => ((n / (past.length - 1)) * width).toFixed(1);
+  const top = Math.max(1, ...samples.map(([calls, refusals]) => calls + refusals));
+  const x = (n) => ((n / (samples.length - 1)) * width).toFixed(1);
   const y = (value) => (height - (value / top) * (height - 4)).toFixed(1);
   const area = (upper, lower) =>
-    `M${past.map((one, n) => `${x(n)} ${y(upper(one))}`).join("L")}L${past.map((one, n) => `${x(n)} ${y(lower(one))}`).reverse().join("L")}z`;
+    `M${samples.map((one, n) => `${x(n)} ${y(upper(one))}`).join("L")}L${samples.map((one, n) => `${x(n)} ${y(lower(one))}`).reverse().join("L")}z`;
   return h(
     "figure",
     { class: "chart" },

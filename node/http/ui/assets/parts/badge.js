@@ -2,12 +2,12 @@
 import { h } from "../dom.js";
 import { icon } from "./icon.js";
 
-const WORDS = { passing: "Healthy", warning: "Warning", critical: "Failing", maintenance: "In maintenance", none: "No instances" };
+const LABELS = { passing: "Healthy", warning: "Warning", critical: "Failing", maintenance: "In maintenance", none: "No instances" };
 const ICONS = { passing: "check", warning: "warning", critical: "cross", maintenance: "info", none: "info" };
 
 /** Return a badge for a check's or an instance's status: passing, warning, critical, maintenance or none. */
-export const health = (status, word = WORDS[status] ?? status) =>
-  h("span", { class: `badge ${status}` }, icon(ICONS[status] ?? "info"), word);
+export const health = (status, label = LABELS[status] ?? status) =>
+  h("span", { class: `badge ${status}` }, icon(ICONS[status] ?? "info"), label);
 
 /** Return a badge in a semantic colour: good, note, warn, bad or plain. */
 export const badge = (text, tone = "plain") => h("span", { class: `badge ${tone}` }, text);

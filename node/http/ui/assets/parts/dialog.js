@@ -11,15 +11,15 @@ import { icon } from "./icon.js";
  */
 export function dialog(title, content, { side = false } = {}) {
   const name = uid("dialog");
-  const shown = h("dialog", { class: side ? "panel" : null, "aria-labelledby": name });
+  const element = h("dialog", { class: side ? "panel" : null, "aria-labelledby": name });
   return new Promise((resolve) => {
     let value;
-    const close = (given) => {
-      value = given;
-      shown.close();
+    const close = (result) => {
+      value = result;
+      element.close();
     };
     fill(
-      shown,
+      element,
       h(
         "header",
         {},
@@ -28,14 +28,14 @@ export function dialog(title, content, { side = false } = {}) {
       ),
       h("div", { class: "body" }, content(close)),
     );
-    shown.addEventListener("close", () => {
-      shown.remove();
+    element.addEventListener("close", () => {
+      element.remove();
       resolve(value);
     });
-    shown.addEventListener("click", (event) => event.target === shown && close());
-    document.body.append(shown);
-    shown.showModal();
-    shown.querySelector(".body :is(input, select, textarea, button, a)")?.focus();
+    element.addEventListener("click", (event) => event.target === element && close());
+    document.body.append(element);
+    element.showModal();
+    element.querySelector(".body :is(input, select, textarea, button, a)")?.focus();
   });
 }
 

@@ -77,11 +77,11 @@ export function choice(name, label, { options, value, hint }) {
 export function form({ fields, action, submit, cancel, danger = false }) {
   const problem = h("p", { class: "problem", role: "alert" });
   const button = h("button", { class: `button ${danger ? "danger" : "primary"}`, type: "submit" }, action);
-  const sent = async (event) => {
+  const onSubmit = async (event) => {
     event.preventDefault();
-    const wrong = fields.filter((one) => !one.valid());
+    const invalid = fields.filter((one) => !one.valid());
     fill(problem);
-    if (wrong.length) return wrong[0].input.focus();
+    if (invalid.length) return invalid[0].input.focus();
     button.disabled = true;
     try {
       await submit(Object.fromEntries(fields.map((one) => [one.name, one.read()])));
@@ -93,7 +93,7 @@ export function form({ fields, action, submit, cancel, danger = false }) {
   };
   return h(
     "form",
-    { class: "form", novalidate: true, onsubmit: sent },
+    { class: "form", novalidate: true, onsubmit: onSubmit },
     fields.map((one) => one.element),
     problem,
     h("div", { class: "actions" }, cancel && h("button", { class: "button", type: "button", onclick: () => cancel() }, "Cancel"), button),

@@ -8,23 +8,23 @@ import { icon } from "./icon.js";
  */
 export function empty(title, ...hint) {
   if (!access.cut) return h("div", { class: "state" }, icon("info"), h("h2", {}, title), h("p", {}, ...hint));
-  const [known, words] = token.get()
+  const [heading, message] = token.get()
     ? ["Your token cannot read anything here", "It lacks the permissions for this page."]
     : ["A token is required", "ACLs are enabled, and anonymous users cannot view this page."];
   const button = h("button", { class: "button primary", type: "button", onclick: () => offerToken() }, token.get() ? "Use another token" : "Use a token");
-  return h("div", { class: "state" }, icon("access"), h("h2", {}, known), h("p", {}, words), button);
+  return h("div", { class: "state" }, icon("access"), h("h2", {}, heading), h("p", {}, message), button);
 }
 
-/** The error state. `again`: a function that retries. */
-export function failed(error, again) {
-  const missing = error.status === 403;
+/** The error state. `retry`: a function that retries. */
+export function failed(error, retry) {
+  const isForbidden = error.status === 403;
   return h(
     "div",
     { class: "state bad", role: "alert" },
-    icon(missing ? "access" : "cross"),
-    h("h2", {}, missing ? "Permission denied" : error.status === 404 ? "Not found" : "Something went wrong"),
+    icon(isForbidden ? "access" : "cross"),
+    h("h2", {}, isForbidden ? "Permission denied" : error.status === 404 ? "Not found" : "Something went wrong"),
     h("p", {}, error.message),
-    again && h("button", { class: "button", type: "button", onclick: again }, "Try again"),
+    retry && h("button", { class: "button", type: "button", onclick: retry }, "Try again"),
   );
 }
 

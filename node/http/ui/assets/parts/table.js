@@ -22,37 +22,37 @@ import { icon } from "./icon.js";
 
 const CHUNK = 80;
 const order = new Intl.Collator("en", { numeric: true }).compare;
-const fold = (text) => text.normalize("NFKC").toLowerCase();
+const foldCase = (text) => text.normalize("NFKC").toLowerCase();
 
 export function table({ label, columns, key, text, open, filters = [], empty, search = true }) {
-  const asked = new URLSearchParams(location.search);
-  const held = new Map();
+  const params = new URLSearchParams(location.search);
+  const rendered = new Map();
   const texts = new WeakMap();
   let rows = null;
   let limit = CHUNK;
-  let sorted = 0;
-  let down = false;
-  let only = Number(asked.get("only") ?? 0);
+  let sortColumn = 0;
+  let descending = false;
+  let filterIndex = Number(params.get("only") ?? 0);
 
   const input = h("input", {
     type: "search", placeholder: `Search ${label.toLowerCase()}`, "aria-label": `Search ${label.toLowerCase()}`,
-    value: (search && asked.get("q")) || "", dir: "auto", spellcheck: "false", autocomplete: "off", data: { search: "" },
-    oninput: () => again(), onkeydown: (event) => event.key === "ArrowDown" && step(event, 0),
+    value: (search && params.get("q")) || "", dir: "auto", spellcheck: "false", autocomplete: "off", data: { search: "" },
+    oninput: () => applyFilters(), onkeydown: (event) => event.key === "ArrowDown" && focusRow(event, 0),
   });
-  const show = filterBar(["All", ...filters.map(([title]) => title)], again);
+  const show = filterBar(["All", ...filters.map(([title]) => title)], applyFilters);
   const found = h("p", { class: "found", role: "status" });
   const heads = columns.map((column, n) =>
     h(
       "th",
-      { scope: "col", class: look(column) },
+      { scope: "col", class: cellClass(column) },
       column.sort
         ? h("button", { type: "button", onclick: () => sortBy(n) }, column.title, icon("down"))
         : column.title || h("span", { class: "unseen" }, "Actions"),
     ),
   );
-  const body = h("tbody", { onkeydown: move });
+  const body = h("tbody", { onkeydown: onKeyDown });
   const grid = h("table", { "aria-label": label }, h("thead", {}, h("tr", {}, heads)), body);
-  const more = h("button", { class: "button more", type: "button", onclick: grow });
+  const more = h("button", { class: "button more", type: "button", onclick: showMore });
   const nothing = h("div", {});
   const bar = h(
     "div",
@@ -62,17 +62,17 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
     found,
   );
   const element = h("section", { class: "list", id: uid("list") }, bar, h("div", { class: "across" }, grid), nothing, more);
-  new IntersectionObserver((seen) => seen.some((one) => one.isIntersecting) && grow(), { rootMargin: "600px" }).observe(more);
+  new IntersectionObserver((seen) => seen.some((one) => one.isIntersecting) && showMore(), { rootMargin: "600px" }).observe(more);
 
-  function look(column) {
+  function cellClass(column) {
     return [column.end && "end", column.wide && "wide", column.short && "short"].filter(Boolean).join(" ") || null;
   }
 
-  function again(choice = only) {
-    only = choice;
+  function applyFilters(choice = filterIndex) {
+    filterIndex = choice;
     limit = CHUNK;
     const query = new URLSearchParams(location.search);
-    for (const [name, value] of [["q", input.value], ["only", only || ""]]) {
+    for (const [name, value] of [["q", input.value], ["only", filterIndex || ""]]) {
       if (value) query.set(name, value);
       else query.delete(name);
     }
@@ -81,36 +81,36 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
   }
 
   function sortBy(n) {
-    down = sorted === n && !down;
-    sorted = n;
+    descending = sortColumn === n && !descending;
+    sortColumn = n;
     draw();
   }
 
-  function grow() {
+  function showMore() {
     if (!rows || more.hidden) return;
     limit += CHUNK;
     draw();
   }
 
   function textOf(row) {
-    if (!texts.has(row)) texts.set(row, fold(text(row)));
+    if (!texts.has(row)) texts.set(row, foldCase(text(row)));
     return texts.get(row);
   }
 
   function draw() {
     if (!rows) return;
-    const words = fold(input.value).split(/\s+/).filter(Boolean);
+    const words = foldCase(input.value).split(/\s+/).filter(Boolean);
     const matching = words.length ? rows.filter((row) => words.every((word) => textOf(row).includes(word))) : rows;
-    const chosen = only ? matching.filter(filters[only - 1][1]) : [...matching];
-    const by = columns[sorted]?.sort;
+    const chosen = filterIndex ? matching.filter(filters[filterIndex - 1][1]) : [...matching];
+    const by = columns[sortColumn]?.sort;
     if (by) {
       const values = new Map(chosen.map((row) => [row, by(row)]));
       const compare = (a, b) => (typeof a === "number" && typeof b === "number" ? a - b : order(String(a), String(b)));
-      chosen.sort((a, b) => (down ? -1 : 1) * compare(values.get(a), values.get(b)));
+      chosen.sort((a, b) => (descending ? -1 : 1) * compare(values.get(a), values.get(b)));
     }
-    heads.forEach((head, n) => head.setAttribute("aria-sort", n === sorted && by ? (down ? "descending" : "ascending") : "none"));
-    show.update(only, [matching.length, ...filters.map(([, wanted]) => matching.filter(wanted).length)]);
-    place(chosen.slice(0, limit));
+    heads.forEach((head, n) => head.setAttribute("aria-sort", n === sortColumn && by ? (descending ? "descending" : "ascending") : "none"));
+    show.update(filterIndex, [matching.length, ...filters.map(([, wanted]) => matching.filter(wanted).length)]);
+    renderRows(chosen.slice(0, limit));
     more.hidden = chosen.length <= limit;
     fill(more, `Show more (${count(chosen.length)} total)`);
     fill(found, words.length ? `${count(chosen.length)} found` : "");
@@ -120,48 +120,48 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
   }
 
   const clear = () =>
-    h("button", { class: "link", type: "button", onclick: () => ((input.value = ""), again(0), input.focus()) }, "Show all");
+    h("button", { class: "link", type: "button", onclick: () => ((input.value = ""), applyFilters(0), input.focus()) }, "Show all");
 
   /** Render these rows, reusing unchanged ones and preserving focus. */
-  function place(wanted) {
+  function renderRows(wanted) {
     const focus = body.contains(document.activeElement) ? document.activeElement.closest("tr")?.dataset.key : null;
-    const kept = new Set();
+    const visibleKeys = new Set();
     let before = body.firstChild;
     for (const row of wanted) {
       const name = String(key(row));
-      const mark = JSON.stringify(row);
-      let line = held.get(name);
-      if (line?.mark !== mark) {
-        const made = { mark, element: draft(row, name) };
+      const signature = JSON.stringify(row);
+      let line = rendered.get(name);
+      if (line?.signature !== signature) {
+        const created = { signature, element: createRow(row, name) };
         if (line) {
-          if (before === line.element) before = made.element;
-          line.element.replaceWith(made.element);
+          if (before === line.element) before = created.element;
+          line.element.replaceWith(created.element);
         }
-        held.set(name, (line = made));
+        rendered.set(name, (line = created));
       }
-      kept.add(name);
+      visibleKeys.add(name);
       if (line.element === before) before = before.nextSibling;
       else body.insertBefore(line.element, before);
     }
-    for (const [name, line] of held) {
-      if (kept.has(name)) continue;
+    for (const [name, line] of rendered) {
+      if (visibleKeys.has(name)) continue;
       line.element.remove();
-      held.delete(name);
+      rendered.delete(name);
     }
-    if (focus && !body.contains(document.activeElement)) held.get(focus)?.element.querySelector("a, button")?.focus();
+    if (focus && !body.contains(document.activeElement)) rendered.get(focus)?.element.querySelector("a, button")?.focus();
   }
 
-  function draft(row, name) {
+  function createRow(row, name) {
     const cells = columns.map((column, n) => {
       const content = column.cell(row);
-      if (n || !open) return h(n ? "td" : "th", { scope: n ? null : "row", class: look(column), dir: "auto" }, content);
+      if (n || !open) return h(n ? "td" : "th", { scope: n ? null : "row", class: cellClass(column), dir: "auto" }, content);
       const target = typeof open(row) === "string" ? { href: open(row) } : { href: "#", onclick: (event) => (event.preventDefault(), open(row)()) };
-      return h("th", { scope: "row", class: look(column) }, h("a", { ...target, class: "row", dir: "auto" }, content));
+      return h("th", { scope: "row", class: cellClass(column) }, h("a", { ...target, class: "row", dir: "auto" }, content));
     });
     return h("tr", { data: { key: name } }, cells);
   }
 
-  function move(event) {
+  function onKeyDown(event) {
     const lines = [...body.children];
     const at = lines.indexOf(event.target.closest("tr"));
     const to = { ArrowDown: at + 1, ArrowUp: at - 1, Home: 0, End: lines.length - 1 }[event.key];
@@ -169,10 +169,10 @@ export function table({ label, columns, key, text, open, filters = [], empty, se
     if (to < 0) {
       event.preventDefault();
       input.focus();
-    } else step(event, to);
+    } else focusRow(event, to);
   }
 
-  function step(event, to) {
+  function focusRow(event, to) {
     event.preventDefault();
     body.children[to]?.querySelector("a, button")?.focus();
   }

@@ -6,14 +6,14 @@ const SHOWN_MS = 5000;
 
 /** Show a notification: toast("Key saved"). `tone`: good or bad. */
 export function toast(text, tone = "good") {
-  const close = () => shown.remove();
-  const shown = h(
+  const close = () => element.remove();
+  const element = h(
     "div",
     { class: `toast ${tone}` },
     icon(tone === "bad" ? "cross" : "check"),
     h("p", {}, text),
     h("button", { class: "quiet", type: "button", "aria-label": "Close the message", onclick: close }, icon("close")),
   );
-  document.getElementById("toasts").append(shown);
+  document.getElementById("toasts").append(element);
   if (tone !== "bad") setTimeout(close, SHOWN_MS);
 }

@@ -4,95 +4,95 @@ import { badge, health } from "../parts/badge.js";
 import { ago, count, plural } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 
-const SOON_MS = 12 * 3600 * 1000;
-const SEEN_MAX = 100;
+const EXPIRES_SOON_MS = 12 * 3600 * 1000;
+const EVENTS_MAX = 100;
 
 export async function show(page) {
   page.title("Cluster");
-  const standing = h("section", { class: "card standing" });
+  const summary = h("section", { class: "card standing" });
   const servers = h("div", { class: "cards servers" });
   const roots = h("section", { class: "card" }, h("h2", {}, "Certificate authority"));
   const leaves = h("section", { class: "card" }, h("h2", {}, "Sidecar certificates"));
-  const happened = h("ol", { class: "events", "aria-live": "polite" });
-  const events = h("section", { class: "card" }, h("h2", {}, "Events"), happened);
+  const eventList = h("ol", { class: "events", "aria-live": "polite" });
+  const events = h("section", { class: "card" }, h("h2", {}, "Events"), eventList);
   let before = null;
 
   /** Add a line to the event list. */
-  function tell(mood, ...text) {
-    happened.prepend(h("li", { class: mood }, icon({ good: "check", bad: "cross" }[mood] ?? "info"), h("p", {}, text), ago(Date.now())));
-    while (happened.childElementCount > SEEN_MAX) happened.lastChild.remove();
+  function addEvent(tone, ...text) {
+    eventList.prepend(h("li", { class: tone }, icon({ good: "check", bad: "cross" }[tone] ?? "info"), h("p", {}, text), ago(Date.now())));
+    while (eventList.childElementCount > EVENTS_MAX) eventList.lastChild.remove();
   }
-  tell("note", "Changes to servers, checks and the CA appear here as they happen, along with user events.");
+  addEvent("note", "Changes to servers, checks and the CA appear here as they happen, along with user events.");
 
   function drawServers(state) {
     const all = Object.values(state.Servers).sort((a, b) => (a.Name < b.Name ? -1 : 1));
     const leader = all.find((one) => one.ID === state.Leader);
-    fill(standing, stand(state, all, leader));
+    fill(summary, describeQuorum(state, all, leader));
     fill(servers, all.map((one) => serverCard(one, leader)));
     if (before) compare(before, state);
     before = state;
   }
 
   function compare(old, now) {
-    if (old.Leader !== now.Leader) tell("note", h("b", {}, now.Servers[now.Leader]?.Name ?? "No server"), now.Leader ? " is now the leader" : " is the leader");
+    if (old.Leader !== now.Leader) addEvent("note", h("b", {}, now.Servers[now.Leader]?.Name ?? "No server"), now.Leader ? " is now the leader" : " is the leader");
     for (const [id, one] of Object.entries(now.Servers)) {
-      if (!old.Servers[id]) tell("good", h("b", {}, one.Name), " has joined");
-      else if (old.Servers[id].Healthy !== one.Healthy) tell(one.Healthy ? "good" : "bad", h("b", {}, one.Name), one.Healthy ? " is healthy again" : " is not responding or is lagging");
+      if (!old.Servers[id]) addEvent("good", h("b", {}, one.Name), " has joined");
+      else if (old.Servers[id].Healthy !== one.Healthy) addEvent(one.Healthy ? "good" : "bad", h("b", {}, one.Name), one.Healthy ? " is healthy again" : " is not responding or is lagging");
     }
-    for (const [id, one] of Object.entries(old.Servers)) if (!now.Servers[id]) tell("bad", h("b", {}, one.Name), " was removed");
+    for (const [id, one] of Object.entries(old.Servers)) if (!now.Servers[id]) addEvent("bad", h("b", {}, one.Name), " was removed");
   }
 
   await Promise.all([
     page.follow("/v1/operator/autopilot/state", (state) => {
-      if (!standing.isConnected) fill(page.root, standing, servers, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)));
+      if (!summary.isConnected) fill(page.root, summary, servers, h("div", { class: "cards halves" }, events, h("div", { class: "view" }, roots, leaves)));
       drawServers(state);
     }, { everyS: 2 }),
-    page.follow("/v1/connect/ca/roots", changes((old, now) => {
-      fill(roots, authority(now));
-      if (old && old.ActiveRootID !== now.ActiveRootID) tell("note", "The certificate authority has a new root");
+    page.follow("/v1/connect/ca/roots", withPrevious((old, now) => {
+      fill(roots, describeCa(now));
+      if (old && old.ActiveRootID !== now.ActiveRootID) addEvent("note", "The certificate authority has a new root");
     })),
-    page.follow("/v1/health/state/critical", changes((old, now) => {
+    page.follow("/v1/health/state/critical", withPrevious((old, now) => {
       const name = (check) => `${check.Node} ${check.CheckID}`;
-      const [then, these] = [new Set(old?.map(name)), new Set(now.map(name))];
-      for (const check of now) if (old && !then.has(name(check))) tell("bad", h("b", { dir: "auto" }, check.ServiceID || check.Node), " is failing: ", h("span", { dir: "auto" }, check.Name));
-      for (const check of old ?? []) if (!these.has(name(check))) tell("good", h("b", { dir: "auto" }, check.ServiceID || check.Node), " has recovered: ", h("span", { dir: "auto" }, check.Name));
+      const [then, current] = [new Set(old?.map(name)), new Set(now.map(name))];
+      for (const check of now) if (old && !then.has(name(check))) addEvent("bad", h("b", { dir: "auto" }, check.ServiceID || check.Node), " is failing: ", h("span", { dir: "auto" }, check.Name));
+      for (const check of old ?? []) if (!current.has(name(check))) addEvent("good", h("b", { dir: "auto" }, check.ServiceID || check.Node), " has recovered: ", h("span", { dir: "auto" }, check.Name));
     })),
-    page.follow("/v1/event/list", changes((old, now) => {
+    page.follow("/v1/event/list", withPrevious((old, now) => {
       const then = new Set(old?.map((one) => one.ID));
-      for (const one of now) if (old && !then.has(one.ID)) tell("note", "Event ", h("b", { dir: "auto" }, one.Name), one.Payload && h("code", { dir: "auto" }, ` ${decoded(one.Payload)}`));
+      for (const one of now) if (old && !then.has(one.ID)) addEvent("note", "Event ", h("b", { dir: "auto" }, one.Name), one.Payload && h("code", { dir: "auto" }, ` ${decoded(one.Payload)}`));
     })),
     page.follow("/v1/mesh/traffic", ({ Sidecars }) => fill(leaves, certificates(Sidecars)), { block: false, everyS: 10 }),
   ]);
 }
 
-/** Return a function that calls `act` with the previous data (null at first) and the current data. */
-function changes(act) {
+/** Return a function that calls `listener` with the previous data (null at first) and the current data. */
+function withPrevious(listener) {
   let old = null;
   return (now) => {
-    act(old, now);
+    listener(old, now);
     old = now;
   };
 }
 
 const decoded = (payload) => new TextDecoder().decode(Uint8Array.from(atob(payload), (one) => one.charCodeAt(0)));
 
-function stand(state, all, leader) {
-  const spare = state.FailureTolerance;
-  const words = !leader
+function describeQuorum(state, all, leader) {
+  const tolerance = state.FailureTolerance;
+  const message = !leader
     ? "Writes fail without a leader. Traffic between services continues."
-    : spare
-      ? `${plural(spare, "more server")} can fail without losing quorum.`
+    : tolerance
+      ? `${plural(tolerance, "more server")} can fail without losing quorum.`
       : all.length === 1
         ? "There is only one server. If it goes down, writes fail until it is back."
         : "If another server goes down, the cluster loses quorum and writes fail until one is back.";
   return [
     health(!leader ? "critical" : state.Healthy ? "passing" : "warning", !leader ? "No leader" : state.Healthy ? "All servers are healthy" : "Not all servers are healthy"),
-    h("p", {}, leader && [h("b", {}, leader.Name), " is the leader in term ", h("b", {}, count(leader.LastTerm)), ". "], words),
+    h("p", {}, leader && [h("b", {}, leader.Name), " is the leader in term ", h("b", {}, count(leader.LastTerm)), ". "], message),
   ];
 }
 
 function serverCard(one, leader) {
-  const behind = leader ? Math.max(0, leader.LastIndex - one.LastIndex) : 0;
+  const lag = leader ? Math.max(0, leader.LastIndex - one.LastIndex) : 0;
   const term = (name, value) => [h("dt", {}, name), h("dd", {}, value)];
   return h(
     "section",
@@ -102,7 +102,7 @@ function serverCard(one, leader) {
     h(
       "dl",
       { class: "terms" },
-      term("Behind the leader", one === leader ? "–" : `${plural(behind, "entry", "entries")}`),
+      term("Behind the leader", one === leader ? "–" : `${plural(lag, "entry", "entries")}`),
       term("Last contact", one === leader ? "–" : one.LastContact),
       term("Term, index", `${count(one.LastTerm)}, ${count(one.LastIndex)}`),
       term(one.Healthy ? "Healthy since" : "Failing since", ago(one.StableSince)),
@@ -112,7 +112,7 @@ function serverCard(one, leader) {
   );
 }
 
-const authority = ({ Roots, TrustDomain }) => [
+const describeCa = ({ Roots, TrustDomain }) => [
   h("h2", {}, "Certificate authority"),
   h("ul", { class: "sides" }, Roots.map((root) => h("li", {}, h("span", { class: "strong" }, root.Name, " ", root.Active ? badge("In use", "good") : badge("Being replaced", "note")), h("span", {}, "expires ", ago(root.NotAfter))))),
   h("p", { class: "faint after" }, "Trust domain ", h("code", {}, TrustDomain)),
@@ -120,7 +120,7 @@ const authority = ({ Roots, TrustDomain }) => [
 
 function certificates(sidecars) {
   const sorted = sidecars.filter((one) => one.CertificateExpires).sort((a, b) => (a.CertificateExpires < b.CertificateExpires ? -1 : 1));
-  const soon = sorted.filter((one) => new Date(one.CertificateExpires) - Date.now() < SOON_MS);
+  const soon = sorted.filter((one) => new Date(one.CertificateExpires) - Date.now() < EXPIRES_SOON_MS);
   return [
     h("h2", {}, "Sidecar certificates"),
     h("p", {}, !sorted.length ? "No sidecar is registered." : soon.length ? `${plural(soon.length, "certificate expires", "certificates expire")} within 12 hours. Each should have been renewed at two thirds of its lifetime; check its sidecar's log.` : `None of ${count(sorted.length)} expires within 12 hours. They are renewed automatically.`),

@@ -17,7 +17,7 @@ const side = (name, service) => (name === ANY ? h("span", { class: "faint" }, "A
 export async function show(page) {
   const state = { intentions: null, traffic: null, byDefault: "deny", names: [] };
   const live = new Set();
-  const add = (given = {}) => edit(given, state, live);
+  const add = (initial = {}) => edit(initial, state, live);
   const calls = (row) => {
     const pairs = state.decided?.get(row.ID) ?? [];
     return pairs.reduce((sum, one) => sum + one.CallsPerSecond + one.RefusalsPerSecond, 0);
@@ -35,31 +35,31 @@ export async function show(page) {
     text: (row) => `${pairOf(row)} ${row.Description} ${(row.Permissions ?? []).map(summary).join(" ")}`,
     open: (row) => () => add(state.intentions.find((one) => one.ID === row.ID) ?? row),
     filters: [["Allow", (row) => effect(row) === "allow"], ["Deny", (row) => effect(row) === "deny"], ["By request", (row) => effect(row) === "requests"]],
-    empty: none,
+    empty: emptyState,
   });
 
   const input = h("input", { type: "search", placeholder: "Search services", "aria-label": "Search services", dir: "auto", spellcheck: "false", autocomplete: "off", data: { search: "" }, oninput: () => draw() });
-  const picture = matrix((source, destination) =>
+  const matrixView = matrix((source, destination) =>
     add(state.intentions.find((row) => !row.SourceService && !row.DestinationService && PAIR(row.SourceName, row.DestinationName) === PAIR(source, destination)) ?? { SourceName: source, DestinationName: destination }),
   );
   const nothing = h("div", {});
   const legend = h(
     "ul",
     { class: "legend", "aria-label": "Legend" },
-    [["own allow", "check", "Allowed"], ["own deny", "cross", "Denied"], ["own requests", "configuration", "By request"], ["seen deny refused", "warning", "Denied: no intention"]].map(([look, sign, text]) =>
-      h("li", {}, h("span", { class: `sample ${look}` }, icon(sign)), text),
+    [["own allow", "check", "Allowed"], ["own deny", "cross", "Denied"], ["own requests", "configuration", "By request"], ["seen deny refused", "warning", "Denied: no intention"]].map(([style, iconName, text]) =>
+      h("li", {}, h("span", { class: `sample ${style}` }, icon(iconName)), text),
     ),
   );
-  const drawn = h("section", { class: "list" }, h("div", { class: "bar" }, h("div", { class: "search" }, icon("search"), input), legend), picture.element, nothing);
+  const matrixSection = h("section", { class: "list" }, h("div", { class: "bar" }, h("div", { class: "search" }, icon("search"), input), legend), matrixView.element, nothing);
 
-  const shapes = [["Matrix", drawn], ["List", list.element]];
-  let shape = localStorage.getItem("lictor-intentions") === "1" || location.search.includes("q=") ? 1 : 0;
-  const tabs = shapes.map(([name], n) => h("button", { type: "button", onclick: () => choose(n, true) }, name));
-  const choose = (n, keep) => {
-    shape = n;
-    if (keep) localStorage.setItem("lictor-intentions", String(n));
+  const modes = [["Matrix", matrixSection], ["List", list.element]];
+  let mode = localStorage.getItem("lictor-intentions") === "1" || location.search.includes("q=") ? 1 : 0;
+  const tabs = modes.map(([name], n) => h("button", { type: "button", onclick: () => choose(n, true) }, name));
+  const choose = (n, persist) => {
+    mode = n;
+    if (persist) localStorage.setItem("lictor-intentions", String(n));
     tabs.forEach((tab, m) => tab.setAttribute("aria-pressed", String(m === n)));
-    shapes.forEach(([, element], m) => (element.hidden = m !== n));
+    modes.forEach(([, element], m) => (element.hidden = m !== n));
     draw();
   };
   page.title(
@@ -67,9 +67,9 @@ export async function show(page) {
     h("div", { class: "choice", role: "group", "aria-label": "Shown as" }, tabs),
     h("button", { class: "button primary", type: "button", onclick: () => add() }, icon("add"), "New intention"),
   );
-  page.root.append(drawn, list.element);
+  page.root.append(matrixSection, list.element);
 
-  function none() {
+  function emptyState() {
     return empty("No intentions yet", state.byDefault === "allow" ? "All calls are allowed by default. Create an intention to deny calls." : "All calls are denied by default. Create an intention to allow one service to call another.");
   }
 
@@ -81,15 +81,15 @@ export async function show(page) {
       const id = decide(pair.Source, pair.Destination)?.ID;
       if (id) state.decided.set(id, [...(state.decided.get(id) ?? []), pair]);
     }
-    if (shape) list.update(state.intentions.map((row) => ({ ...row, calls: calls(row) })));
+    if (mode) list.update(state.intentions.map((row) => ({ ...row, calls: calls(row) })));
     else {
-      const found = picture.update(state, input.value.toLowerCase().split(/\s+/).filter(Boolean));
-      fill(nothing, !found && (input.value ? h("p", { class: "nothing" }, "Nothing matches.") : none()));
+      const found = matrixView.update(state, input.value.toLowerCase().split(/\s+/).filter(Boolean));
+      fill(nothing, !found && (input.value ? h("p", { class: "nothing" }, "Nothing matches.") : emptyState()));
       legend.hidden = !found;
     }
     live.forEach((one) => one());
   }
-  choose(shape);
+  choose(mode);
 
   get("/v1/agent/self", { signal: page.signal, quiet: true })
     .then(({ DebugConfig }) => ((state.byDefault = DebugConfig.DefaultIntentionPolicy ?? "deny"), draw()))

@@ -3,7 +3,7 @@ import { access } from "../api.js";
 import { fill, h, uid } from "../dom.js";
 import { busiest, compose, isGroup } from "../mesh/compose.js";
 import { cards } from "../mesh/cards.js";
-import { errorsOf, isAudited, isRefused, noteRefused, spoken, tone, total } from "../mesh/figures.js";
+import { formatErrorRate, isAudited, isRejected, recordDeniedPairs, describeFigures, tone, total } from "../mesh/figures.js";
 import { graph } from "../mesh/graph.js";
 import { edgePanel, nodePanel, pairName, pairPanel } from "../mesh/panel.js";
 import { start } from "../mesh/start.js";
@@ -12,28 +12,28 @@ import { icon } from "../parts/icon.js";
 import { followKinds, KIND_NAMES, kindLabel } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
-import { onBeat } from "../pulse.js";
+import { onStatus } from "../status.js";
 
-const PAST_MAX = 150;
+const SAMPLES_MAX = 150;
 /** The name under which the servers are registered. */
 const SERVERS = "consul";
 
 export async function show(page) {
-  const asked = new URLSearchParams(location.search);
-  const state = { focus: asked.get("focus") ?? "", selected: asked.get("pick") ?? "", list: asked.get("as") === "list", search: "" };
-  let past = new Map();
+  const params = new URLSearchParams(location.search);
+  const state = { focus: params.get("focus") ?? "", selected: params.get("pick") ?? "", list: params.get("as") === "list", search: "" };
+  let samples = new Map();
   let traffic = null;
   let services = null;
   let kinds = new Map();
   let problems = [];
   let shown = null;
 
-  const picture = graph({ select, signal: page.signal });
+  const graphView = graph({ select, signal: page.signal });
   const panel = h("aside", { class: "card beside", "aria-label": "Details", "aria-live": "off" });
   const alerts = h("section", { class: "attention", "aria-label": "Needs attention" });
-  const sums = h("dl", { class: "figures wide-figures" });
-  const way = h("p", { class: "crumbs" });
-  const few = h("p", { class: "crumbs faint" });
+  const totals = h("dl", { class: "figures wide-figures" });
+  const breadcrumbs = h("p", { class: "crumbs" });
+  const truncationNote = h("p", { class: "crumbs faint" });
   const idle = h("details", { class: "idle" });
   const names = h("datalist", { id: uid("names") });
   const search = h("input", {
@@ -49,17 +49,17 @@ export async function show(page) {
     columns: [
       { title: "From and to", cell: (row) => [pairName(row), row.kinds.map(kindLabel)], sort: (row) => row.Source },
       { title: "Calls/s", cell: (row) => rate(row.CallsPerSecond), sort: (row) => -row.CallsPerSecond, end: true },
-      { title: "Errors", cell: (row) => errorsOf(total([row])), sort: (row) => -total([row]).errorShare, end: true },
-      { title: "Rejected/s", cell: (row) => h("span", { class: isRefused(row) ? "bad-text" : null }, rate(row.RefusalsPerSecond)), sort: (row) => -row.RefusalsPerSecond, end: true },
+      { title: "Errors", cell: (row) => formatErrorRate(total([row])), sort: (row) => -total([row]).errorShare, end: true },
+      { title: "Rejected/s", cell: (row) => h("span", { class: isRejected(row) ? "bad-text" : null }, rate(row.RefusalsPerSecond)), sort: (row) => -row.RefusalsPerSecond, end: true },
       { title: "p50", cell: (row) => (row.P50Ms ? ms(row.P50Ms) : "–"), sort: (row) => -row.P50Ms, end: true, wide: true },
       { title: "p99", cell: (row) => (row.P99Ms ? ms(row.P99Ms) : "–"), sort: (row) => -row.P99Ms, end: true, wide: true },
     ],
     key: (row) => `${row.Source}\n${row.Destination}`,
     text: (row) => `${row.Source} ${row.Destination} ${row.Protocol}`,
     open: (row) => () => select(`${row.Source}\n${row.Destination}`),
-    filters: [["Rejected", isRefused], ["With errors", (row) => row.ErrorsPerSecond > 0], ["By audit mode", isAudited]],
+    filters: [["Rejected", isRejected], ["With errors", (row) => row.ErrorsPerSecond > 0], ["By audit mode", isAudited]],
   });
-  const drawing = h("div", { class: "card stage" }, way, few, picture.element, idle);
+  const drawing = h("div", { class: "card stage" }, breadcrumbs, truncationNote, graphView.element, idle);
   const content = h("div", { class: "mesh", data: { room: "" }, onkeydown: (event) => event.key === "Escape" && state.selected && dismiss() }, h("div", { class: "column" }, drawing, pairs.element), panel);
   page.title("Mesh", h("div", { class: "search" }, icon("search"), search, names), h("div", { class: "choice", role: "group", "aria-label": "Show as" }, modes));
 
@@ -79,14 +79,14 @@ export async function show(page) {
 
   /** Close the details panel. If it had focus, return the focus to the graph or list. */
   function dismiss() {
-    const within = panel.contains(document.activeElement);
+    const hadFocus = panel.contains(document.activeElement);
     change({ selected: "" });
-    if (within) (state.list ? pairs.element.querySelector("tbody :is(a, button)") : drawing.querySelector('.node[tabindex="0"]'))?.focus({ preventScroll: true });
+    if (hadFocus) (state.list ? pairs.element.querySelector("tbody :is(a, button)") : drawing.querySelector('.node[tabindex="0"]'))?.focus({ preventScroll: true });
   }
 
   function focus(id) {
     search.value = state.search = "";
-    picture.forget();
+    graphView.resetLayout();
     change({ focus: id, selected: id });
   }
 
@@ -107,9 +107,9 @@ export async function show(page) {
     modes.forEach((mode, n) => mode.setAttribute("aria-pressed", String(state.list === (n === 1))));
     const all = [...new Set([...services.keys(), ...traffic.Pairs.flatMap((pair) => [pair.Source, pair.Destination])])].sort();
     if (!all.length) return fill(page.root, alerts, access.cut ? empty("No services yet") : start());
-    if (!content.isConnected) fill(page.root, sums, alerts, content);
+    if (!content.isConnected) fill(page.root, totals, alerts, content);
     shown = { ...compose(all, traffic.Pairs, state.focus), all };
-    shown.nodes = shown.nodes.map(described);
+    shown.nodes = shown.nodes.map(describeNode);
     shown.edges = shown.edges.map((edge) => {
       const figures = total(edge.pairs);
       const stopped = problems.some((one) => one.Level === 0 && edge.pairs.some((pair) => pair.Destination === one.Service && pair.ErrorsPerSecond > 0));
@@ -118,24 +118,24 @@ export async function show(page) {
     const drawn = busiest(shown.edges, state.selected);
     if (names.childElementCount !== all.length) fill(names, all.map((name) => h("option", { value: name })));
     drawing.hidden = state.list;
-    picture.element.hidden = !shown.nodes.length;
+    graphView.element.hidden = !shown.nodes.length;
     idle.open ||= !shown.nodes.length;
     pairs.element.hidden = !state.list;
     if (state.list) pairs.update(traffic.Pairs.map((pair) => ({ ...pair, kinds: [kinds.get(pair.Source), kinds.get(pair.Destination)] })));
-    else picture.update({ nodes: shown.nodes, edges: drawn, all: shown.edges }, { selected: state.selected, found: found() });
-    few.hidden = drawn.length === shown.edges.length;
-    fill(few, `The ${count(drawn.length)} busiest of ${count(shown.edges.length)} lines are drawn. Select a service to see all its lines, or a group to expand it.`);
-    drawSums();
-    drawWay();
+    else graphView.update({ nodes: shown.nodes, edges: drawn, all: shown.edges }, { selected: state.selected, found: found() });
+    truncationNote.hidden = drawn.length === shown.edges.length;
+    fill(truncationNote, `The ${count(drawn.length)} busiest of ${count(shown.edges.length)} lines are drawn. Select a service to see all its lines, or a group to expand it.`);
+    drawTotals();
+    drawNavigation();
     drawPanel();
     drawAlerts();
   }
 
-  function described(node) {
+  function describeNode(node) {
     const members = new Set(node.members);
-    const into = traffic.Pairs.filter((pair) => members.has(pair.Destination));
-    const outOf = traffic.Pairs.filter((pair) => members.has(pair.Source));
-    const [served, made] = [total(into), total(outOf)];
+    const inbound = traffic.Pairs.filter((pair) => members.has(pair.Destination));
+    const outbound = traffic.Pairs.filter((pair) => members.has(pair.Source));
+    const [served, sent] = [total(inbound), total(outbound)];
     const group = isGroup(node.id);
     const level = Math.min(...problems.filter((one) => members.has(one.Service)).map((one) => one.Level));
     // Calls reveal more than checks: an app without a check may be down.
@@ -143,41 +143,41 @@ export async function show(page) {
     const name = group ? node.name || "others" : node.name;
     const size = group ? plural(node.members.length, "service") : "";
     const kind = group ? undefined : kinds.get(node.name);
-    const calling = made.refused && !made.calls ? "rejected" : `makes ${rate(made.calls)}/s`;
-    const speed = into.length ? `${rate(served.calls)}/s` : outOf.length ? calling : "no calls";
-    const line = group ? `${size}, ${speed}` : served.p99 ? `${speed}, p99 ${ms(served.p99 >= 10 ? Math.round(served.p99) : served.p99)}` : speed;
+    const calling = sent.refused && !sent.calls ? "rejected" : `makes ${rate(sent.calls)}/s`;
+    const rateText = inbound.length ? `${rate(served.calls)}/s` : outbound.length ? calling : "no calls";
+    const line = group ? `${size}, ${rateText}` : served.p99 ? `${rateText}, p99 ${ms(served.p99 >= 10 ? Math.round(served.p99) : served.p99)}` : rateText;
     return {
       ...node, status, line, kind, title: name,
-      shortLine: size || speed.replace("makes ", ""),
+      shortLine: size || rateText.replace("makes ", ""),
       tone: level === 0 ? "bad" : level < 3 ? "warn" : tone({ ...served, refused: false, audited: false, calls: 0, active: 0 }),
-      spoken: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; serves ${spoken(served)}`,
+      ariaLabel: `${name}, ${kind ? `${KIND_NAMES[kind]}, ` : ""}${size || status}; serves ${describeFigures(served)}`,
     };
   }
 
-  function drawSums() {
+  function drawTotals() {
     const sum = total(traffic.Pairs);
-    const figure = (label, value, mood) => h("div", { class: mood }, h("dt", {}, label), h("dd", {}, value));
+    const figure = (label, value, style) => h("div", { class: style }, h("dt", {}, label), h("dd", {}, value));
     fill(
-      sums,
+      totals,
       figure("Calls", `${rate(sum.calls)}/s`),
-      figure("Errors", errorsOf(sum), sum.errorShare >= 0.01 ? "warn" : null),
+      figure("Errors", formatErrorRate(sum), sum.errorShare >= 0.01 ? "warn" : null),
       figure("Rejected", `${rate(sum.refusals)}/s`, sum.refusals ? "bad" : null),
       figure("Active", count(sum.active)),
       figure("Services", count(shown.all.length)),
     );
   }
 
-  function drawWay() {
-    way.hidden = !state.focus;
+  function drawNavigation() {
+    breadcrumbs.hidden = !state.focus;
     if (state.focus) {
       const name = isGroup(state.focus) ? state.focus.slice("group:".length) || "others" : state.focus;
-      fill(way, h("button", { class: "link", type: "button", onclick: () => focus("") }, "All services"), icon("next"), h("b", { dir: "auto" }, name));
+      fill(breadcrumbs, h("button", { class: "link", type: "button", onclick: () => focus("") }, "All services"), icon("next"), h("b", { dir: "auto" }, name));
     }
     idle.hidden = !shown.idle.length || Boolean(state.focus);
     const failing = new Set(problems.filter((one) => one.Level === 0 && shown.idle.includes(one.Service)).map((one) => one.Service));
-    const mark = [...failing, "", ...shown.idle, ...kinds].join("\n");
-    if (idle.dataset.names === mark) return;
-    idle.dataset.names = mark;
+    const signature = [...failing, "", ...shown.idle, ...kinds].join("\n");
+    if (idle.dataset.names === signature) return;
+    idle.dataset.names = signature;
     fill(
       idle,
       h("summary", {}, plural(shown.idle.length, "service"), " without calls", failing.size > 0 && h("span", { class: "bad-text" }, `, ${count(failing.size)} failing`)),
@@ -190,35 +190,35 @@ export async function show(page) {
     const node = shown.nodes.find((one) => one.id === state.selected);
     const edge = shown.edges.find((one) => one.id === state.selected);
     const close = h("button", { class: "quiet close", type: "button", "aria-label": "Close the details", onclick: dismiss }, icon("close"));
-    let inside;
-    if (pair) inside = pairPanel(pair, past.get(state.selected) ?? []);
-    else if (node) inside = nodePanel(node, traffic.Pairs, node.status, { select, focus, focused: state.focus === node.id });
-    else if (edge) inside = edgePanel(edge, select);
-    panel.hidden = !inside;
-    replace(panel, inside ? [close, ...inside] : []);
+    let details;
+    if (pair) details = pairPanel(pair, samples.get(state.selected) ?? []);
+    else if (node) details = nodePanel(node, traffic.Pairs, node.status, { select, focus, focused: state.focus === node.id });
+    else if (edge) details = edgePanel(edge, select);
+    panel.hidden = !details;
+    replace(panel, details ? [close, ...details] : []);
   }
 
   function drawAlerts() {
-    const needs = cards(problems, traffic ?? { Pairs: [] }, select, { all: state.all, showAll: () => change({ all: true }) });
-    alerts.hidden = !needs;
-    replace(alerts, needs || []);
+    const problemCards = cards(problems, traffic ?? { Pairs: [] }, select, { all: state.all, showAll: () => change({ all: true }) });
+    alerts.hidden = !problemCards;
+    replace(alerts, problemCards || []);
   }
 
-  function remember() {
-    const longer = (pair, id) => [id, [...(past.get(id) ?? []), [pair.CallsPerSecond, pair.RefusalsPerSecond]].slice(-PAST_MAX)];
-    past = new Map(traffic.Pairs.map((pair) => longer(pair, `${pair.Source}\n${pair.Destination}`)));
+  function recordSamples() {
+    const appended = (pair, id) => [id, [...(samples.get(id) ?? []), [pair.CallsPerSecond, pair.RefusalsPerSecond]].slice(-SAMPLES_MAX)];
+    samples = new Map(traffic.Pairs.map((pair) => appended(pair, `${pair.Source}\n${pair.Destination}`)));
   }
 
-  onBeat((status) => {
+  onStatus((status) => {
     problems = status.Troubles.filter(({ Cause }) => Cause !== "quorum"); // the frame shows that one
-    noteRefused(problems);
+    recordDeniedPairs(problems);
     draw();
   }, page.signal);
   await Promise.all([
     followKinds(page, (latest) => ((kinds = latest), draw())),
     page.follow("/v1/mesh/traffic", (data) => {
       traffic = data;
-      remember();
+      recordSamples();
       draw();
     }),
     page.follow("/v1/internal/ui/services", (rows) => {

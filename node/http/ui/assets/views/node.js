@@ -12,8 +12,8 @@ export async function show(page) {
   let checks = null;
   let services = null;
   let sidecars = [];
-  const own = h("section", { class: "card" });
-  const checked = h("section", { class: "card", hidden: true });
+  const overview = h("section", { class: "card" });
+  const externalChecks = h("section", { class: "card", hidden: true });
   const list = table({
     label: "Instances",
     columns: [
@@ -35,21 +35,21 @@ export async function show(page) {
   function draw() {
     if (!checks || !services) return;
     if (!services.Node) throw Object.assign(new Error(`No node is named ${node}.`), { status: 404 });
-    if (!own.isConnected) fill(page.root, own, list.element, checked);
-    const ours = checks.filter((check) => !check.ServiceID);
+    if (!overview.isConnected) fill(page.root, overview, list.element, externalChecks);
+    const nodeChecks = checks.filter((check) => !check.ServiceID);
     const { Address, Meta, ID } = services.Node;
     fill(
-      own,
+      overview,
       h("div", { class: "cards" }, [
         h("dl", { class: "terms" }, h("dt", {}, "Address"), h("dd", {}, h("code", {}, Address)), ID && [h("dt", {}, "ID"), h("dd", {}, h("code", {}, ID))], metadata(Meta)),
-        ours.length ? checkList(ours) : h("p", { class: "faint" }, "This node has no node-level checks."),
+        nodeChecks.length ? checkList(nodeChecks) : h("p", { class: "faint" }, "This node has no node-level checks."),
       ]),
     );
     const proxyOf = (id) => services.Services.find((one) => one.Proxy?.DestinationServiceID === id);
     list.update(
       services.Services.filter((row) => row.Kind !== "connect-proxy").map((row) => ({
         ...row,
-        status: worst([...ours, ...checks.filter((check) => check.ServiceID === row.ID || proxyOf(row.ID)?.ID === check.ServiceID)]),
+        status: worst([...nodeChecks, ...checks.filter((check) => check.ServiceID === row.ID || proxyOf(row.ID)?.ID === check.ServiceID)]),
         sidecar: sidecars.find((one) => one.Node === node && one.Instance === row.ID),
       })),
     );
@@ -68,7 +68,7 @@ export async function show(page) {
       sidecars = data.Sidecars;
       draw();
     }),
-    page.follow("/v1/mesh/external", (nodes) => showCheckers(checked, nodes.find((one) => one.Node === node)), { block: false, everyS: 10 }),
+    page.follow("/v1/mesh/external", (nodes) => showCheckers(externalChecks, nodes.find((one) => one.Node === node)), { block: false, everyS: 10 }),
   ]);
 }
 

@@ -11,13 +11,13 @@ const RANK = { critical: 0, warning: 1, passing: 2 };
 export async function show(page) {
   page.title("Nodes");
   let nodes = null;
-  let bad = null;
+  let failingChecks = null;
   let servers = new Set();
   const list = table({
     label: "Nodes",
     columns: [
       { title: "Node", cell: (row) => row.Node, sort: (row) => row.Node },
-      { title: "Health", cell: (row) => health(row.status, row.words), sort: (row) => RANK[row.status] },
+      { title: "Health", cell: (row) => health(row.status, row.statusText), sort: (row) => RANK[row.status] },
       { title: "Address", cell: (row) => h("code", {}, row.Address), sort: (row) => row.Address, wide: true },
       { title: "Role", cell: (row) => (row.server ? badge("Server", "note") : ""), sort: (row) => (row.server ? 0 : 1), wide: true },
       { title: "Metadata", cell: (row) => Object.entries(row.Meta ?? {}).filter(([, value]) => value).slice(0, 5).map(([name, value]) => tag(`${name}: ${value}`)), wide: true },
@@ -31,15 +31,15 @@ export async function show(page) {
   page.root.append(list.element);
 
   function draw() {
-    if (!nodes || !bad) return;
-    const checks = Map.groupBy(bad, (check) => check.Node);
+    if (!nodes || !failingChecks) return;
+    const checks = Map.groupBy(failingChecks, (check) => check.Node);
     list.update(
       nodes.map((node) => {
         const found = checks.get(node.Node) ?? [];
         const status = ["critical", "warning"].find((one) => found.some((check) => check.Status === one)) ?? "passing";
         const down = found.some((check) => check.CheckID === "serfHealth" && check.Status === "critical");
-        const words = down ? "Not reachable" : found.length ? `${plural(found.length, "check")} not passing` : undefined;
-        return { ...node, status, words, server: servers.has(node.Node) };
+        const statusText = down ? "Not reachable" : found.length ? `${plural(found.length, "check")} not passing` : undefined;
+        return { ...node, status, statusText, server: servers.has(node.Node) };
       }),
     );
   }
@@ -56,7 +56,7 @@ export async function show(page) {
       draw();
     }),
     page.follow(`/v1/health/state/any?filter=${encodeURIComponent('Status != "passing"')}`, (rows) => {
-      bad = rows;
+      failingChecks = rows;
       draw();
     }),
   ]);

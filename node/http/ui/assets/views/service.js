@@ -4,7 +4,7 @@ import { go } from "../app.js";
 import { fill, h } from "../dom.js";
 import { allowButton } from "../mesh/allow.js";
 import { chainPicture } from "../mesh/chain.js";
-import { isRefused, tone, total } from "../mesh/figures.js";
+import { isRejected, tone, total } from "../mesh/figures.js";
 import { badge, health, worst } from "../parts/badge.js";
 import { ago, ms, plural, rate, share } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
@@ -26,14 +26,14 @@ export async function show(page) {
   });
   const charts = historyCharts(page, service);
   const callers = h("section", { class: "card" });
-  const called = h("section", { class: "card" });
+  const callees = h("section", { class: "card" });
   const rules = h("section", { class: "card" });
   const ingress = h("section", { class: "card", hidden: true });
   const egress = h("section", { class: "card", hidden: true });
   const chain = h("section", { class: "card" });
 
   page.title(service, h("a", { class: "button", href: `/ui/mesh?${new URLSearchParams({ focus: service, pick: service })}` }, icon("mesh"), "Show in the mesh"));
-  fill(page.root, summary, charts.element, instances.element, h("div", { class: "cards" }, callers, called, rules), egress, ingress, chain, liveTap(page, service));
+  fill(page.root, summary, charts.element, instances.element, h("div", { class: "cards" }, callers, callees, rules), egress, ingress, chain, liveTap(page, service));
 
   function draw() {
     const kind = kinds.get(service);
@@ -49,14 +49,14 @@ export async function show(page) {
   }
 
   function drawCalls() {
-    const side = (element, title, pairs, name, none) =>
+    const fillPairList = (element, title, pairs, name, emptyText) =>
       fill(
         element,
         h("h2", {}, title),
-        pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))) : h("p", { class: "faint" }, none),
+        pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))) : h("p", { class: "faint" }, emptyText),
       );
-    side(callers, "Called by", traffic.Pairs.filter((pair) => pair.Destination === service), "Source", "No recent incoming calls.");
-    side(called, "Calls", traffic.Pairs.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
+    fillPairList(callers, "Called by", traffic.Pairs.filter((pair) => pair.Destination === service), "Source", "No recent incoming calls.");
+    fillPairList(callees, "Calls", traffic.Pairs.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
   }
 
   await Promise.all([
@@ -71,11 +71,11 @@ export async function show(page) {
 
 function callRow(pair, name, kind) {
   const figures = total([pair]);
-  const numbers = isRefused(pair)
+  const numbers = isRejected(pair)
     ? badge("Rejected", "bad")
     : [`${rate(figures.calls)}/s`, figures.errorShare > 0 && `${share(figures.errorShare)} errors`, figures.p99 > 0 && `p99 ${ms(figures.p99)}`].filter(Boolean).join(", ");
   const to = `/ui/mesh?${new URLSearchParams({ pick: `${pair.Source}\n${pair.Destination}` })}`;
-  return h("li", {}, h("a", { class: `link ${tone(figures)}`, href: to, dir: "auto" }, name, kind && [" ", kindLabel(kind)]), h("span", {}, numbers), isRefused(pair) && [h("p", { class: "why" }, pair.RefusedBy.Text), allowButton(pair)]);
+  return h("li", {}, h("a", { class: `link ${tone(figures)}`, href: to, dir: "auto" }, name, kind && [" ", kindLabel(kind)]), h("span", {}, numbers), isRejected(pair) && [h("p", { class: "why" }, pair.RefusedBy.Text), allowButton(pair)]);
 }
 
 function showIngress(element, paths) {

@@ -5,7 +5,7 @@ import { count, plural } from "../parts/format.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
 import { empty } from "../parts/states.js";
 import { table } from "../parts/table.js";
-import { onBeat } from "../pulse.js";
+import { onStatus } from "../status.js";
 
 const RANK = { critical: 0, warning: 1, none: 2, passing: 3 };
 
@@ -42,23 +42,23 @@ export async function show(page) {
     empty: () => empty("No services yet", "Register one: ", h("code", {}, "lictor services register -name web -port 80")),
   });
   page.root.append(services.element);
-  let known = null;
+  let catalogRows = null;
   let failing = new Set();
   let kinds = new Map();
   const draw = () => {
-    if (!known) return;
+    if (!catalogRows) return;
     // Gateways that are not running, and external services that are only a destination, are not in the catalog.
-    const registered = new Set(known.map((row) => row.Name));
+    const registered = new Set(catalogRows.map((row) => row.Name));
     const declared = [...kinds.keys()].filter((name) => !registered.has(name)).map((Name) => ({ Name, InstanceCount: 0, Nodes: [], Tags: [] }));
-    services.update([...known, ...declared].map((row) => ({ ...row, Kind: kinds.get(row.Name) ?? row.Kind, CallsFail: failing.has(row.Name) })));
+    services.update([...catalogRows, ...declared].map((row) => ({ ...row, Kind: kinds.get(row.Name) ?? row.Kind, CallsFail: failing.has(row.Name) })));
   };
   followKinds(page, (latest) => ((kinds = latest), draw()));
-  onBeat(({ Troubles }) => {
+  onStatus(({ Troubles }) => {
     failing = new Set(Troubles.filter(({ Level }) => Level === 0).map(({ Service }) => Service));
     draw();
   }, page.signal);
   await page.follow("/v1/internal/ui/services", (rows) => {
-    known = rows.filter((row) => row.Kind !== "connect-proxy");
+    catalogRows = rows.filter((row) => row.Kind !== "connect-proxy");
     draw();
   });
 }

@@ -1,0 +1,30 @@
+// Polls the mesh status (the data behind `lictor status`) while the page is visible, for the page frame and for
+// the mesh view.
+//
+//     onStatus((status) => …, page.signal);    // now, if a status is known, and on each response
+import { ApiError, follow } from "./api.js";
+
+const updates = new EventTarget();
+let latest = null;
+let polling = new AbortController();
+
+/** Start polling at this interval, in seconds. */
+export async function pollStatus(everyS) {
+  polling.abort();
+  polling = new AbortController();
+  const onResponse = (status) => {
+    latest = status;
+    updates.dispatchEvent(new Event("beat"));
+  };
+  try {
+    await follow("/v1/mesh/status", onResponse, polling.signal, { everyS, block: false });
+  } catch (error) {
+    if (!(error instanceof ApiError)) throw error; // the token lacks permission
+  }
+}
+
+/** Call `listener` with each response, until `signal` is aborted. */
+export function onStatus(listener, signal) {
+  if (latest) listener(latest);
+  updates.addEventListener("beat", () => listener(latest), { signal });
+}
