@@ -10,5 +10,5 @@ _SCHEDULED = 2
 
 
 def cpu_s(pids: Iterable[int]) -> float:
-    """Return what processes have used in user and system mode, with threads that have ended, but without children."""
+    """Return the user and system CPU time of processes, including exited threads but excluding children."""
     return sum(time.clock_gettime((~pid << 3) | _SCHEDULED) for pid in pids)

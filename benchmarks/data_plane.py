@@ -89,7 +89,7 @@ def wait_for_response(url: str) -> None:
 
 
 class Target:
-    """Something between wrk and nginx: the port to load, the processes whose CPU counts."""
+    """A proxy setup between wrk and nginx: the port to load, and the processes whose CPU time is counted."""
 
     def __init__(
         self,
@@ -128,8 +128,9 @@ def lictor(
     directory: Path, ca: TestCA, app_port: int, *, name: str = "lictor", envoy_peer: bool = False,
     root: Path = sidecars.ROOT, **settings: Any
 ) -> Target:  # fmt: skip
-    """A pair of sidecars with these :class:`~benchmarks.data_plane_lictor.Settings`. With ``envoy_peer`` the
-    called one is an Envoy. ``root``: the checkout that they are of."""
+    """Start a pair of sidecars with these :class:`~benchmarks.data_plane_lictor.Settings`. With ``envoy_peer`` the
+    inbound one is an Envoy. ``root`` is the checkout to run.
+    """
     common = sidecars.Settings(**settings)
     public, upstream, own_public = free_port(), free_port(), free_port()
     processes = []
@@ -179,7 +180,7 @@ def consul(directory: Path, _ca: TestCA, app_port: int) -> Target:
 
 
 def nginx(directory: Path) -> tuple[dict[str, int], subprocess.Popen[bytes]]:
-    """Start the server; returns its port for HTTP/1.1, which TCP pairs relay too, and that for HTTP/2."""
+    """Start the server; return its HTTP/1.1 port, which TCP pairs also use, and its HTTP/2 port."""
     port, http2_port = free_port(), free_port()
     with (directory / "bulk").open("wb") as file:
         file.truncate(BULK_MB << 20)
@@ -264,8 +265,9 @@ def running(
     apart: bool = False,
     makers: Mapping[str, Callable[..., Target]] | None = None,
 ) -> Iterator[list[Target]]:
-    """Run the targets and the server behind them. With ``apart`` the proxies have half of the cores to themselves;
-    the server, and whatever this process starts later, has the others."""
+    """Run the targets and the server behind them. With ``apart`` the proxies get half of the cores, and the server
+    and any later child processes get the rest.
+    """
     os.environ["OPENSSL_CONF"] = os.devnull
     cores = sorted(os.sched_getaffinity(0))
     if apart and len(cores) < 2:
@@ -349,7 +351,7 @@ def main() -> None:
 
 
 def caption(options: argparse.Namespace) -> str:
-    """Say what the figures are and of what machine, for whoever reads them later."""
+    """Return a caption that describes the figures and the machine."""
     code = "compiled" if is_compiled() else "plain Python"
     python = f"{platform.python_implementation()} {platform.python_version()}"
     cores = f"{os.cpu_count()} cores" + (", half of them for the proxies" if options.apart else "")

@@ -21,7 +21,9 @@ READY_S = 60.0
 def start(
     directory: Path, app_port: int, ports: Sequence[int]
 ) -> tuple[subprocess.Popen[bytes], list[subprocess.Popen[bytes]]]:
-    """Start all three. ``ports``: of the called proxy, of the caller's upstream, and four for the agent."""
+    """Start the agent and both proxies. ``ports``: the inbound proxy's, the caller's upstream, and four for the
+    agent.
+    """
     public, upstream, http, server, serf, wan = ports
     program = os.environ.get("CONSUL_PROGRAM", "consul")
     address = f"127.0.0.1:{http}"
@@ -43,7 +45,7 @@ def start(
 
 
 def _register(address: str, service: dict[str, object]) -> None:
-    """Register a service as soon as the agent answers."""
+    """Register a service as soon as the agent responds."""
     request = urllib.request.Request(
         f"http://{address}/v1/agent/service/register", json.dumps(service).encode(), method="PUT"
     )

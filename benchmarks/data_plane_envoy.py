@@ -22,7 +22,8 @@ def start(directory: Path, name: str, config: dict[str, Any]) -> subprocess.Pope
 
 
 def inbound(ca: TestCA, port: int, app_port: int, protocol: str, method: str = "GET") -> dict[str, Any]:
-    """Return the public listener before the app: only ``web`` may come, with HTTP only by ``method`` below ``/``.
+    """Return the app's public listener, which allows only ``web``, and for HTTP only ``method`` with the prefix
+    ``/``.
 
     ``protocol``: ``tcp``, ``http`` or ``http2``.
     """

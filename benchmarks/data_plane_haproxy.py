@@ -27,7 +27,7 @@ RULE = "http-request deny unless { ssl_c_s_dn(cn) web } { method GET POST } { pa
 def start(
     directory: Path, ca: TestCA, app_port: int, ports: Sequence[int], name: str, protocol: str, *, tls: bool
 ) -> list[subprocess.Popen[bytes]]:
-    """Start a pair. ``ports``: of the called side, and the one that the caller's app uses."""
+    """Start a pair. ``ports``: the inbound proxy's, and the one that the caller's app connects to."""
     public, upstream = ports
     (directory / "ca.pem").write_text(ca.root_pem)
     for service in ("web", "backend"):

@@ -46,7 +46,7 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class Spec(msgspec.Struct, frozen=True):
-    """What one sidecar is told."""
+    """The configuration of one sidecar."""
 
     public_port: int
     upstreams: tuple[tuple[str, str, int], ...]
@@ -66,8 +66,9 @@ def start(
     only_caller: bool = False,
     root: Path = ROOT,
 ) -> list[subprocess.Popen[bytes]]:
-    """Start a pair, or only the calling side. ``ports``: of the called sidecar, of the caller's upstream, and the
-    caller's own. ``root``: the checkout whose sidecars they are."""
+    """Start a pair, or only the outbound sidecar. ``ports``: the inbound sidecar's, the caller's upstream, and the
+    caller's own. ``root`` is the checkout to run.
+    """
     public, upstream, own_public = ports
     intention = Intention(source_name="web", destination_name="backend", action="allow")
     if settings.protocol != "tcp":
@@ -99,7 +100,7 @@ def first_update(
     ca: TestCA, intention: Intention, protocol: str, service: str, port: int, local: int,
     upstreams: tuple[SidecarUpstream, ...],
 ) -> SidecarUpdate:  # fmt: skip
-    """Return all that a sidecar needs to know: it stands for a ``service`` whose app is at ``local``."""
+    """Return the complete configuration for a sidecar of ``service``, whose app listens on ``local``."""
     me = SidecarSelf(
         proxy_id=f"{service}-1-sidecar-proxy", service=service, service_id=f"{service}-1", node="n",
         datacenter="dc1", trust_domain=ca.trust_domain, public_address="127.0.0.1", public_port=port,

@@ -59,12 +59,12 @@ SPREAD = "#17202a"
 
 
 def shown(name: str) -> str:
-    """Return the name by which a pair is called in print."""
+    """Return a pair's display name."""
     return SHOWN.get(name, name)
 
 
 def number(value: float) -> str:
-    """Return a figure with as many digits as it deserves."""
+    """Format a number with a precision that suits its size."""
     if value >= 1000:
         return f"{float(f'{value:.4g}'):,.0f}"
     return f"{value:.0f}" if value >= 100 else f"{value:.3g}"
@@ -75,12 +75,12 @@ def _ratio(value: float) -> str:
 
 
 def measures(figures: Figures) -> list[str]:
-    """Return what was measured of any pair, in the order of measuring."""
+    """Return the metrics measured for any pair, in measurement order."""
     return list(dict.fromkeys(what for values in figures.values() for what in values))
 
 
 def table(figures: Figures) -> str:
-    """Return a Markdown table of medians, and below them what Lictor's are of the others'."""
+    """Return a Markdown table of medians, followed by the ratios of Lictor to the others."""
     columns = measures(figures)
     medians = {
         name: {what: statistics.median(rounds) for what, rounds in values.items()} for name, values in figures.items()
@@ -112,7 +112,7 @@ def _text(x: float, y: float, text: str, *, anchor: str = "start", size: int = 1
 
 
 def _panel(figures: Figures, what: str, left: float, top: float, width: float) -> list[str]:
-    """Draw one measure: a bar as long as the median, and a line from the lowest to the highest round."""
+    """Draw one metric: a bar for the median, and a line from the lowest to the highest round."""
     better = "more" if what in MORE_IS_BETTER else "less"
     parts = [_text(left, top + 14, f"{what} ({better} is better)", size=13, bold=True)]
     rows = {name: values[what] for name, values in figures.items() if what in values}
@@ -133,7 +133,7 @@ def _panel(figures: Figures, what: str, left: float, top: float, width: float) -
 
 
 def picture(figures: Figures, caption: str) -> str:
-    """Return an SVG document with a panel for each measure."""
+    """Return an SVG document with a panel for each metric."""
     whats = measures(figures)
     width = (WIDTH - MARGIN * (COLUMNS + 1)) / COLUMNS
     height = TITLE_H + len(figures) * ROW_H + GAP_H
@@ -153,7 +153,7 @@ def picture(figures: Figures, caption: str) -> str:
 def placed(document: str, section: str, content: str) -> str:
     """Return the document with the content between ``<!-- SECTION begins -->`` and ``<!-- SECTION ends -->``.
 
-    Raises ValueError where the document has not each of these lines once, in that order.
+    Raises ValueError unless the document has each marker exactly once, in that order.
     """
     begins, ends = f"<!-- {section} begins -->\n", f"<!-- {section} ends -->\n"
     before, found, rest = document.partition(begins)
@@ -167,7 +167,7 @@ def placed(document: str, section: str, content: str) -> str:
 
 
 def write(path: Path, section: str, figures: Figures, caption: str) -> None:
-    """Put table and picture into a Markdown file; the picture is a file beside it, named by the section."""
+    """Write the table and chart into a Markdown file. The chart is saved next to it, named after the section."""
     image = path.with_name(f"{section}.svg")
     content = f"\n{table(figures)}\n![{caption}]({image.name})\n\n{caption}\n\n"
     text = placed(path.read_text(), section, content)

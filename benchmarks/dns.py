@@ -33,14 +33,14 @@ async def register(address: str, services: int, instances: int) -> None:
 
 
 def questions(services: int, instances: int) -> str:
-    """Return a mix of questions as dnsperf reads them: addresses, services, nodes, and names that there are not."""
+    """Return a mix of queries in dnsperf's format: addresses, services, nodes and nonexistent names."""
     lines = [f"s{n}.service.consul A\ns{n}.service.consul SRV\ns{n}.service.consul AAAA" for n in range(services)]
     lines += [f"host-{n % instances}.node.consul A\nnone-{n}.service.consul A" for n in range(services // 2)]
     return "\n".join(lines) + "\n"
 
 
 def ask(port: int, file: Path, seconds: int, agent: psutil.Process) -> tuple[float, float]:
-    """Ask an agent the questions in a file; return answers a second, and its CPU time for each in microseconds."""
+    """Send an agent the queries in a file; return responses per second and CPU microseconds per response."""
     before = cpu_s([agent.pid])
     command = ["dnsperf", "-s", "127.0.0.1", "-p", str(port), "-d", file, "-l", str(seconds), "-e"]
     said = subprocess.run(command, capture_output=True, text=True, check=True).stdout
@@ -50,7 +50,7 @@ def ask(port: int, file: Path, seconds: int, agent: psutil.Process) -> tuple[flo
 
 
 def main() -> None:
-    """Run it."""
+    """Run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--services", type=int, default=200)

@@ -94,7 +94,7 @@ def lictor(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
 
 
 def envoy(directory: Path, ca: TestCA, _: int, *, protocol: str) -> Target:
-    """Return a pair of Envoys, of which the called one speaks TLS to the server."""
+    """Return a pair of Envoys, of which the second originates TLS to the server."""
     port, server = external_service(directory)
     public, upstream = free_port(), free_port()
     config = envoys.inbound(ca, public, port, protocol)

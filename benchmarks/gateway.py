@@ -84,7 +84,7 @@ def envoy(directory: Path, ca: TestCA, app_port: int) -> Target:
 def _called_haproxy(
     directory: Path, ca: TestCA, app_port: int, name: str
 ) -> tuple[int, list[subprocess.Popen[bytes]]]:
-    """Start a HAProxy that admits ``web`` to the app; return its port. The other one of the pair is not used."""
+    """Start a HAProxy that allows ``web`` to reach the app, and return its port. The pair's other proxy is unused."""
     public = free_port()
     (directory / "certificate.pem").write_text(CERTIFICATE.certificate + CERTIFICATE.private_key)
     return public, haproxies.start(directory, ca, app_port, (public, free_port()), name, HTTP, tls=True)

@@ -48,7 +48,7 @@ FLAT, LINEAR = 2.0, 1.3 * TIMES
 
 
 class Case(NamedTuple):
-    """Something that is measured at two sizes."""
+    """A case that is measured at two sizes."""
 
     usual: int
     of: str
@@ -56,13 +56,13 @@ class Case(NamedTuple):
 
 
 class Cpu:
-    """The CPU time since it was made."""
+    """Measures CPU time from its creation."""
 
     def __init__(self) -> None:
         self._began = time.process_time()
 
     def ms(self) -> float:
-        """Return it in milliseconds."""
+        """Return the elapsed CPU time in milliseconds."""
         return (time.process_time() - self._began) * 1000
 
 
@@ -111,7 +111,7 @@ def l7_policy(size: int) -> Policy:
 
 
 async def intentions(size: int) -> Figures:
-    """A file of intentions is applied, and then a request is decided by as many."""
+    """A file of intentions is applied, and then a request is authorized against them."""
     policy, caller, request = l7_policy(size), Identity("web", "web-1"), Request("GET", "/api/v1/users/42")
     cpu = Cpu()
     for _ in range(10_000):
@@ -132,7 +132,7 @@ async def intentions(size: int) -> Figures:
 
 
 async def names(size: int) -> Figures:
-    """DNS questions are answered, each for the first time."""
+    """DNS queries are answered with a cold cache."""
     with tempfile.TemporaryDirectory() as folder:
         async with serving(Path(folder)) as node:
             for number in range(size):
@@ -220,7 +220,7 @@ async def calls(size: int) -> Figures:
 
 
 async def streams(size: int) -> Figures:
-    """Clients leave event streams that say nothing more; both sidecars and the app let go of them."""
+    """Clients disconnect from idle event streams, and both sidecars and the app release them."""
     ended = []
 
     async def app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -247,7 +247,7 @@ async def streams(size: int) -> Figures:
 
 
 async def agents(size: int) -> Figures:
-    """Agents of a cluster register ten instances each, and all of them follow one that changes."""
+    """Each agent of a cluster registers ten instances, and all of them watch one instance that changes."""
     words = ["--agents", str(size), "--steady", "5", "--settle", "1", "--changes", "5"]
     running = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "benchmarks.scale", *words, stdout=subprocess.PIPE
@@ -279,7 +279,7 @@ CASES = {
 
 
 class Growth(NamedTuple):
-    """What a cost was at both sizes."""
+    """One cost at both sizes."""
 
     size: str
     figure: str
@@ -288,17 +288,17 @@ class Growth(NamedTuple):
 
     @property
     def times(self) -> float:
-        """By how much it grew."""
+        """The growth factor."""
         return self.large / max(self.usual, 1e-9)
 
     @property
     def verdict(self) -> str:
-        """How that compares with the size."""
+        """How the growth compares with the increase in size."""
         return "follows the change" if self.times <= FLAT else "linear" if self.times <= LINEAR else "TOO FAST"
 
 
 def measured(name: str, size: int, mib: int) -> Figures:
-    """Measure in a process of its own, which may have so much memory. Raises RuntimeError."""
+    """Measure in a separate process with a memory limit. Raises RuntimeError."""
 
     def limit() -> None:
         resource.setrlimit(resource.RLIMIT_DATA, (mib << 20, mib << 20))
@@ -314,7 +314,7 @@ def measured(name: str, size: int, mib: int) -> Figures:
 
 
 def picture(found: list[Growth]) -> str:
-    """Return an SVG document: a bar for each cost, as long as it grew, on a logarithmic scale from 1 to 100."""
+    """Return an SVG document with a bar for each cost's growth factor, on a logarithmic scale from 1 to 100."""
     left, unit, row = 430, 200, 22
     height = 60 + row * len(found)
     parts = ['<text x="10" y="20">Cost at ten times the size, where the cost at the usual size is 1</text>']

@@ -25,7 +25,7 @@ from tests.support.grpc_echo import UNARY, GrpcEcho
 
 
 async def load(port: int, calls: int, at_once: int) -> None:
-    """Make so many calls, so many at once."""
+    """Make a number of calls with the given concurrency."""
     async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
         unary = channel.unary_unary(UNARY)
 
@@ -42,7 +42,7 @@ async def run(options: argparse.Namespace) -> None:
 
 
 async def measure(app_port: int, options: argparse.Namespace) -> None:
-    """Print the CPU of a call, for each pair and their ratio."""
+    """Print each pair's CPU time per call, and their ratio."""
     with contextlib.ExitStack() as stack:
         directory, ca = Path(stack.enter_context(tempfile.TemporaryDirectory())), TestCA()
         spoken = HTTP2 if options.protocol == "grpc" else TCP

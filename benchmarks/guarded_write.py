@@ -23,7 +23,7 @@ TURN = 100
 
 
 async def turn_us(client: RawClient, header: str, query: str) -> float:
-    """Return the CPU time of a write, microseconds."""
+    """Return the CPU time per write in microseconds."""
     began = time.process_time()
     for number in range(TURN):
         head = f"PUT /v1/kv/{number}{query} HTTP/1.1\r\nHost: localhost\r\n{header}Content-Length: 1\r\n\r\nv"
@@ -33,7 +33,7 @@ async def turn_us(client: RawClient, header: str, query: str) -> float:
 
 
 async def measure(writes: int) -> dict[str, float]:
-    """Return the least time of each way."""
+    """Return the minimum time for each variant."""
     with tempfile.TemporaryDirectory() as one, tempfile.TemporaryDirectory() as other:
         async with serving(Path(one)) as plain, guarded(Path(other)) as asking:
             token = await token_with(asking.backend, 'key_prefix "" { policy = "write" }')

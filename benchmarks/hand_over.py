@@ -56,19 +56,19 @@ class Loop(threading.Thread):
         connection.close()
 
     def end(self) -> None:
-        """Finish the write under way."""
+        """Finish the write in flight."""
         self._ended.set()
         self.join(15)
 
 
 def gap_s(loops: list[Loop], begin: float, end: float) -> float:
-    """Return the longest time without a success of any loop between two times."""
+    """Return the longest interval between two times in which no loop had a successful write."""
     times = sorted(at for loop in loops for at in loop.done_at if begin <= at <= end)
     return max(after - before for before, after in zip([begin, *times], [*times, end], strict=True))
 
 
 def one_round(supervisor: Supervisor, number: int, *, leave: bool) -> tuple[float, float, list[str]]:
-    """Stop the leader once; return the gap around it, that of quiet time before, and what failed."""
+    """Stop the leader once; return the gap around the stop, the baseline gap before it, and the failed writes."""
     leader = supervisor.leader()
     loops = [Loop(supervisor.http_addr(name), f"{number}/{name}") for name in supervisor.names if name != leader]
     for loop in loops:
@@ -92,7 +92,7 @@ def one_round(supervisor: Supervisor, number: int, *, leave: bool) -> tuple[floa
 
 
 def measure(rounds: int, *, leave: bool = False) -> tuple[list[float], list[float], list[str]]:
-    """Run rounds on a cluster of its own; return the gaps, the quiet gaps (seconds), and failed writes."""
+    """Run rounds on a new cluster; return the gaps and baseline gaps in seconds, and the failed writes."""
     with tempfile.TemporaryDirectory(prefix="lictor-hand-over-") as root:
         layout = Layout(Path(root) / "cluster")
         write_plan(layout, Plan(SERVERS, 0, free_offset(SERVERS, 0)))

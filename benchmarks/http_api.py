@@ -43,7 +43,7 @@ class Cluster:
     def __init__(
         self, directory: Path, servers: int, offset: int, environment: Mapping[str, str] | None = None
     ) -> None:
-        """``environment``: of the command, if not this program's."""
+        """``environment`` is the command's environment, which defaults to this process's."""
         self._environment = environment
         self.directory = directory
         self.lictor = str(Path(sys.executable).with_name("lictor"))
@@ -106,7 +106,7 @@ def load(
 
 
 def register(cluster: Cluster) -> None:
-    """Put a ten-instance service, one of them ill, into the catalog, and twenty services on the agent."""
+    """Register a service with ten instances (one unhealthy) in the catalog, and twenty services on the agent."""
     for number in range(INSTANCES):
         node, service = f"bench-{number}", {"ID": f"web-{number}", "Service": "web", "Port": 8000 + number}
         check = {"CheckID": f"web-{number}", "Name": "web", "ServiceID": service["ID"], "Status": "passing"}
@@ -142,7 +142,7 @@ def writes(cluster: Cluster, connections: int, seconds: float) -> None:
 
 
 class _Parked(asyncio.Protocol):
-    """Asks once, and tells when the whole answer is there."""
+    """Sends one request, and signals when the complete response has arrived."""
 
     def __init__(self, request: bytes, answered: Callable[[bytes], None]) -> None:
         self.request, self.answered = request, answered

@@ -16,7 +16,7 @@ import httptools
 
 @dataclass
 class Result:
-    """What C connections saw in one run."""
+    """The results of one run with C connections."""
 
     seconds: float = 0.0
     latencies_s: list[float] = field(default_factory=list)
@@ -24,11 +24,11 @@ class Result:
 
     @property
     def rate(self) -> float:
-        """Answers per second."""
+        """Responses per second."""
         return len(self.latencies_s) / self.seconds if self.seconds else 0.0
 
     def percentile_ms(self, share: float) -> float:
-        """Latency below which ``share`` (0..1) of the answers came, in milliseconds."""
+        """The latency in milliseconds at the quantile ``share`` (0..1)."""
         ordered = sorted(self.latencies_s)
         return ordered[min(len(ordered) - 1, int(len(ordered) * share))] * 1000 if ordered else float("nan")
 

@@ -84,8 +84,8 @@ class Case(NamedTuple):
     def run(self, product: Product, seconds: float, mix: str) -> tuple[float, float]:
         """Return requests per second, and the CPU time per request in µs, in the steady part of a round.
 
-        The start and the end are left out: there the client opens and aborts its connections, and HAProxy needs a
-        handshake with its peer for each of them.
+        The start and end are excluded, because the client opens and aborts its connections then, and HAProxy needs a
+        handshake with its peer for each one.
         """
         target = self.target(product)
         url, pids = f"{'https' if self.by_gateway else 'http'}://127.0.0.1:{target.port}/", target.pids()

@@ -56,7 +56,7 @@ async def port_seen(stream: aiohttp.ClientResponse, port: int) -> float:
 
 
 async def measure(stage: Mesh, changes: int) -> tuple[list[float], list[float]]:
-    """Return the times of the requests and of the arrivals, seconds."""
+    """Return the request times and arrival times in seconds."""
     near, far = (f"http://{host}" for host in stage.hosts)
     register = near + "/v1/agent/service/register"
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=None)) as http:

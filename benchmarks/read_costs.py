@@ -56,7 +56,7 @@ LEFT_OUT = ("/v1/agent/monitor", "/v1/event", "/v1/acl")
 
 
 class Cost(NamedTuple):
-    """What one read took of the loop's thread."""
+    """The event loop time that one read used."""
 
     longest_ms: float
     whole_ms: float
@@ -64,7 +64,7 @@ class Cost(NamedTuple):
 
 
 class Loop:
-    """Notes how much CPU time the loop spends between two turns of a task that always wants to run."""
+    """Records the event loop's CPU time between two runs of a task that is always ready."""
 
     def __init__(self) -> None:
         self.longest_s = 0.0
@@ -77,7 +77,7 @@ class Loop:
 
 
 async def fill(backend: SigningBackend, services: int, instances: int) -> None:
-    """Register hosts, services with a check and a sidecar here and there, intentions, and keys."""
+    """Register hosts, services with checks and some sidecars, intentions, and keys."""
     for number in range(NODES):
         meta = {"zone": "abc"[number % 3]}
         await _apply(backend, c.RegisterNode(Node(f"host-{number:03}", f"10.0.0.{number}", meta=meta)))
@@ -112,7 +112,7 @@ async def _register(backend: SigningBackend, name: str, id: str, number: int) ->
 
 
 def paths() -> Iterator[str]:
-    """Yield a path for each read endpoint, and more where parameters change what is done."""
+    """Yield a path for each read endpoint, plus variants whose parameters change the work."""
     for route in all_routes():
         if "GET" not in route.methods or route.path.startswith(LEFT_OUT):
             continue
@@ -122,7 +122,7 @@ def paths() -> Iterator[str]:
 
 
 def ask_http(port: int, path: str) -> str:
-    """Return the answer's status and size."""
+    """Return the response's status and size."""
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=120)
     connection.request("GET", path)
     answer = connection.getresponse()
@@ -132,7 +132,7 @@ def ask_http(port: int, path: str) -> str:
 
 
 def ask_dns(port: int, kind: str, edns: int) -> str:
-    """Return the answer's number of records and size."""
+    """Return the response's record count and size."""
     question = DNSRecord.question("wide.service.consul", kind)
     if edns:
         question.add_ar(EDNS0(udp_len=edns))
@@ -144,14 +144,14 @@ def ask_dns(port: int, kind: str, edns: int) -> str:
 
 
 async def cost(watch: Loop, ask: Callable[..., str], *words: Any) -> Cost:
-    """Ask once, when nothing is cached yet."""
+    """Measure one request with a cold cache."""
     watch.longest_s, before = 0.0, time.thread_time()
     answered = await asyncio.to_thread(ask, *words)
     return Cost(watch.longest_s * 1000, (time.thread_time() - before) * 1000, answered)
 
 
 async def measure(services: int, instances: int, only: str) -> int:
-    """Print each endpoint's cost, the dearest first; return how many are dearer than a heartbeat."""
+    """Print each endpoint's cost, highest first; return how many exceed the heartbeat interval."""
     backend = SigningBackend(TestCa())
     await backend.use_root()
     await fill(backend, services, instances)

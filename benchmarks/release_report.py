@@ -14,7 +14,7 @@ WORSE = "WORSE"
 
 
 class Comparison(NamedTuple):
-    """One figure of both releases."""
+    """One metric, measured for both releases."""
 
     figure: str
     rounds: Sequence[tuple[float, float]]
@@ -22,13 +22,14 @@ class Comparison(NamedTuple):
 
     @property
     def ratio(self) -> float:
-        """The newer one's to the older one's: the median of the rounds' ratios."""
+        """The ratio of the newer release to the older: the median of the rounds' ratios."""
         return statistics.median(self._ratios())
 
     @property
     def scatter(self) -> float:
-        """How much the ratio would differ in other runs: twice a median's standard error, by the middle half of the
-        rounds, as other work on the machine spoils some; 0 for a single round."""
+        """The ratio's uncertainty: twice the median's standard error, or 0 for a single round. It is estimated from
+        the interquartile range, because other load on the machine distorts some rounds.
+        """
         ratios = self._ratios()
         if len(ratios) < 2:
             return 0.0
@@ -50,7 +51,7 @@ class Comparison(NamedTuple):
 
 
 def title(older: str, newer: str) -> str:
-    """Return the table's head."""
+    """Return the table's header."""
     return f"{'':58}{older:>12}{newer:>12}{'ratio':>8}"
 
 

@@ -52,7 +52,7 @@ class Release(NamedTuple):
 
     @property
     def environment(self) -> dict[str, str]:
-        """In which Python finds this release's packages."""
+        """The environment in which Python imports this release's packages."""
         return {**os.environ, "PYTHONPATH": str(self.tree)}
 
 
@@ -62,7 +62,7 @@ Load = Callable[[Release], Figures]
 
 
 def checked_out(commit: str, folder: Path) -> Release:
-    """Return a commit as a compiled checkout, or the checkout that a folder is."""
+    """Return a compiled checkout of a commit, or use a directory as the checkout."""
     if Path(commit).is_dir():
         return Release(Path(commit).resolve().name, Path(commit).resolve())
     found = ["git", "-C", str(ROOT), "rev-parse", "--short=8", f"{commit}^{{commit}}"]
@@ -206,7 +206,7 @@ def instructions(releases: Releases) -> Iterator[Sequence[Load]]:
 
 
 class Agents:
-    """A cluster of three servers and a client agent, with services to ask for."""
+    """A cluster of three servers and a client agent, with services to query."""
 
     def __init__(self, folder: Path, release: Release) -> None:
         self.cluster = http_api.Cluster(folder, 3, free_offset(3, 1), release.environment)
@@ -222,7 +222,7 @@ class Agents:
         self.agent = self.cluster.process("client-1")
 
     def put(self, _number: int) -> bytes:
-        """Return a write to a new key: both releases have as many."""
+        """Return a write to a new key, so that both releases end up with the same number of keys."""
         self.written += 1
         return put_request("localhost", f"/v1/kv/{self.written}", http_api.VALUE)
 
@@ -234,7 +234,9 @@ class Agents:
     def load(
         self, what: str, name: str, make: Callable[[int], bytes], count: int, connections: int, counted: Sequence[int]
     ) -> Figures:
-        """Send an agent so many requests; return their rate and what each took of the counted processes' time."""
+        """Send an agent a number of requests; return their rate and the CPU time per request of the counted
+        processes.
+        """
         before = cpu_s(counted)
         address = self.cluster.address(name)
         result = asyncio.run(run_load([address], make, connections=connections, seconds=60, requests=count))
@@ -245,7 +247,7 @@ class Agents:
 
 @contextlib.contextmanager
 def agents(releases: Releases) -> Iterator[Sequence[Load]]:
-    """Reads from a client agent, DNS questions to it, and durable writes to three servers."""
+    """Reads and DNS queries against a client agent, and durable writes to three servers."""
     with contextlib.ExitStack() as stack:
         folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
         running = {}
@@ -292,8 +294,10 @@ def _same(request: bytes, _number: int) -> bytes:
 
 @contextlib.contextmanager
 def program(words: str, figures: str, _releases: Releases, *, ours: bool = False) -> Iterator[Sequence[Load]]:
-    """A benchmark that is run as it is in each release. ``figures`` finds what it prints: the last group is a figure,
-    those before are its name. ``ours``: this checkout's one measures both, as the older release's can't."""
+    """A benchmark that runs unmodified in each release. ``figures`` matches its output: the last group is the value,
+    and the earlier groups form its name. With ``ours``, this checkout's benchmark measures both releases, because the
+    older one's cannot.
+    """
     name, *options = words.split()
     run = ["-P", str(ROOT / "benchmarks" / f"{name}.py")] if ours else ["-m", "benchmarks." + name]
 
@@ -367,7 +371,7 @@ PARTS = {
 
 
 def measured(part: Part, times: int, releases: Releases) -> list[Comparison]:
-    """Return each figure that both releases have, of all rounds of a part."""
+    """Return the metrics that both releases have, over all rounds of a part."""
     found: dict[str, list[tuple[float, float]]] = {}
     for _ in range(max(1, round(part.rounds * times))):
         turns: dict[str, list[tuple[float, float]]] = {}
@@ -387,13 +391,13 @@ def measured(part: Part, times: int, releases: Releases) -> list[Comparison]:
 
 
 def together(first: Sequence[Comparison], second: Sequence[Comparison]) -> list[Comparison]:
-    """Return the figures of two runs of a part as one."""
+    """Merge the results of two runs of a part."""
     more = {one.figure: one.rounds for one in second}
     return [Comparison(one.figure, [*one.rounds, *more.get(one.figure, ())]) for one in first]
 
 
 def main() -> None:
-    """Measure both, and print what came out."""
+    """Measure both releases and print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--against", default="0ee5e60", help="the older commit, or a folder")
     parser.add_argument("--this", default="HEAD", help="the newer commit, or a folder")

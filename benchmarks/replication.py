@@ -52,14 +52,14 @@ class System(Protocol):
     name: str
 
     def leader(self) -> int:
-        """Return which member leads, or -1."""
+        """Return the leader's index, or -1."""
 
     def address(self, member: int) -> tuple[str, int]: ...
     def put(self, member: int) -> Callable[[int], bytes]:
-        """Return a maker of requests that each write one 256-byte value durably."""
+        """Return a factory for requests that each write one 256-byte value durably."""
 
     def register(self, member: int) -> Callable[[int], bytes]:
-        """Return a maker of requests that each register one service (etcd: put one such value)."""
+        """Return a factory for requests that each register one service (for etcd, put an equivalent value)."""
 
     def pids(self) -> list[int]:
         """Return the servers' process ids."""
@@ -204,7 +204,7 @@ class Lictor:
 
 
 class Guarded(Lictor):
-    """The same with access control: each write shows a token that permits it."""
+    """Three Lictor servers with ACLs enabled. Each write carries a token that permits it."""
 
     name = "with access control"
     rules = " ".join(f'{kind}_prefix "" {{ policy = "write" }}' for kind in ("key", "service", "node"))
@@ -244,7 +244,7 @@ class Guarded(Lictor):
 
 
 def wait_leader(system: System, timeout_s: float = 30) -> int:
-    """Return the leading member once one leads. Raises TimeoutError."""
+    """Wait for a leader and return it. Raises TimeoutError."""
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
         member = system.leader()
@@ -300,7 +300,7 @@ async def write_gap_s(system: System) -> float:
 
 @contextlib.contextmanager
 def running(*makers: Callable[[Path], System]) -> Iterator[list[System]]:
-    """Start the systems in temporary directories and end them in any case."""
+    """Start the systems in temporary directories, and always stop them on exit."""
     systems: list[System] = []
     with tempfile.TemporaryDirectory(prefix="lictor-bench-") as root:
         try:
@@ -316,7 +316,7 @@ def running(*makers: Callable[[Path], System]) -> Iterator[list[System]]:
 
 @dataclass
 class Turn:
-    """One system's turn at one load."""
+    """One measurement of one system under one load."""
 
     result: Result
     cpu_us: float

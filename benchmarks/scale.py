@@ -52,8 +52,9 @@ MIB = 1 << 20
 
 
 class Link(ServerLink):
-    """A link whose dial waits for a place in this process: one process cannot shake thousands of hands at once, as
-    thousands of hosts can, and the time until it comes to it is not the servers'."""
+    """A link that limits concurrent dials. One process cannot run thousands of handshakes at once as thousands of
+    hosts can, and the time spent queueing should not count against the servers.
+    """
 
     places: asyncio.Semaphore
     patience = 4.0
@@ -67,7 +68,7 @@ class Link(ServerLink):
 
 
 class Agent:
-    """One simulated agent. ``seen`` is the port that the service everyone follows has here."""
+    """One simulated agent. ``seen`` is the latest port that it saw for the service that all agents watch."""
 
     def __init__(self, number: int, config: ClusterConfig, instances: int, services: int) -> None:
         self.node = f"sim-{number}"
@@ -165,7 +166,7 @@ async def register(agent: Agent) -> None:
 
 
 async def change(agents: list[Agent], port: int, *, timeout_s: float = 120.0) -> float:
-    """Change the service that all follow; return how long it took until the last has seen it, seconds."""
+    """Change the service that all agents watch; return the seconds until the last agent has seen it."""
     left = {agent.node for agent in agents if agent.seen != port}
     over = asyncio.Event()
 
@@ -269,7 +270,9 @@ async def measure(stage: Mesh, options: argparse.Namespace) -> dict[str, Any]:
 
 
 class Dead:
-    """Which of the simulated nodes the servers ever took for dead: none should be. It asks as an agent does."""
+    """Tracks the simulated nodes that the servers ever marked dead, which should be none. It queries as an agent
+    does.
+    """
 
     def __init__(self, agent: Agent) -> None:
         self._agent = agent

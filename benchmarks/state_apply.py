@@ -22,7 +22,7 @@ NODES, INSTANCES = 5_000, 50_000
 
 
 class Run:
-    """A machine and its log index."""
+    """A state machine and its log index."""
 
     def __init__(self) -> None:
         self.machine, self.index = StateMachine(), 0

@@ -21,7 +21,7 @@ AT = "2026-01-01T00:00:00Z"
 
 
 def filled(rows: int) -> tuple[StateMachine, int]:
-    """Return a machine with ``rows`` keys of 64-byte values, and its log index."""
+    """Return a state machine with ``rows`` keys of 64-byte values, and its log index."""
     machine = StateMachine()
     for index in range(1, rows + 1):
         machine.apply(index, encode_envelope(Envelope("", AT, c.KVSet(f"app/{index:08}", b"x" * 64))))
@@ -29,7 +29,7 @@ def filled(rows: int) -> tuple[StateMachine, int]:
 
 
 def timed(chunks: Iterator[bytes], times: list[float]) -> Iterator[bytes]:
-    """Yield the chunks, noting how many milliseconds of CPU each took to make."""
+    """Yield the chunks, recording the CPU milliseconds that each took to produce."""
     while True:
         began = cpu()
         chunk = next(chunks, None)

@@ -35,10 +35,10 @@ WHOLE_RUN = "all tests: about 20 minutes on two processors; pytest tests/unit ta
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_cmdline_main(config: pytest.Config) -> None:
-    """Run all tests side by side, unless -n says otherwise.
+    """Run a full test run in parallel, unless -n is given.
 
-    Two processes for each processor, since a third of the time they wait for something; four at most, as clusters
-    have twelve ranges of ports. Each file stays with one process, for its cluster's sake.
+    Uses two workers per CPU, since tests spend a third of their time waiting, and at most four, since clusters have
+    twelve port ranges. Each file stays on one worker so that its tests share a cluster.
     """
     options = config.option
     worker = "PYTEST_XDIST_WORKER" in os.environ
@@ -54,7 +54,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Begin with the long files, so that none is left over at the end, each after a quick one that shows progress."""
+    """Run the slow files first so that none delays the end, each after a quick file that shows progress."""
     files: dict[str, list[pytest.Item]] = {}
     for item in items:
         files.setdefault(item.nodeid.split("::")[0], []).append(item)
@@ -66,7 +66,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_report_header(config: pytest.Config) -> str | None:
-    """Say beforehand how long a run of everything takes."""
+    """Print how long a full run is expected to take."""
     return None if config.option.file_or_dir else WHOLE_RUN
 
 
@@ -79,9 +79,9 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture(scope="module", autouse=True)
 def no_process_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Fail the last test of a file that leaves a process running, or one that has ended and was not waited for.
+    """Fail the last test of a file that leaves a running or zombie process behind.
 
-    Python's own warning of it comes when the object is freed, often in another file's tests or at the very end.
+    Python's own warning appears only when the object is freed, often during another file's tests or at exit.
     """
     before, failed = {child.pid for child in psutil.Process().children()}, request.session.testsfailed
     yield
@@ -95,7 +95,7 @@ def no_process_is_left(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 def _told(process: psutil.Process) -> str:
-    """Return a process as a failure shows it, empty when somebody has just waited for it."""
+    """Describe a process for a failure message, or return an empty string if it was just reaped."""
     try:
         return f"{process.pid} ({process.status()}): {' '.join(process.cmdline())}"
     except psutil.ZombieProcess:

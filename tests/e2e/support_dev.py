@@ -18,7 +18,7 @@ LICTOR = (sys.executable, "-P", "-m", "cli")
 
 @contextlib.contextmanager
 def running(*command: str, log: Path) -> Iterator[None]:
-    """Run a program in the background; it is ended with the block."""
+    """Run a program in the background until the block exits."""
     with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=subprocess.STDOUT) as process:
         try:
             yield
@@ -49,7 +49,7 @@ def answers(address: str, program: Sequence[str] = LICTOR) -> bool:
 
 @contextlib.contextmanager
 def dev_agent(directory: Path) -> Iterator[str]:
-    """Run ``lictor agent -dev``; yields its address."""
+    """Run ``lictor agent -dev``; yield its address."""
     http, dns, server, grpc = free_ports(4)
     ports = f"ports {{ http = {http} dns = {dns} server = {server} grpc = {grpc} }}"
     log = directory / "lictor.log"

@@ -25,7 +25,7 @@ ENVOY, LICTOR = "envoy", "lictor"
 
 
 def need_envoy() -> None:
-    """Skip the test where Envoy is not installed; in CI that is a failure."""
+    """Skip the test if Envoy is not installed. In CI, fail instead."""
     try:
         find_binary("")
     except CliError as error:
@@ -49,7 +49,7 @@ class Web(QuietHandler):
 
 
 def echo(name: str = "one") -> Any:
-    """An app that speaks first, then echoes lines."""
+    """An app that sends a greeting, then echoes lines."""
     return serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Echo), name)
 
 
@@ -69,7 +69,7 @@ class Line:
         self._file = self._socket.makefile("rb")
 
     def hear(self) -> bytes:
-        """Return a line, empty when the connection has ended."""
+        """Read a line, which is empty if the connection is closed."""
         try:
             return b"" if self._reset else self._file.readline()
         except ConnectionError:
@@ -89,7 +89,7 @@ class Line:
 
 
 def call(address: str) -> bytes:
-    """Return the echo of one new connection, empty when it is refused; a refused caller hears nothing at all."""
+    """Return the echo from a new connection. It is empty if the call is rejected, since no data may be sent then."""
     line = Line(address)
     try:
         heard = line.hear()
@@ -102,7 +102,7 @@ def call(address: str) -> bytes:
 
 
 def stand(mesh: Mesh, kind: str, name: str, port: int, *arguments: str, host: int = 0) -> str:
-    """Register an instance and stand a sidecar of a kind before it; returns the instance's id."""
+    """Register an instance and start a sidecar of the given kind for it; return the instance id."""
     instance = f"{name}-{host + 1}"
     (mesh.directory / instance).mkdir(exist_ok=True)
     mesh.api(host).put("/v1/agent/service/register", {"Name": name, "ID": instance, "Port": port})
@@ -112,7 +112,7 @@ def stand(mesh: Mesh, kind: str, name: str, port: int, *arguments: str, host: in
 
 
 def upstream(mesh: Mesh, instance: str, name: str, host: int = 0) -> str:
-    """Return where the app behind a sidecar reaches an upstream."""
+    """Return the local address at which a sidecar's app reaches an upstream."""
     rows = mesh.api(host).get(f"/v1/agent/service/{instance}-sidecar-proxy").json()["Proxy"]["Upstreams"]
     return f"127.0.0.1:{next(row['LocalBindPort'] for row in rows if row['DestinationName'] == name)}"
 
@@ -127,7 +127,7 @@ def forbid(mesh: Mesh, source: str, destination: str) -> None:
 
 
 def revoke(mesh: Mesh, instance: str) -> None:
-    """Revoke an instance's identity. A measured promise begins here, where the command's own start is not in it."""
+    """Revoke an instance's identity. Timing starts here, so that it excludes the command's startup."""
     mesh.api().put("/v1/connect/revocations", {"Kind": "instance", "Value": instance})
 
 
@@ -136,7 +136,7 @@ def restore(mesh: Mesh, instance: str) -> None:
 
 
 def tls_of(mesh: Mesh, service: str) -> ssl.SSLContext:
-    """Return what a caller that is no sidecar shows: a leaf of a service, of host A's agent."""
+    """Return TLS settings for a caller without a sidecar, with a service's leaf certificate from host A's agent."""
     leaf = mesh.api().get(f"/v1/agent/connect/ca/leaf/{service}").json()
     files = mesh.directory / f"{service}.pem"
     files.write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])

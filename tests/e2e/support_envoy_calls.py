@@ -26,7 +26,7 @@ ENDED_S = 2.5
 
 
 class Busy:
-    """A connection that is in use all the time."""
+    """A connection with continuous traffic."""
 
     def __init__(self, address: str) -> None:
         self.line = Line(address)
@@ -55,13 +55,13 @@ class Busy:
 
 
 def ends(one: Busy | Stream, since: Since) -> None:
-    """Await that a connection ends soon after something was withdrawn at ``since``."""
+    """Wait for a connection to close soon after a revocation at ``since``."""
     assert wait_until(lambda: one.ended_at, TIMEOUT_S), "it goes on"
     since.took(ENDED_S, "the withdrawal", at=one.ended_at)
 
 
 def untouched(mesh: Mesh, envoy: str, *lines: Busy) -> None:
-    """Await that an Envoy has ended all that it is about to end, and that these connections go on."""
+    """Wait until an Envoy has finished closing connections, and check that these ones are still open."""
     assert wait_until(lambda: stat(mesh, envoy, "listener_manager.total_filter_chains_draining") == 0, TIMEOUT_S)
     counts = [one.exchanges for one in lines]
     assert wait_until(lambda: all(one.exchanges > n + 5 for one, n in zip(lines, counts, strict=True)), TIMEOUT_S), [
@@ -78,14 +78,14 @@ def stat(mesh: Mesh, envoy: str, name: str) -> int:
 
 
 def chains(mesh: Mesh, envoy: str) -> set[str]:
-    """Return whom an Envoy's public listener tells apart."""
+    """Return the callers that have their own filter chain on an Envoy's public listener."""
     dump = json.loads(envoy_admin(mesh, envoy, "config_dump?resource=dynamic_listeners"))
     states = [one["active_state"]["listener"] for one in dump["configs"] if one["name"] == "public"]
     return {chain["name"].rpartition(" #")[0] for one in states for chain in one["filter_chains"]}
 
 
 def answer(stream: ssl.SSLSocket) -> bytes:
-    """Return an echo, empty when the connection is ended."""
+    """Return an echo, which is empty if the connection is closed."""
     heard = b""
     with contextlib.suppress(OSError):
         stream.sendall(b"hello\n")
@@ -95,7 +95,7 @@ def answer(stream: ssl.SSLSocket) -> bytes:
 
 
 class Stream:
-    """One answer that goes on."""
+    """A streaming response."""
 
     def __init__(self, address: str, path: str) -> None:
         host, _, port = address.partition(":")

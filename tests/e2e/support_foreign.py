@@ -20,7 +20,7 @@ NPM_CONSUL = "consul@2.0.1"
 
 @contextmanager
 def leader_killed(cluster: Mesh) -> Iterator[str]:
-    """Kill the leader, wait until another leads, and start the killed one again at the end."""
+    """Kill the leader and wait for a new one. Restart the killed server on exit."""
     leader = cluster.wait_leader()
     cluster.cluster("kill", leader)
     try:
@@ -42,7 +42,7 @@ def npm_home(directory: Path) -> Path:
 
 
 class Lines:
-    """A program whose lines of output are awaited; its last lines are shown when one does not come."""
+    """A program whose output lines can be awaited. Its recent output is shown if an expected line never arrives."""
 
     def __init__(self, command: Sequence[str], **more: Any) -> None:
         self.process = subprocess.Popen(
@@ -66,7 +66,7 @@ class Lines:
             self._new.notify_all()
 
     def next(self, beginning: str, timeout_s: float = PATIENCE_S) -> str:
-        """Return what follows ``beginning`` in the next line that begins so."""
+        """Wait for the next line that starts with ``beginning``, and return the rest of it."""
         found: list[str] = []
 
         def look() -> bool:
@@ -103,5 +103,5 @@ class Lines:
 
 
 def is_root() -> bool:
-    """Whether this process may bind port 53 and bring a file system of its own."""
+    """Whether this process may bind port 53 and mount file systems."""
     return os.geteuid() == 0

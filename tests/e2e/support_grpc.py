@@ -44,14 +44,14 @@ class GrpcStage(Stage):
             yield channel
 
     def leases(self) -> int:
-        """What the balancers think is under way."""
+        """The calls that the load balancers count as in flight."""
         upstream = self.client.sidecar.upstreams.by_name["backend"]
         return sum(one.active for each in upstream.cluster.balancers.values() for one in each.instances.values())
 
 
 @contextlib.asynccontextmanager
 async def stage(*instances: str) -> AsyncIterator[GrpcStage]:
-    """``b1:v1``: an instance and its version."""
+    """Start instances given as ``id:version``, such as ``b1:v1``."""
     async with Mesh() as mesh, asyncio.timeout(60):
         made = GrpcStage(mesh)
         for instance in instances:

@@ -22,8 +22,7 @@ async def fleet(mesh: Mesh, *apps: App, config: dict[str, Any] | None = None) ->
 
 
 async def ask(client: Member, *requests: bytes, on: support_traffic.Streams | None = None) -> list[tuple[int, bytes]]:
-    """Send requests one after the other on one connection, a new one unless it is given; return status and body of
-    each."""
+    """Send requests in sequence on one connection (a new one by default); return each status and body."""
     return [(status, body) for status, _, body in await support_traffic.ask(client, *requests, on=on)]
 
 

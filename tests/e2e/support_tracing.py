@@ -26,7 +26,7 @@ async def collecting() -> AsyncIterator[Collector]:
 
 
 def check_chain(ours: Span, theirs: Span, *, parent: str = PARENT) -> None:
-    """A caller's sidecar, then the callee's."""
+    """Check that the spans form a chain: the caller's sidecar, then the destination's."""
     assert (ours.kind, theirs.kind) == (3, 2)
     assert ours.trace_id == theirs.trace_id
     assert ours.parent_span_id == parent

@@ -10,8 +10,7 @@ Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 async def ask(client: Member, *requests: bytes, on: Streams | None = None) -> list[tuple[int, bytes, bytes]]:
-    """Send requests one after the other on one connection, a new one unless it is given; return status, head and body
-    of each."""
+    """Send requests in sequence on one connection (a new one by default); return each status, head and body."""
     reader, writer = on or await client.dial()
     answers = []
     async with asyncio.timeout(20):

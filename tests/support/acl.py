@@ -22,7 +22,7 @@ ROOT = "5f0b1c4e-9c1d-4a6e-8f57-0d3a1c2b4e5f"
 async def guarded(
     directory: Path, *, default_allow: bool = False, clock: Callable[[], float] = time.time, **changes: Any
 ) -> AsyncIterator[Node]:
-    """Run an agent whose API asks for tokens; `ROOT` may do everything."""
+    """Run an agent whose API requires ACL tokens. `ROOT` has all permissions."""
     backend = SigningBackend(TestCa())
     await backend.use_root()
     tokens = TokenResolver(backend, default_allow=default_allow, management_secret=ROOT, clock=clock)
@@ -35,7 +35,7 @@ async def guarded(
 
 
 async def token_with(backend: SigningBackend, rules: str, **fields: Any) -> str:
-    """Write a token with these rules; return its secret."""
+    """Create a token with these rules; return its secret."""
     secret = str(uuid.uuid4())
     policies: tuple[str, ...] = ()
     if rules:

@@ -10,10 +10,10 @@ Pairs = list[tuple[str, str]]
 
 
 def paths(target: str) -> set[str]:
-    """Return each decoded path that some app takes a request target for.
+    """Return every decoded path that some app might derive from a request target.
 
-    Servlet containers drop ``;parameters``, Windows servers take a backslash for a slash, some apps decode separators
-    and dots a second time, and they differ in whether they merge slashes and remove dot segments.
+    Servlet containers drop ``;parameters``, Windows servers treat a backslash as a slash, and some apps decode
+    separators and dots twice. Apps also differ in whether they merge slashes and remove dot segments.
     """
     found = set()
     for drops, first, twice, backslash, merges, resolves in product(("", "before", "after"), *[(False, True)] * 5):

@@ -13,13 +13,13 @@ THREAD_ENDS_S = 10.0
 
 
 class QuietHandler(BaseHTTPRequestHandler):
-    """HTTP/1.1 without a word on stderr."""
+    """An HTTP/1.1 handler that logs nothing to stderr."""
 
     protocol_version = "HTTP/1.1"
     wbufsize = 1 << 16  # head and body in one piece, or each answer waits for a delayed ACK
 
     def answer(self, status: int, body: bytes, content_type: str = "text/plain") -> None:
-        """Send a whole answer."""
+        """Send a complete response."""
         self.send_response(status)
         self.send_header("Content-Type", content_type)
         self.send_header("Content-Length", str(len(body)))
@@ -27,12 +27,12 @@ class QuietHandler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
     def log_message(self, *_: Any) -> None:
-        """Say nothing."""
+        """Suppress request logging."""
 
 
 @contextmanager
 def serving(server: socketserver.TCPServer, name: str = "") -> Iterator[int]:
-    """Serve; yield the port. `name` is the server's attribute of that name, for its handlers to tell."""
+    """Run a server and yield its port. Handlers can read `name` as an attribute of the server."""
     server.name = name.encode()  # type: ignore[attr-defined]
     server.daemon_threads = True  # type: ignore[attr-defined]
     server.block_on_close = False  # type: ignore[attr-defined]
@@ -47,5 +47,5 @@ def serving(server: socketserver.TCPServer, name: str = "") -> Iterator[int]:
 
 
 def serving_http(handler: type[BaseHTTPRequestHandler]) -> AbstractContextManager[int]:
-    """Serve HTTP by a handler, on a port of the system's choice."""
+    """Serve HTTP with a handler on an ephemeral port."""
     return serving(ThreadingHTTPServer(("127.0.0.1", 0), handler))

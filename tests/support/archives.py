@@ -7,6 +7,6 @@ from pathlib import Path
 
 
 def unpack(archive: tarfile.TarFile, directory: Path) -> None:
-    """Unpack all of it. Debian's Python 3.11.2 has no filters yet, which newer ones want to be told."""
+    """Extract an archive. Newer Pythons expect an extraction filter, which Debian's 3.11.2 does not support."""
     archive.extraction_filter = getattr(tarfile, "data_filter", None)
     archive.extractall(directory)

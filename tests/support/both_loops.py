@@ -26,12 +26,12 @@ AsyncTest = Callable[..., Coroutine[Any, Any, None]]
 
 
 def both_loops(test: AsyncTest) -> Callable[..., None]:
-    """Make an async test a plain one that runs on asyncio's loop and on uvloop."""
+    """Wrap an async test so that it runs on both asyncio's loop and uvloop."""
     return _on(("asyncio", "uvloop"), test)
 
 
 def all_loops(test: AsyncTest) -> Callable[..., None]:
-    """Make an async test a plain one that runs on these and on a sidecar's own loop."""
+    """Wrap an async test so that it runs on asyncio's loop, uvloop and the sidecar's own loop."""
     return _on(LOOPS, test)
 
 

@@ -24,7 +24,7 @@ def _now() -> datetime.datetime:
 
 @dataclass
 class TestCA:
-    """A root. ``cross_sign`` makes the intermediate form of another root, signed by this one."""
+    """A root CA. ``cross_sign`` signs another root as an intermediate of this one."""
 
     __test__ = False
 
@@ -57,8 +57,9 @@ class TestCA:
         intermediates: str = "",
         subject: bool = True,
     ) -> Leaf:
-        """Return a leaf for ``service``; the keyword arguments make unusual or bad ones. Consul's own leaves have no
-        ``subject``."""
+        """Return a leaf certificate for ``service``. The keyword arguments produce unusual or invalid ones; Consul's
+        have no ``subject``.
+        """
         key = ec.generate_private_key(ec.SECP256R1())
         uri = SpiffeId(trust_domain=trust_domain or self.trust_domain, service=service).uri()
         start = not_before or _now() - datetime.timedelta(minutes=5)

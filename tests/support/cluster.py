@@ -56,7 +56,7 @@ class Cluster:
         await self.servers.pop(name).stop()
 
     async def leader(self) -> ServerNode:
-        """The server that leads and has taken office."""
+        """Return the leader once it is ready to serve."""
 
         def leads() -> bool:
             return any(server.duties.leading for server in self.servers.values())
@@ -73,7 +73,7 @@ class Cluster:
 
 @contextlib.asynccontextmanager
 async def cluster(directory: Path, *, servers: int = 3, clients: int = 0, extra: str = "") -> AsyncIterator[Cluster]:
-    """Run one; everything is stopped at the end."""
+    """Run a cluster, and stop all of its nodes on exit."""
     made = Cluster(make_config(directory, servers, clients, extra))
     try:
         await asyncio.gather(*(made.start_server(node.name) for node in made.config.servers()))

@@ -17,7 +17,7 @@ from tests.support.promises import PATIENCE_S
 
 @cache
 def _program(directory: Path) -> Path:
-    """Build the peer, once for a run of pytest."""
+    """Build the peer, once per pytest run."""
     need("go")
     program = directory / "consul_peer"
     subprocess.run(["go", "build", "-o", str(program), str(Path(__file__).with_suffix(".go"))], check=True)
@@ -26,7 +26,7 @@ def _program(directory: Path) -> Path:
 
 @contextlib.asynccontextmanager
 async def consul_peer(directory: Path, ca: TestCA, service: str, mode: str, *arguments: str) -> AsyncIterator[int]:
-    """Run a peer that speaks for a service, in ``directory``; yields the port on which it listens."""
+    """Run a peer with a service's identity in ``directory``; yield its listening port."""
     program = await asyncio.to_thread(_program, directory)
     leaf = ca.leaf(service, subject=False)
     home = directory / f"{service}-{mode}"

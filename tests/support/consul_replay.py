@@ -50,7 +50,7 @@ VARIES = "<varies>"
 
 
 class Answer(NamedTuple):
-    """An answer with what counts of it."""
+    """The parts of a response that are compared."""
 
     status: int
     headers: dict[str, str]
@@ -58,7 +58,7 @@ class Answer(NamedTuple):
 
 
 class Difference(NamedTuple):
-    """A field in which two answers differ."""
+    """A field in which two responses differ."""
 
     field: str
     consul: Any
@@ -66,7 +66,7 @@ class Difference(NamedTuple):
 
 
 class Agent:
-    """The agent that is asked, and what later requests need of its answers."""
+    """The agent under test, and the values captured from its responses for later requests."""
 
     def __init__(self, address: str) -> None:
         self.address = urlsplit(address if "//" in address else "//" + address).netloc
@@ -106,7 +106,7 @@ class Agent:
         return self.in_consuls_terms(answer)
 
     def in_consuls_terms(self, answer: Answer) -> Answer:
-        """Replace this agent's node name and address by those that Consul had."""
+        """Replace this agent's node name and address with those in the Consul recording."""
         text = json.dumps(answer).replace(self.address, CONSUL_ADDRESS)
         text = text.replace(self.address.rsplit(":", 1)[0], CONSUL_ADDRESS.rsplit(":", 1)[0])
         return Answer(*json.loads(re.sub(rf"(?<![\w-]){self.values['node']}(?![\w-])", CONSUL_NODE, text)))
@@ -125,7 +125,7 @@ def decode(data: bytes) -> Any:
 
 
 def capture(body: Any, path: list[str | int]) -> str:
-    """Return the value at a path: text as it is, all else as JSON, ``none`` where there is nothing."""
+    """Return the value at a path: strings unchanged, other values as JSON, and ``none`` if it is missing."""
     for step in path:
         try:
             body = body[step]
@@ -150,7 +150,7 @@ def normalised(value: Any, key: str = "") -> Any:
 
 
 def label(item: Any) -> str:
-    """Return what tells an item of a list from the others."""
+    """Return the label that identifies an item in a list."""
     if not isinstance(item, dict):
         return json.dumps(item)
     parts = [item, *(item[part] for part in ("Node", "Service", "KV") if isinstance(item.get(part), dict))]
@@ -159,8 +159,9 @@ def label(item: Any) -> str:
 
 
 def compare(consul: Any, here: Any, field: str) -> Iterator[Difference]:
-    """Yield the fields in which two normalised values differ, but for empty values where Consul has none. Only nested
-    lists without names keep their order."""
+    """Yield the fields in which two normalised values differ, ignoring empty values that Consul omits. Order matters
+    only in nested lists of unnamed items.
+    """
     if consul == VARIES and here != ABSENT:
         return
     if isinstance(consul, dict) and isinstance(here, dict):
@@ -182,7 +183,7 @@ def compare(consul: Any, here: Any, field: str) -> Iterator[Difference]:
 
 
 def judge(consul: Answer, here: Answer) -> Iterator[Difference]:
-    """Yield how an answer differs from Consul's."""
+    """Yield the differences between a response and Consul's."""
     if consul.status != here.status:
         yield Difference("status", f"{consul.status} {short(consul.body)}", f"{here.status} {short(here.body)}")
         return
@@ -221,7 +222,7 @@ def unexplained(address: str) -> Iterator[str]:
 
 
 def main() -> int:
-    """Print the differences that are left; 1 if there are any."""
+    """Print the unexplained differences; return 1 if there are any."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--address", default="http://127.0.0.1:8500", help="default %(default)s")
     left = list(unexplained(parser.parse_args().address))

@@ -16,8 +16,9 @@ from tests.support.sidecars import Handler, Member, Mesh, allow, echo
 
 
 def server_tls(folder: Path, certificate: ListenerCertificate, **wants: Any) -> ssl.SSLContext:
-    """Return the TLS of a server that shows this certificate. ``wants``: ``clients``, a file of authorities whose
-    certificates clients must have."""
+    """Return a TLS context for a server that presents this certificate. ``clients`` in ``wants`` is a CA file against
+    which client certificates are verified.
+    """
     paths = stored(certificate, folder)
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=wants.get("clients"))
     context.load_cert_chain(paths.certificate, paths.private_key)
@@ -28,7 +29,7 @@ def server_tls(folder: Path, certificate: ListenerCertificate, **wants: Any) -> 
 
 @asynccontextmanager
 async def serving_tls(context: ssl.SSLContext | None, handler: Handler = echo, port: int = 0) -> AsyncIterator[int]:
-    """Serve on loopback, with a context by TLS; yield the port."""
+    """Serve on loopback, over TLS if a context is given; yield the port."""
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -50,7 +51,7 @@ async def serving_tls(context: ssl.SSLContext | None, handler: Handler = echo, p
 
 
 def trusting(folder: Path, *names: str, **age: float) -> tuple[ListenerCertificate, ExternalTls]:
-    """Return a certificate for these names, and the TLS of a gateway that trusts it."""
+    """Return a certificate for these names, and gateway TLS settings that trust it."""
     folder.mkdir(exist_ok=True)
     certificate = certificate_for(*names, **age)
     authority = folder / "ca.pem"
@@ -59,13 +60,13 @@ def trusting(folder: Path, *names: str, **age: float) -> tuple[ListenerCertifica
 
 
 class Egress:
-    """The terminating gateway ``egress``, and the service ``web`` that calls by it."""
+    """The terminating gateway ``egress``, and the service ``web`` that calls through it."""
 
     def __init__(self, gateway: Member, caller: Member) -> None:
         self.gateway, self.caller = gateway, caller
 
     async def lead(self, *services: ExternalService, route: bool = True) -> None:
-        """Lead calls to these services; those of ``web`` go to the first."""
+        """Route calls to these services. The upstream of ``web`` is the first one."""
         await self.gateway.push(external=services)
         if route:
             await self.caller.route("backend", self.endpoint(services[0].name))
@@ -77,13 +78,13 @@ class Egress:
 
 @asynccontextmanager
 async def egress(mesh: Mesh, **options: Any) -> AsyncIterator[Egress]:
-    """A gateway that leads nowhere yet."""
+    """A gateway with no external services yet."""
     gateway = await mesh.member("egress", "egress-1", options=options)
     yield Egress(gateway, await mesh.member("web", "web-1", upstreams=("backend",)))
 
 
 def outside(name: str, port: int, *, host: str = "127.0.0.1", **fields: Any) -> ExternalService:
-    """Return a service outside that ``web`` may call."""
+    """Return an external service that ``web`` may call."""
     return ExternalService(
         name, endpoints=(ExternalEndpoint(host, port),), **{"intentions": (allow("web", name),), **fields}
     )

@@ -50,7 +50,7 @@ def write(log: Log, bodies: Iterable[Body]) -> None:
 
 
 async def serve(log: Log) -> None:
-    """Build all that follows from the entries for the service ``web`` and the gateway ``edge``."""
+    """Build all configuration derived from the entries for the service ``web`` and the gateway ``edge``."""
     entries = all_entries(log.machine.store)
     to_json(log.ask("config.list").value)
     to_json([status(kind, name, entries) for kind, name in entries if kind in KINDS_WITH_STATUS])
@@ -75,7 +75,7 @@ async def serve(log: Log) -> None:
 
 
 def _routing(sent: Plan, requests: int) -> Routing:
-    """Return what a proxy makes of a plan, after it has routed requests for different hosts and paths."""
+    """Return a proxy's routing state for a plan, after it has routed requests for various hosts and paths."""
     plan = msgspec.json.decode(to_json(sent), type=Plan)
     assert not plan.error, plan.error
     routing = Routing(plan, {id: Balancer(random.random) for id in plan.targets}, random.random)

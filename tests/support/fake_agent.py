@@ -17,7 +17,7 @@ Reply = tuple[int, bytes] | tuple[int, bytes, dict[str, str]]
 
 
 class Server(http.server.ThreadingHTTPServer):
-    """An HTTP server that says nothing of clients that have gone: a later test would find it in its output."""
+    """An HTTP server that does not log client disconnects, which would appear in a later test's output."""
 
     def handle_error(self, request: Any, client_address: Any) -> None:
         if not isinstance(sys.exception(), OSError):
@@ -25,7 +25,7 @@ class Server(http.server.ThreadingHTTPServer):
 
 
 class FakeAgent:
-    """Answers each request with what the script says; keeps what was asked."""
+    """Responds to each request from a script, and records the requests."""
 
     def __init__(self, script: Callable[[int, str], Reply | None]) -> None:
         self.script = script
@@ -37,7 +37,7 @@ class FakeAgent:
 
 @contextmanager
 def agent(script: Callable[[int, str], Reply | None]) -> Iterator[FakeAgent]:
-    """Run a fake agent; a reply of None closes the connection without a word."""
+    """Run a fake agent. A reply of None closes the connection without a response."""
     fake = FakeAgent(script)
 
     class Handler(http.server.BaseHTTPRequestHandler):

@@ -32,14 +32,13 @@ Entries = dict[tuple[str, str], dict[str, Any]]
 
 
 def to_all(service: str, path: str = "/", **route: Any) -> dict[str, Any]:
-    """Return a route of requests below ``path`` to a service."""
+    """Return a route that sends requests with the prefix ``path`` to a service."""
     match = {"Path": {"Match": "prefix", "Value": path}}
     return {"Parents": PARENTS, "Rules": [{"Matches": [match], "Services": [{"Name": service}]}], **route}
 
 
 def certificate_for(*names: str, days: float = 30, age: float = 1) -> ListenerCertificate:
-    """Return a certificate for these host names, signed by itself. It was made ``age`` days ago, and ends in
-    ``days``."""
+    """Return a self-signed certificate for these hostnames, issued ``age`` days ago and expiring in ``days`` days."""
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, names[0])])
     now = datetime.datetime.now(datetime.UTC)
@@ -62,7 +61,7 @@ def certificate_for(*names: str, days: float = 30, age: float = 1) -> ListenerCe
 
 
 class Mirror(QuietHandler):
-    """An app that answers with what it was asked, as JSON."""
+    """An app that echoes each request as JSON."""
 
     def _answer(self) -> None:
         if "chunked" in self.headers.get("Transfer-Encoding", ""):
@@ -176,7 +175,7 @@ class Gateway:
         await self.member.push(upstreams=tuple(upstreams))
 
     async def curl(self, path: str, *options: str, host: str = "shop.example") -> tuple[int, str, str]:
-        """Return status, version of HTTP and body; status 0 where there is no answer."""
+        """Return the status, HTTP version and body. The status is 0 if there was no response."""
         scheme = "https" if self.secure else "http"
         to = f"{host}:{self.port}:127.0.0.1"
         command = ["curl", "-sk", "--path-as-is", "--max-time", "20", "-w", "\n%{http_code} %{http_version}"]
@@ -196,7 +195,7 @@ class Gateway:
 
 @asynccontextmanager
 async def gateway(mesh: Mesh, *, secure: bool = False, workers: int = 0, **options: Any) -> AsyncIterator[Gateway]:
-    """A gateway that serves nothing yet, in this process or of so many workers."""
+    """A gateway with no routes yet, running in this process or with the given number of workers."""
     member = await mesh.member("edge", "edge-1", workers=workers, options=options)
     (port,) = free_ports(1)
     yield Gateway(member, port, secure=secure)
@@ -208,7 +207,7 @@ def https(*certificates: ListenerCertificate, **tls: Any) -> GatewayListener:
 
 
 def stored(certificate: ListenerCertificate, folder: Path) -> ListenerCertificate:
-    """Write a certificate to files; return it by their paths."""
+    """Write a certificate to files; return a certificate that refers to their paths."""
     paths = folder / "cert.pem", folder / "key.pem"
     for path, content in zip(paths, (certificate.certificate, certificate.private_key), strict=True):
         fresh = path.with_suffix(".new")

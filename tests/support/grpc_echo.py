@@ -16,10 +16,10 @@ UNARY, DOWN, UP, BOTH, FAIL, HANG = (f"/test.Echo/{name}" for name in ("Unary", 
 
 
 class GrpcEcho(grpc.GenericRpcHandler):
-    """The app; what it answers begins with its name. Make it where its event loop runs."""
+    """The app, which prefixes responses with its name. Create it on the event loop that will run it."""
 
     def __init__(self, name: str = "", streams_max: int = 1000) -> None:
-        """``streams_max``: calls that it takes at once on a connection."""
+        """``streams_max`` limits the concurrent calls per connection."""
         self.name = name.encode()
         self.calls: Counter[str] = Counter()
         self.metadata: dict[str, str] = {}

@@ -54,7 +54,7 @@ _numbers = itertools.count(1)
 
 
 def require_hosts(*, delay: bool = False) -> None:
-    """Skip the test, with the reason, where no test hosts can be made; in CI that is a failure."""
+    """Skip the test if test hosts cannot be created. In CI, fail instead."""
     programs = ("ip", "nft", *(("vde_switch", "wirefilter") if delay else ()))
     missing = [program for program in programs if shutil.which(program) is None]
     if os.geteuid() != 0:
@@ -81,7 +81,7 @@ class Space:
         self.ip("link set lo up")
 
     def ip(self, command: str) -> None:
-        """Run a command of ``ip`` on this namespace."""
+        """Run an ``ip`` command in this namespace."""
         subprocess.run(["ip", "-netns", self.space, *command.split()], check=True)
 
     def command(self, *arguments: str) -> list[str]:
@@ -89,20 +89,20 @@ class Space:
         return ["ip", "netns", "exec", self.space, *arguments]
 
     def run(self, *arguments: str, check: bool = True, **options: Any) -> subprocess.CompletedProcess[str]:
-        """Run a program to its end. Unless `check` is False, one that fails fails the test and shows what it said."""
+        """Run a program to completion. Unless `check` is False, a failure fails the test and shows the output."""
         done = subprocess.run(self.command(*arguments), check=False, text=True, **{"capture_output": True, **options})
         assert not check or done.returncode == 0, f"{' '.join(arguments)}: {done}"
         return done
 
     def start(self, *arguments: str, **options: Any) -> subprocess.Popen[Any]:
-        """Start a program. What it prints is dropped unless `stdout` and `stderr` say otherwise."""
+        """Start a program. Its output is discarded unless `stdout` or `stderr` is given."""
         quiet: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.DEVNULL)
         process = subprocess.Popen(self.command(*arguments), **{**quiet, **options})
         self._started.append(process)
         return process
 
     def kill_all(self) -> None:
-        """Kill every process here, whoever started it, as when a machine loses power."""
+        """Kill every process in this namespace, simulating a power failure."""
         listing = ["ip", "netns", "pids", self.space]
         while pids := subprocess.run(listing, check=True, capture_output=True, text=True).stdout.split():
             for pid in pids:
@@ -142,11 +142,11 @@ class Host(Space):
 
     @property
     def url_host(self) -> str:
-        """The address as it stands in a URL or before a port: IPv6 in brackets."""
+        """The address as written in a URL or before a port, with IPv6 in brackets."""
         return f"[{self.address}]" if ":" in self.address else self.address
 
     def change_address(self) -> str:
-        """Take a new address in place of the present one, as by a new DHCP lease; return it."""
+        """Switch to a new address, as with a new DHCP lease, and return it."""
         length = PREFIX_LENGTHS[self.network.prefix]
         old, self.address = self.address, self.network.new_address()
         if old:
@@ -159,8 +159,8 @@ class Host(Space):
 class Network:
     """A bridge, and the hosts that are linked to it.
 
-    `prefix` is `IPV4` or `IPV6`: each host has one address, of that family. `delay_ms` is what a packet takes on each
-    host's link, in each direction: a round trip between two hosts takes four times as long.
+    `prefix` is `IPV4` or `IPV6`: each host has one address of that family. `delay_ms` is the one-way delay on each
+    host's link, so a round trip between two hosts takes four times as long.
     """
 
     def __init__(self, prefix: str = IPV4, delay_ms: float = 0) -> None:
@@ -211,7 +211,7 @@ class Network:
     def _delay(self, port: str, number: int) -> str:
         """Put a delay between a host's link and the bridge. Return the interface that joins the bridge instead.
 
-        Two programs of Virtual Distributed Ethernet do it, since many kernels come without netem.
+        Uses two Virtual Distributed Ethernet programs, since many kernels lack netem.
         """
         switch, near, far = self._switch, f"near{number}", f"far{number}"
         socket = self.directory / f"vde{number}"
@@ -230,7 +230,7 @@ class Network:
         return far
 
     def cut(self, host: Host, *others: Host) -> None:
-        """Drop every packet between a host and the named others, or all others where none is named."""
+        """Drop every packet between a host and the named hosts, or all other hosts if none is named."""
         ports = [other.port for other in others or self.hosts.values() if other is not host]
         pairs = [f'"{host.port}" . "{port}", "{port}" . "{host.port}"' for port in ports]
         self._switch.run("nft", f"add element bridge faults cut {{ {', '.join(pairs)} }}")

@@ -19,7 +19,7 @@ END, HEAD_ENDS, PADDED, PRIORITY = 1, 4, 8, 32
 
 @dataclass(frozen=True)
 class Stream:
-    """A stream is reset, and nothing else."""
+    """Expected outcome: only the stream is reset."""
 
     code: ErrorCodes
     id: int = 1
@@ -27,14 +27,14 @@ class Stream:
 
 @dataclass(frozen=True)
 class Connection:
-    """The connection ends."""
+    """Expected outcome: the connection is closed."""
 
     code: ErrorCodes
 
 
 @dataclass(frozen=True)
 class Fine:
-    """Nothing ends."""
+    """Expected outcome: the stream and the connection stay open."""
 
 
 @dataclass(frozen=True)
@@ -58,7 +58,7 @@ def string(text: bytes) -> bytes:
 
 
 def literal(name: bytes, value: bytes) -> bytes:
-    """A field that goes into no table."""
+    """Encode a header as a literal without indexing."""
     return b"\x00" + string(name) + string(value)
 
 

@@ -36,7 +36,7 @@ TRUST_DOMAIN = "11111111-2222-3333-4444-555555555555.consul"
 
 
 class TestCa:
-    """A root that signs whatever it is asked to; its rules are not what these tests are about."""
+    """A root CA that signs every request, since these tests are not about CA policy."""
 
     __test__ = False
 
@@ -88,7 +88,7 @@ class TestCa:
 
 
 class SigningBackend(LocalBackend):
-    """LocalBackend with an authority, and a switch that takes the cluster away."""
+    """LocalBackend with a CA, and a switch that makes the cluster unreachable."""
 
     def __init__(self, ca: TestCa) -> None:
         super().__init__()
@@ -151,7 +151,7 @@ class Node:
             return await answer.json()
 
     async def stream(self, path: str, body: Any, status: int = 200, **headers: str) -> aiohttp.ClientResponse:
-        """Begin a request whose answer has no end, such as a sidecar's."""
+        """Start a request with an endless response, such as a sidecar's configuration stream."""
         answer = await self.http.post(self.url + path, json=body, headers=headers)
         self.streams.append(answer)
         assert answer.status == status, await answer.text()
@@ -208,7 +208,7 @@ async def serving(
 
 
 async def eventually(condition: Callable[[], Any], timeout_s: float = PATIENCE_S) -> Any:
-    """Await a condition on the loop's own progress; fail when it does not come to hold."""
+    """Wait for a condition while the event loop runs; fail if it never becomes true."""
     async with asyncio.timeout(timeout_s):
         while not (found := condition()):  # noqa: ASYNC110 - the condition is on anything
             await asyncio.sleep(0.005)

@@ -51,7 +51,7 @@ def simple(body: bytes = b"ok", status: str = "200 OK", extra: str = "") -> Answ
 
 @dataclass
 class App:
-    """A small strict HTTP/1.1 server of its own making: what the filter sends must satisfy it."""
+    """A small, strict, independent HTTP/1.1 server that validates what the filter sends."""
 
     answer: Answer = field(default_factory=simple)
     read_body: bool = True
@@ -126,7 +126,7 @@ class Rig:
         return await asyncio.open_connection("127.0.0.1", self.port)
 
     async def exchange(self, data: bytes, *, pieces: int = 0, eof: bool = True) -> bytes:
-        """Send ``data``, then our end; return all that comes back."""
+        """Send ``data`` and EOF; return everything received."""
         reader, writer = await self.connect()
         try:
             if pieces:

@@ -26,9 +26,10 @@ SLICE_BYTES = 16 * 1024
 
 
 async def is_refused(data: bytes, pieces: int) -> None:
-    """It is refused and the connection closed, with one answer; no whole request reached the app.
+    """Assert that the request is rejected with one response, the connection closes, and the app gets no complete
+    request.
 
-    ``pieces``: 1 sends it octet by octet, or in pieces where it is long; 0 at once.
+    With ``pieces`` 1 it is sent byte by byte (in chunks if it is long), and with 0 all at once.
     """
     async with rig(policy=POLICY, linger_s=10) as r:  # a slow machine may take its time to send it
         answer = await r.exchange(data, pieces=997 if pieces and len(data) > 3000 else pieces)
@@ -42,7 +43,9 @@ async def is_refused(data: bytes, pieces: int) -> None:
 
 
 async def is_harmless(data: bytes, wanted: list[tuple[str, bytes]], pieces: int) -> list[Seen]:
-    """The app sees these targets and bodies and nothing else, each with one framing; return what it saw."""
+    """Assert that the app gets exactly these targets and bodies, each with unambiguous framing; return its
+    requests.
+    """
     async with rig(policy=POLICY) as r:
         await r.exchange(data, pieces=pieces)
         assert [(seen.target, seen.body) for seen in r.app.seen] == wanted

@@ -40,7 +40,9 @@ class _Authorizer:
 
 
 class InboundSide:
-    """A connection manager, whose attributes it has. The caller that connected last decides on all requests."""
+    """Wraps a connection manager and exposes its attributes. All requests are authorized as the most recent
+    caller.
+    """
 
     def __init__(self, options: HttpOptions, **filters: Any) -> None:
         self.manager = ConnectionManager(options)

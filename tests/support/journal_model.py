@@ -24,7 +24,7 @@ def state_of(journal: Journal) -> State:
 
 @dataclass
 class JournalRun:
-    """`history` has the state after each change; a restart must find one of these, from `synced` on."""
+    """`history` holds the state after each change. A restart must recover one of them, no older than `synced`."""
 
     disk: SimDisk
     segment_bytes: int = 400
@@ -40,7 +40,7 @@ class JournalRun:
         self.history = [state_of(self.journal)]
 
     def step(self, operation: str, number: int) -> None:
-        """One operation; `number` is any non-negative integer that chooses its details."""
+        """Perform one operation. `number` is any non-negative integer, and selects the details."""
         getattr(self, f"_{operation}")(number)
         if operation in ("add", "cut", "compact", "reset", "clear", "vote"):
             self.history.append(state_of(self.journal))
@@ -97,7 +97,7 @@ class JournalRun:
         self.synced = reached
 
     def _make_durable(self, pending: Pending, number: int) -> None:
-        """By `sync`, or as the loop does it: write, have the kernel sync, say so."""
+        """Call `sync`, or do as the event loop does: write, sync in the kernel, then report completion."""
         file = pending.write() if number % 2 and isinstance(self.disk, SimDisk) else -1
         if file < 0:
             pending.sync()
@@ -148,7 +148,7 @@ class JournalRun:
         assert self.journal.durable_index == self.journal.last_index
 
     def _check_durable_claims(self) -> None:
-        """What is called durable must be in every state that a restart may find."""
+        """Anything reported as durable must be in every state that a restart could recover."""
         surely = self.history[self.synced][0]
         base = surely[0][1] if surely else 0
         for entry in self.journal[:]:

@@ -16,7 +16,7 @@ PARENT = {"Name": "edge"}
 
 
 class Shape(NamedTuple):
-    """``entries(size)`` is within the limits, and a tenth more is not. The entry of the kind itself comes last."""
+    """``entries(size)`` is within the limits, and 10 % more is not. The entry of the kind under test comes last."""
 
     size: int
     entries: Callable[[int], list[Body]]
@@ -65,7 +65,7 @@ def splitter(name: str, services: list[str], **fields: Any) -> Body:
 
 
 def nested_splitters(depth: int) -> list[Body]:
-    """Two splitters on each level, both of which lead to both of the next: 2 ** depth ways down."""
+    """Two splitters per level, each routing to both on the next level, which gives 2 ** depth paths."""
     below = [splitter(f"{side}{n}", [f"a{n + 1}", f"b{n + 1}"]) for n in range(depth) for side in "ab"]
     return [HTTP, *below, splitter("web", ["a0", "b0"])]
 
@@ -109,7 +109,7 @@ def pem(label: str, size: int) -> str:
 
 
 def _padded(kind: str, **fields: Any) -> Shape:
-    """An entry that has nothing else to multiply, filled up with metadata."""
+    """An entry with no repeatable fields, padded with metadata."""
     return Shape(9200, lambda n: [HTTP, entry(kind, Meta={f"k{k}": "v" * 100 for k in range(n)}, **fields)])
 
 
@@ -293,5 +293,5 @@ SHAPES: dict[str, dict[str, Shape]] = {
 
 
 def batch_of(bodies: Iterable[Body]) -> c.Batch:
-    """Return the command for entries as an agent makes it."""
+    """Return the batch command that an agent would build for these entries."""
     return c.Batch(tuple(c.BatchChange(c.SetConfigEntry(*stored_entry(body))) for body in bodies))

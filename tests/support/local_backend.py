@@ -45,7 +45,7 @@ async def _no_server(name: str, address: str, request: bytes, timeout_s: float) 
 
 
 class LocalBackend:
-    """Backend over a state machine of its own. `node` is the name that leaves are signed for."""
+    """A backend with its own state machine. `node` is the node that leaf certificates are signed for."""
 
     def __init__(self, node: str = "local", *, address: str = "127.0.0.1:8300") -> None:
         self.machine = StateMachine()
@@ -68,7 +68,7 @@ class LocalBackend:
     async def apply(
         self, command: Command, *, request_id: str | None = None, timeout_s: float = APPLY_TIMEOUT_S
     ) -> Applied:
-        """Apply at once; the bytes take the way they take through raft."""
+        """Apply a command immediately, encoding and decoding it as Raft would."""
         return self._apply(command, request_id)
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
@@ -98,7 +98,7 @@ class LocalBackend:
         min_index: int = 0,
         wait_s: float = 0.0,
     ) -> QueryResult:
-        """Read; every mode is as good as `consistent` here."""
+        """Run a query. Every consistency mode behaves like `consistent` here."""
         answer = self.reads.query(name, params or {})
         if wait_s > 0 and 0 < min_index == answer.index:
             await self.reads.park(name, params or {}, min_index, wait_s)
@@ -123,11 +123,11 @@ class LocalBackend:
         return self.reads.subscribe(name, params)
 
     async def sign_leaf(self, csr_pem: str, *, service: str, instance: str = "") -> str:
-        """Not yet there."""
+        """Not supported by this backend."""
         raise Refused("no certificate authority in this process", http_status=501)
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """The verbs that make sense for one process."""
+        """Run the operator commands that make sense for a single process."""
         if verb == "status.leader":
             return self._address
         if verb == "acl.write":
@@ -176,7 +176,7 @@ class LocalBackend:
         )
 
     async def snapshot_save(self) -> AsyncIterator[bytes]:
-        """Yield the state as a snapshot file has it."""
+        """Yield the state in the snapshot file format."""
         async for piece in backup.save(self.machine, SnapshotHeader(self.machine.store.index, 1, {}, 0.0)):
             yield piece
 

@@ -13,7 +13,7 @@ from tests.support.sidecars import Mesh
 
 
 def with_mesh(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Give an async test a :class:`Mesh` as ``mesh``, and run it on the loop on which every sidecar runs."""
+    """Pass an async test a :class:`Mesh` as ``mesh``, and run it on the sidecar's event loop."""
     signature = inspect.signature(test)
 
     @functools.wraps(test)

@@ -39,7 +39,7 @@ while signal.sigwait([signal.SIGCHLD]):
 
 
 class Machine:
-    """One machine; `base` is what its root directory holds at first."""
+    """One machine. `base` is the initial content of its root directory."""
 
     def __init__(self, host: Host, base: Path) -> None:
         self.host = host
@@ -73,5 +73,5 @@ class Machine:
         return subprocess.run([*self._enter, "cat", path], check=True, capture_output=True).stdout
 
     def write(self, path: str, content: bytes) -> None:
-        """Write a file, with the rights of a copy by scp."""
+        """Write a file with the permissions that scp would give it."""
         subprocess.run([*self._enter, "sh", "-c", 'cat >"$1"', "sh", path], check=True, input=content)

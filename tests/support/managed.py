@@ -20,7 +20,7 @@ MANAGER = Path(__file__).with_name("service_manager.py")
 
 
 class Managed:
-    """One service. ``start`` is what starts a program: ``subprocess.Popen``, or that of a test host."""
+    """One managed service. ``start`` launches programs: ``subprocess.Popen``, or a test host's equivalent."""
 
     def __init__(self, directory: Path, name: str, command: Sequence[str], start: Any = subprocess.Popen) -> None:
         self.log = directory / f"{name}.log"
@@ -33,7 +33,7 @@ class Managed:
 
     @property
     def mains(self) -> list[int]:
-        """The main processes so far, each from when it was ready."""
+        """The main processes that have reported readiness so far."""
         return [int(word) for word in self._state.read_text().split()]
 
     async def start(self, environment: Mapping[str, str] | None = None) -> None:
@@ -78,7 +78,7 @@ class Managed:
 
 
 def runs(pid: int) -> bool:
-    """Whether a process has not ended."""
+    """Whether a process is still running."""
     try:
         os.kill(pid, 0)
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
@@ -87,7 +87,7 @@ def runs(pid: int) -> bool:
 
 
 class Calls:
-    """Calls to an app that echoes lines: new ones all the time, and connections that are held."""
+    """Load on a line echo app: a steady stream of new calls, plus long-lived connections."""
 
     def __init__(self, port: int) -> None:
         self.port = port
@@ -106,20 +106,20 @@ class Calls:
                 writer.close()
 
     async def hold(self) -> None:
-        """Make a connection that stays."""
+        """Open a long-lived connection."""
         reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
         await _exchange(reader, writer)
         self._held.append((reader, writer))
 
     async def held_live(self) -> bool:
-        """Whether an exchange is possible on all connections that are held."""
+        """Whether every long-lived connection still works."""
         for reader, writer in self._held:
             async with asyncio.timeout(PATIENCE_S):
                 await _exchange(reader, writer)
         return True
 
     async def until_cut(self, within_s: float = PATIENCE_S) -> None:
-        """Return once a connection that is held was ended by another. Raises TimeoutError."""
+        """Wait until the peer closes a long-lived connection. Raises TimeoutError."""
         async with asyncio.timeout(within_s):
             try:
                 while await self.held_live():  # noqa: ASYNC110 - it tries
@@ -128,13 +128,13 @@ class Calls:
                 return
 
     def let_go(self) -> None:
-        """Close the connections that are held."""
+        """Close the long-lived connections."""
         for _, writer in self._held:
             writer.close()
         self._held.clear()
 
     def begin(self) -> None:
-        """Call again and again in the background."""
+        """Start making calls continuously in the background."""
         self._running = asyncio.create_task(self._run())
 
     async def _run(self) -> None:

@@ -10,7 +10,7 @@ from aiohttp import web
 
 
 class Value(msgspec.Struct, forbid_unknown_fields=True, rename="camel"):
-    """``AnyValue``: a 64-bit number travels as text."""
+    """``AnyValue``. 64-bit integers are encoded as strings."""
 
     string_value: str | None = None
     int_value: str | None = None
@@ -32,7 +32,7 @@ class Status(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class Span(msgspec.Struct, forbid_unknown_fields=True, rename="camel"):
-    """The fields of ``opentelemetry.proto.trace.v1.Span`` that a sidecar has something to say in."""
+    """The fields of ``opentelemetry.proto.trace.v1.Span`` that a sidecar sets."""
 
     trace_id: str
     span_id: str
@@ -53,7 +53,7 @@ class Span(msgspec.Struct, forbid_unknown_fields=True, rename="camel"):
         return found
 
     def check(self) -> None:
-        """Whether it is what OTLP asks of any span."""
+        """Check the span against OTLP's requirements."""
         assert len(self.trace_id) == 32
         assert len(self.span_id) == 16
         assert len(self.parent_span_id) in (0, 16)
@@ -105,7 +105,9 @@ def decode(body: bytes) -> list[tuple[dict[str, str | int], Span]]:
 
 
 class Collector:
-    """Takes spans. ``answers`` says what to answer next: (status, headers, body); then ``status``."""
+    """Collects spans. Responds with the (status, headers, body) items in ``answers``, and after those with
+    ``status``.
+    """
 
     def __init__(self, status: int = 200) -> None:
         self.status = status

@@ -35,8 +35,9 @@ def _wait_for_port(process: subprocess.Popen[bytes], port: int) -> None:
 
 
 def configured(folder: Path, address: str, ports: Sequence[int], **more: Any) -> str:
-    """Write Pebble's configuration and certificate; return the certificate, PEM. ``ports``: of the directory and its
-    management."""
+    """Write Pebble's configuration and certificate, and return the certificate as PEM. ``ports`` are the directory
+    and management ports.
+    """
     _require_pebble()
     own = certificate_for(address)
     (folder / "pebble.pem").write_text(own.certificate)
@@ -56,10 +57,10 @@ def configured(folder: Path, address: str, ports: Sequence[int], **more: Any) ->
 
 @dataclass
 class LocalPebble:
-    """One on loopback that asks nobody, and finds all hosts to be ours."""
+    """A Pebble on loopback that treats every challenge as valid."""
 
     directory: str
-    """Where certificates are ordered."""
+    """The URL of the ACME directory."""
     authority: str
     """What the directory's certificate is checked by."""
     log: Path
@@ -67,7 +68,7 @@ class LocalPebble:
 
 @contextmanager
 def local_pebble(folder: Path, *, dns_server: str = "", **more: Any) -> Iterator[LocalPebble]:
-    """Run one. With ``dns_server``, it does validate challenges, and looks up records there."""
+    """Run Pebble on loopback. With ``dns_server``, it validates challenges against that server."""
     ports = free_ports(2)
     authority = configured(folder, "127.0.0.1", ports, **more)
     waits = {**os.environ, "PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
@@ -94,7 +95,7 @@ class LocalDns:
 
 @contextmanager
 def local_dns() -> Iterator[LocalDns]:
-    """Run one."""
+    """Run Pebble's test DNS server on loopback."""
     _require_pebble()
     ports = free_ports(2)
     address, management = (f"127.0.0.1:{port}" for port in ports)
@@ -110,10 +111,10 @@ def local_dns() -> Iterator[LocalDns]:
 
 
 class Pebble:
-    """One on a test host. It asks about hosts where its DNS says that they are, at ports 80 and 443."""
+    """A Pebble on a test host. It validates challenges on ports 80 and 443 of the addresses in its DNS."""
 
     def __init__(self, host: Host, names: Mapping[str, Sequence[str]], *, life_s: int) -> None:
-        """``names``: the addresses of each host. ``life_s``: how long certificates live."""
+        """``names`` maps each hostname to its addresses. ``life_s`` is the certificate lifetime."""
         self._host = host
         self.authority = configured(host.directory, host.address, (14000, 15000), certificateValidityPeriod=life_s)
         """What its directory's certificate is checked by."""

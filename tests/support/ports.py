@@ -15,17 +15,17 @@ PORTS_FROM, BLOCKS, BLOCK = 26000, 60, 100
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports that are free, and that no other process which asks here gets."""
+    """Return free ports that no other process using this module will get."""
     ports = _own_ports()
     return [next(port for port in ports if is_free("127.0.0.1", port)) for _ in range(count)]
 
 
 @functools.cache
 def _own_ports() -> Iterator[int]:
-    """The ports of the block that this process holds, round and round.
+    """Cycle through the ports of the block that this process has reserved.
 
-    A port that is merely found free may be another's before our server is up: tests run side by side. What holds a
-    block is a socket's name in Linux' abstract namespace, which ends with the process.
+    Tests run in parallel, so another process could take a free port before our server binds it. A block is reserved
+    by a socket in Linux's abstract namespace, which is released when the process exits.
     """
     for block in range(BLOCKS):
         holder = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

@@ -22,7 +22,7 @@ PRESSURE = Path("/proc/pressure/cpu")
 
 
 def waited_s() -> float:
-    """Return for how many seconds since the machine's start some task waited for a processor; 0 where none tells."""
+    """Return the seconds since boot in which some task waited for a CPU, or 0 if the kernel does not report it."""
     try:
         some = PRESSURE.read_text().splitlines()[0]
     except (OSError, IndexError):
@@ -31,14 +31,14 @@ def waited_s() -> float:
 
 
 class Since:
-    """A moment from which a promise is measured: made just before the act that it is about."""
+    """The start time of a timing check. Create it just before the action being timed."""
 
     def __init__(self) -> None:
         self.at = time.monotonic()
         self._waited_s = waited_s()
 
     def took(self, promised_s: float, what: str = "it", *, at: float = 0.0) -> float:
-        """Assert that what ended now, or ``at`` that moment of the monotonic clock, kept its promise.
+        """Assert that the action finished in time, either now or at the monotonic time ``at``.
 
         Returns how long it took, in seconds.
         """
@@ -52,7 +52,7 @@ class Since:
 
 @asynccontextmanager
 async def promptly(promised_s: float = 1.0, what: str = "it") -> AsyncIterator[None]:
-    """Fail unless the body ends as soon as promised, by an error or without one."""
+    """Fail unless the block exits, normally or with an exception, within the guaranteed time."""
     since = Since()
     async with asyncio.timeout(promised_s * STRETCH_MAX):
         try:

@@ -39,7 +39,7 @@ class Signer:
         return {"kid": self.id} if self.id else {}
 
     def token(self, **claims: Any) -> str:
-        """Sign claims; those that are None are left out."""
+        """Sign a JWT with these claims, omitting those that are None."""
         now = int(time.time())
         given = {"iat": now, "exp": now + 300, "sub": "jo"} | claims
         said = {name: value for name, value in given.items() if value is not None}
@@ -47,7 +47,7 @@ class Signer:
 
 
 class Provider:
-    """What the provider knows, and what it was asked."""
+    """The provider's state, and the requests that it has received."""
 
     def __init__(self) -> None:
         self.signer = Signer()
@@ -61,7 +61,7 @@ class Provider:
         self._codes: dict[str, dict[str, str]] = {}
 
     def browse(self, address: dict[str, str]) -> str:
-        """Log in as a browser would at an address with this query; return the code for it."""
+        """Simulate a browser login with this query string; return the authorization code."""
         assert address["client_id"] == CLIENT
         assert address["response_type"] == "code"
         code = uuid.uuid4().hex

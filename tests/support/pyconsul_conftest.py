@@ -31,7 +31,7 @@ _ports = itertools.count(20_000)
 
 
 class Instance(NamedTuple):
-    """A server as py-consul's tests know it."""
+    """A server, as py-consul's tests expect it."""
 
     container: None
     port: int
@@ -39,7 +39,7 @@ class Instance(NamedTuple):
 
 
 def serve(directory: Path, token: str = "") -> Iterator[int]:
-    """Run a server; yield its HTTP port. With a token access control is on, and the token may do everything."""
+    """Run a server and yield its HTTP port. If a token is given, ACLs are enabled and it is the management token."""
     rpc_port, port = next(_ports), next(_ports)
     (directory / "token").touch(0o600)
     (directory / "token").write_text(token)
@@ -83,7 +83,7 @@ def _rows(request: urllib.request.Request) -> int:
 
 @pytest.fixture(scope="session", autouse=True)
 def checked_address() -> Iterator[None]:
-    """Serve the address that the tests' HTTP checks ask: that of Consul's own API."""
+    """Serve the address that the tests' HTTP checks poll, which is Consul's default API address."""
 
     class Page(http.server.BaseHTTPRequestHandler):
         def do_GET(self) -> None:
@@ -116,5 +116,5 @@ def acl_consul_instance(tmp_path: Path) -> Iterator[tuple[Instance, str]]:
 
 @pytest.fixture
 def consul_port(consul_instance: Instance) -> tuple[int, str]:
-    """A server's port, and the version that it stands for."""
+    """A server's port, and the Consul version that it emulates."""
     return consul_instance.port, consul_instance.version

@@ -21,7 +21,7 @@ FAST = RaftConfig(heartbeat_s=0.05, election_timeout_min_s=0.3, election_timeout
 
 
 class Wire:
-    """The memory network. `cut` holds pairs (from, to) that lose everything."""
+    """The in-memory network. `cut` holds the (from, to) pairs whose messages are dropped."""
 
     def __init__(self) -> None:
         self.replicas: dict[str, Replica] = {}
@@ -89,7 +89,7 @@ class ReplicaCluster:
         return replica
 
     async def crash(self, name: str) -> None:
-        """The process is gone: what was not synced may be lost, nothing is said to anyone."""
+        """Simulate a crash: unsynced data may be lost, and peers are not notified."""
         replica = self.wire.replicas.pop(name)
         driver = replica._driver
         replica._driver = None
@@ -109,10 +109,10 @@ class ReplicaCluster:
                 await asyncio.sleep(0.01)
 
     async def apply(self, data: bytes, timeout_s: float = PATIENCE_S) -> Applied:
-        """Write as a client does: at whoever leads, and again under the same request id when that came to an end.
+        """Write as a client does: to the current leader, retrying with the same request id if leadership changes.
 
-        All servers share one loop here. When the machine lets that wait for longer than an election timeout, the
-        leader steps down, as it should; a test that is not about the leader need not fail for it.
+        All servers share one event loop. If a busy machine stalls it for longer than an election timeout, the leader
+        correctly steps down. That should not fail a test that is not about leadership.
         """
         async with asyncio.timeout(timeout_s):
             while True:

@@ -68,7 +68,7 @@ class RegisterMachine:
 
 
 class RegisterRestorer:
-    """Collects chunks; what cannot be read is found by `check`."""
+    """Collects chunks. `check` detects unreadable data."""
 
     def __init__(self, machine: RegisterMachine) -> None:
         self._machine, self._data = machine, bytearray()
@@ -91,7 +91,7 @@ class RegisterRestorer:
 
 
 class FrozenRegisters:
-    """Cut into small chunks, so that even a little state is sent in several."""
+    """A snapshot split into small chunks, so that even a small state needs several."""
 
     def __init__(self, data: bytes, size: int = 512) -> None:
         self._data, self._size = data, size

@@ -18,7 +18,7 @@ class MemoryPending:
 
 
 class MemoryLog:
-    """`Journal` without a disk. Durable once a taken `MemoryPending` is synced, so tests decide when."""
+    """An in-memory `Journal`. Entries become durable when the test syncs their `MemoryPending`."""
 
     def __init__(self) -> None:
         self.list: list[Entry] = []

@@ -81,7 +81,7 @@ def server_name(tls: Any) -> str | None:
 
 
 class Front(asyncio.Protocol):
-    """What a node's listener does: name the peer, then hand the connection over."""
+    """Acts as a node's listener: identifies the peer, then hands over the connection."""
 
     def __init__(self, transport: TlsPeerTransport) -> None:
         self._raft = transport
@@ -98,7 +98,7 @@ class Front(asyncio.Protocol):
 
 
 class TlsNode:
-    """One server: its transport, listener, and what it heard."""
+    """One server: its transport, its listener and the messages it received."""
 
     def __init__(self, ca: TestCA, name: str, **options: Any) -> None:
         self.name = name
@@ -123,7 +123,7 @@ class TlsNode:
         return f"127.0.0.1:{self.port}"
 
     async def listen_with_streams(self) -> None:
-        """Listen once more, as a listener does that deals in streams."""
+        """Open a second listener that uses asyncio streams."""
 
         def accepted(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             peer = server_name(writer.get_extra_info("ssl_object"))
@@ -151,7 +151,7 @@ class TlsNode:
         await self.transport.stop()
 
     async def until(self, condition: Any, timeout_s: float = PATIENCE_S) -> None:
-        """Wait until `condition()` holds; it is asked again after each frame and link event of this node."""
+        """Wait until `condition()` is true, rechecking after each frame and link event on this node."""
         async with asyncio.timeout(timeout_s):
             async with self._changed:
                 await self._changed.wait_for(condition)

@@ -15,7 +15,7 @@ TIMEOUT_S = PATIENCE_S
 
 @dataclass
 class RawAnswer:
-    """An answer as it came."""
+    """A response as received."""
 
     status: int = 0
     reason: str = ""
@@ -26,7 +26,7 @@ class RawAnswer:
         return next((value for key, value in self.fields if key.lower() == name.lower()), "")
 
     def stable(self) -> tuple[object, ...]:
-        """Return everything but what tells the time."""
+        """Return the response without its time-dependent parts."""
         moving = {"date": "a date", "x-consul-lastcontact": "an age", "x-cache": "a word"}
         fields = [(name, moving.get(name.lower(), value)) for name, value in self.fields]
         return self.status, self.reason, fields, self.body
@@ -56,7 +56,7 @@ class RawClient:
         self.writer.write(data)
 
     async def answer(self, *, head_only: bool = False) -> RawAnswer:
-        """Return the next answer; 1xx ones are answers too. ``head_only``: to a HEAD request."""
+        """Return the next response, including 1xx. Set ``head_only`` for a response to HEAD."""
         if head_only:
             async with asyncio.timeout(TIMEOUT_S):
                 lines = (await self.reader.readuntil(b"\r\n\r\n")).decode().split("\r\n")
@@ -73,7 +73,7 @@ class RawClient:
         return self._answers.pop(0)
 
     async def ended(self) -> bytes:
-        """Return what still comes until the other side has ended the connection."""
+        """Return the remaining bytes, up to the peer's close."""
         async with asyncio.timeout(TIMEOUT_S):
             try:
                 return await self.reader.read(-1)

@@ -32,7 +32,9 @@ RELEASES = (Release("0ee5e60", 0, "0.1.0"), Release("f33bbde", 1, "0.1.0"))
 
 
 def released(directory: Path, release: Release = RELEASES[-1]) -> Path:
-    """Unpack the release's packages; return where. Skips the test where the history does not reach so far."""
+    """Unpack the release's packages and return their directory. Skips the test if the git history lacks the
+    release.
+    """
     packed = subprocess.run(
         ["git", "-C", str(ROOT), "archive", release.commit, *PACKAGES], capture_output=True, check=False
     )
@@ -55,7 +57,7 @@ def command(tree: Path, *arguments: str) -> list[str]:
 
 
 class Agent:
-    """A node's process of a release."""
+    """A node process that runs a given release."""
 
     def __init__(self, tree: Path, config: Path, name: str) -> None:
         self.log = config.with_name(f"{name}-released.log")
@@ -64,7 +66,7 @@ class Agent:
             self.process = subprocess.Popen(command(tree, *arguments), stdout=output, stderr=output)
 
     def end(self, number: signal.Signals = signal.SIGTERM) -> None:
-        """End it and wait for it."""
+        """Stop the process and wait for it to exit."""
         if self.process.poll() is None:
             self.process.send_signal(number)
         self.process.wait(30)
@@ -72,7 +74,7 @@ class Agent:
 
 @contextmanager
 def agents() -> Iterator[dict[str, Agent]]:
-    """Keep processes by name; those that still run are killed at the end."""
+    """Track processes by name, and kill any that are still running on exit."""
     kept: dict[str, Agent] = {}
     try:
         yield kept

@@ -16,7 +16,7 @@ Meanwhile = Callable[[], Awaitable[None]]
 
 @dataclass(frozen=True)
 class Called:
-    """How a foreign peer's call went."""
+    """The outcome of a third-party peer's call."""
 
     answer: bytes = b""
     """``b""`` when it was not let in."""
@@ -27,7 +27,7 @@ class Called:
 def _exchange(
     reader: asyncio.StreamReader, writer: asyncio.StreamWriter, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO
 ) -> Callable[[], Awaitable[None]]:
-    """Return what sends all that TLS has to say and awaits more from the peer. At the end it raises."""
+    """Return a function that flushes pending TLS output and waits for more input. It raises at EOF."""
 
     async def more() -> None:
         if outgoing.pending:
@@ -43,8 +43,9 @@ def _exchange(
 async def call(
     port: int, context: ssl.SSLContext, session: ssl.SSLSession | None = None, meanwhile: Meanwhile | None = None
 ) -> Called:
-    """Dial, send a line, read the answer and hang up. ``meanwhile`` runs when the server has said all it has to say
-    in the handshake, and we have not answered yet."""
+    """Connect, send a line, read the response and close. ``meanwhile`` runs after the server's handshake messages
+    have arrived and before the client replies.
+    """
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
     tls = context.wrap_bio(incoming, outgoing, session=session)
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -85,7 +86,7 @@ async def call(
 
 @dataclass
 class Server:
-    """A foreign sidecar that answers every line with itself."""
+    """A third-party sidecar that echoes every line."""
 
     context: ssl.SSLContext
     port: int = 0
@@ -102,7 +103,7 @@ class Server:
         return self
 
     async def stop(self) -> None:
-        """Stop to listen."""
+        """Stop listening."""
         if self._listener is not None:
             self._listener.close()
 

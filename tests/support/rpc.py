@@ -18,7 +18,7 @@ from tests.support.promises import PATIENCE_S
 
 
 async def eventually(condition: Callable[[], bool], timeout_s: float = PATIENCE_S) -> None:
-    """Await a condition that no event announces."""
+    """Poll for a condition that has no event to wait on."""
     async with asyncio.timeout(timeout_s):
         while not condition():  # noqa: ASYNC110
             await asyncio.sleep(0.005)

@@ -80,7 +80,7 @@ class ScriptedCa:
 
 @asynccontextmanager
 async def scripted_ca(folder: Path) -> AsyncIterator[ScriptedCa]:
-    """Run one on loopback."""
+    """Run a scripted ACME server on loopback."""
     ca, app = ScriptedCa(), web.Application()
     app.router.add_route("*", "/{endpoint}", ca.handle)
     files = stored(ca.identity, folder)

@@ -26,7 +26,7 @@ STOP_S = 30.0
 
 
 def descendants(pid):
-    """Return all processes below one, as the control group of a service holds them."""
+    """Return all descendants of a process, as a service's control group would contain them."""
     try:
         with open(f"/proc/{pid}/task/{pid}/children") as file:
             children = [int(word) for word in file.read().split()]
@@ -93,7 +93,7 @@ class Service:
                     file.write(f"{self.main}\n")
 
     def end(self, wanted):
-        """End all processes; then the service is stopped, or started anew."""
+        """Terminate all processes, after which the service is stopped or restarted."""
         self.wanted, self.kill_at = wanted, time.monotonic() + STOP_S
         self.kill(signal.SIGTERM)
 
@@ -105,7 +105,7 @@ class Service:
                 pass
 
     def reap(self):
-        """Take leave of ended processes; return whether any is left."""
+        """Reap exited processes; return whether any are still running."""
         while True:
             try:
                 pid, _ = os.waitpid(-1, os.WNOHANG)

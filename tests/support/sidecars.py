@@ -74,7 +74,7 @@ class App:
 
 
 async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Send back what comes, then the end."""
+    """Echo all data, then EOF."""
     while data := await reader.read(65536):
         writer.write(data)
         await writer.drain()
@@ -82,7 +82,7 @@ async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 
 
 def naming(name: str) -> Handler:
-    """An app that answers each line with its own name."""
+    """An app that replies to each line with its own name."""
 
     async def handler(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while await reader.readline():
@@ -167,7 +167,7 @@ class Member:
             self._queue.task_done()
 
     async def push(self, /, **parts: object) -> None:
-        """Send an update and wait until the sidecar has taken it."""
+        """Send an update and wait until the sidecar has applied it."""
         self.version += 1
         self._queue.put_nowait(SidecarUpdate(version=self.version, **parts))  # type: ignore[arg-type]
         async with asyncio.timeout(WAIT_S):
@@ -180,7 +180,7 @@ class Member:
         await self.push(revocations=revocations)
 
     async def route(self, name: str, *endpoints: Endpoint, **fields: object) -> None:
-        """Set the endpoints of one upstream (the others have none then)."""
+        """Set the endpoints of one upstream, and clear those of the others."""
         service = endpoints[0].service if endpoints else "backend"
         spec = SidecarUpstream(name, service, self.host, self.ports.upstreams[name], endpoints=endpoints)
         others = [one for one in self.upstream_names if one != name]
@@ -192,7 +192,7 @@ class Member:
         return await asyncio.open_connection(self.host, self.ports.upstreams[name])
 
     async def talk(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """Connect to the upstream ``backend``, and return once its app has echoed a line: the call is live."""
+        """Connect to the upstream ``backend``, and return once its app has echoed a line."""
         reader, writer = await self.dial()
         writer.write(b"one\n")
         async with asyncio.timeout(WAIT_S):
@@ -200,7 +200,7 @@ class Member:
         return reader, writer
 
     async def ask(self, line: bytes = b"hi\n", name: str = "backend") -> bytes:
-        """One short exchange: what comes back until the first line's end, ``b""`` when the call is refused."""
+        """Make one short call and return the first line of the response, or ``b""`` if the call is rejected."""
         reader, writer = await self.dial(name)
         try:
             writer.write(line)
@@ -212,7 +212,7 @@ class Member:
             await hang_up(writer)
 
     def answer_no_stream(self) -> None:
-        """Take sessions from now on, and answer no stream on them."""
+        """Keep accepting sessions, but stop responding to their streams."""
         listener, inbound = self.sidecar._mesh, self.sidecar._inbound
         silent = SimpleNamespace(admit_stream=lambda session, stream: None, service=inbound.service)
         listener._inbound = silent  # type: ignore[union-attr, assignment]
@@ -225,7 +225,7 @@ class Member:
 
 
 async def hang_up(writer: asyncio.StreamWriter) -> None:
-    """Close a client connection, whatever became of it."""
+    """Close a client connection, whatever state it is in."""
     writer.close()
     with contextlib.suppress(ConnectionError):
         await writer.wait_closed()

@@ -35,9 +35,9 @@ MAY_WAKE_UNCHANGED = {
 
 
 def may_wake_unchanged(name: str, params: dict[str, Any], command: c.Command) -> bool:
-    """Whether a query's watch is documented to be wider than its answer: filters narrow the answer alone.
+    """Whether the query's watch is documented to fire without a change in its result, as with filtered queries.
 
-    A command of several steps may touch what it puts back itself.
+    A multi-step command may also change a row and then restore it.
     """
     if isinstance(command, c.Txn):
         return True
@@ -57,7 +57,7 @@ def _instances(store: Store, wanted: Callable[[ServiceInstance], bool]) -> list[
 
 
 def _prepared(store: Store, name: str) -> PreparedQuery | None:
-    """The query of this id, else of this name, else the template with the longest prefix of it."""
+    """Find a prepared query by id, then by name, then by the template with the longest matching prefix."""
     rows, name = list(store.of(PreparedQueries).rows.values()), name.lower()
     exact = [row for row in rows if row.id == name] or [
         row for row in rows if row.name.lower() == name and row.rule_name is not None
@@ -228,7 +228,9 @@ _NAIVE: dict[str, Callable[..., Any]] = {
 
 
 def shown(name: str, value: Any) -> Any:
-    """Return a real answer in the form that `naive` gives: where order is left open, or only some fields count."""
+    """Convert a real result to the form that `naive` returns, where order is unspecified or only some fields
+    matter.
+    """
     if name in ("catalog.service", "catalog.connect"):
         return [(row.node, row.service_id, row.service_name, row.service_port, row.address) for row in value]
     if name == "connect.roots":
@@ -241,7 +243,7 @@ def shown(name: str, value: Any) -> Any:
 
 
 def same(name: str, real: Any, expected: Any) -> bool:
-    """Compare; intentions by precedence, and among equals in any order."""
+    """Compare two results. Intentions of equal precedence may be in any order."""
     if name in ("intentions.list", "intentions.match"):
         falling = [row.precedence for row in real] == [row.precedence for row in expected]
         return falling and sorted(real, key=_pair) == sorted(expected, key=_pair)

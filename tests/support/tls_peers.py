@@ -12,7 +12,7 @@ from raftstate.model.certificates import Leaf
 def context(
     leaf: Leaf | None, root_pem: str, *, server: bool = False, alpn: tuple[str, ...] = (), verify: bool = True
 ) -> ssl.SSLContext:
-    """Return a context that shows ``leaf`` (or nothing) and trusts ``root_pem``."""
+    """Return a context that presents ``leaf``, if given, and trusts ``root_pem``."""
     made = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if server else ssl.PROTOCOL_TLS_CLIENT)
     made.check_hostname = False
     made.verify_mode = ssl.CERT_REQUIRED if verify else ssl.CERT_NONE

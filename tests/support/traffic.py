@@ -18,7 +18,7 @@ HTTP = {"Config": {"protocol": "http"}}
 
 
 class Stage:
-    """Instances of several services and versions behind one upstream of ``web``, which follows entries."""
+    """Instances of several services and versions behind one upstream of ``web``, routed by config entries."""
 
     def __init__(self, mesh: Mesh) -> None:
         self.mesh = mesh

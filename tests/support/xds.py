@@ -54,7 +54,7 @@ def upstream(name: str = "db", protocol: str = "tcp", *instances: str) -> Sideca
 
 
 def admits(policies: dict[str, Any], source: Identity, request: Request | None = None) -> bool:
-    """Play an RBAC filter with the action ALLOW."""
+    """Evaluate an RBAC filter with the action ALLOW."""
     return any(
         any(_permitted(rule, request) for rule in policy["permissions"])
         and any(_is(rule, source) for rule in policy["principals"])

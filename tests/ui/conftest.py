@@ -38,14 +38,14 @@ async def empty(tmp_path: Path) -> AsyncIterator[Node]:
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def shop(empty: Node) -> Node:
-    """The site of a shop."""
+    """The site of the example shop."""
     await open_shop(empty)
     return empty
 
 
 @pytest_asyncio.fixture(loop_scope="module")
 async def page(browser: Browser, empty: Node) -> AsyncIterator[Page]:
-    """A tab on the site; a script that fails in it fails the test."""
+    """A browser tab on the site. Any script error in it fails the test."""
     faults: list[str] = []
 
     def note(message: ConsoleMessage) -> None:
