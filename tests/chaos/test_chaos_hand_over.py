@@ -52,7 +52,7 @@ def _writes_go_on(loops: Sequence[Loop], what: str) -> None:
 
 
 @pytest.mark.parametrize("stop", [_sigterm, _leave], ids=["SIGTERM", "lictor leave"])
-def test_leader_stopped_in_good_order_hands_over_first(
+def test_a_leader_transfers_leadership_before_a_graceful_stop(
     tmp_path: Path, stop: Callable[[Supervisor, str], None]
 ) -> None:
     with server_processes(tmp_path / "c", toml=SLOW_ELECTIONS) as cluster:

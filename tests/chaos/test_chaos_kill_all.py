@@ -12,7 +12,7 @@ from tests.chaos.support_chaos import server_processes
 
 
 @pytest.mark.timeout(240)
-async def test_power_cuts_of_all_servers_lose_nothing_acknowledged_and_double_nothing(tmp_path: Path) -> None:
+async def test_power_failure_of_all_servers_loses_and_duplicates_no_acknowledged_write(tmp_path: Path) -> None:
     with server_processes(tmp_path / "c", program=planted_server.program()) as cluster:
         ledger, faults = await play(cluster, rounds=3, seed=1)
     assert faults == []
@@ -25,7 +25,7 @@ async def test_power_cuts_of_all_servers_lose_nothing_acknowledged_and_double_no
 @pytest.mark.parametrize(
     ("bug", "seen"), [("skip the fsync", "is lost"), ("apply a retry twice", "was applied twice")]
 )
-async def test_the_rounds_notice_a_planted_bug(bug: str, seen: str, tmp_path: Path) -> None:
+async def test_the_rounds_detect_a_planted_bug(bug: str, seen: str, tmp_path: Path) -> None:
     with server_processes(tmp_path / "c", program=planted_server.program(bug)) as cluster:
         _, faults = await play(cluster, rounds=6, seed=1)
     assert any(seen in fault for fault in faults), faults

@@ -93,7 +93,7 @@ def test_a_planted_bug_is_caught_on_real_processes(bug: str, tmp_path: Path) -> 
 
 
 @pytest.mark.timeout(240)
-def test_without_the_bugs_the_same_scenarios_find_nothing(tmp_path: Path) -> None:
+def test_the_same_scenarios_pass_without_the_bugs(tmp_path: Path) -> None:
     assert set(planted_server.BUGS) == {planted_server.NONE, *SCENARIOS}
     with server_processes(tmp_path / "c", program=planted_server.program(), toml=PATIENT) as cluster:
         for name, scenario in SCENARIOS.items():

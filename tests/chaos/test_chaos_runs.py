@@ -16,7 +16,7 @@ FAULTS = "kill,pause,partition,one-way,kill-all"
 
 
 @pytest.mark.timeout(320)
-def test_what_clients_saw_under_faults_is_linearizable(tmp_path: Path) -> None:
+def test_client_history_under_faults_is_linearizable(tmp_path: Path) -> None:
     """Three servers on one day, five on the next; what is printed repeats both at any time."""
     servers, seed = ((3, 1), (5, 2))[datetime.datetime.now(datetime.UTC).toordinal() % 2]
     command = [sys.executable, "-P", "-m", "cli", "chaos", "run", "-seed", str(seed), "-minutes", "0.5"]

@@ -68,7 +68,7 @@ def _session() -> aiohttp.ClientSession:
 
 
 @pytest.mark.timeout(240)
-async def test_a_stopped_follower_costs_the_leader_neither_pace_nor_memory_and_catches_up(
+async def test_a_stopped_follower_does_not_slow_or_bloat_the_leader_and_catches_up(
     cluster: Supervisor,
 ) -> None:
     leader = leader_of(cluster)
@@ -115,7 +115,7 @@ async def _healthy_rate(load: _Load) -> float:
 
 
 @pytest.mark.timeout(240)
-async def test_writes_of_the_largest_size_depose_no_leader_and_larger_ones_are_refused(cluster: Supervisor) -> None:
+async def test_maximum_size_writes_keep_the_leader_and_larger_ones_are_rejected(cluster: Supervisor) -> None:
     leader = leader_of(cluster)
     before = _status(cluster, leader)
     addresses = [cluster.http_addr(name) for name in cluster.names]

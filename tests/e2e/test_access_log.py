@@ -26,7 +26,7 @@ def lines(path: Path) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("more", [(), ("-workers", "2")], ids=["one process", "workers"])
-def test_sighup_opens_the_log_anew_and_ends_nothing(stage: Mesh, more: tuple[str, ...]) -> None:
+def test_sighup_reopens_the_log_without_closing_connections(stage: Mesh, more: tuple[str, ...]) -> None:
     log = stage.directory / "access.log"
     moved = stage.directory / "access.log.1"
     log.unlink(missing_ok=True)
@@ -109,7 +109,7 @@ def traced(address: str) -> int:
 
 
 @pytest.mark.parametrize("more", [(), ("-workers", "2")], ids=["one process", "workers"])
-def test_spans_of_the_last_second_reach_the_collector_when_a_sidecar_is_told_to_end(
+def test_pending_spans_are_flushed_when_a_sidecar_stops(
     stage: Mesh,
     more: tuple[str, ...],
 ) -> None:

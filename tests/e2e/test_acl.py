@@ -98,7 +98,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Guarded]:
         yield made
 
 
-def test_it_begins_closed_and_once(cluster: Guarded) -> None:
+def test_acls_deny_by_default_and_bootstrap_only_once(cluster: Guarded) -> None:
     assert "no token was given" in cluster.lictor("catalog", "services", token="", fails=True)
     assert "Permission denied: anonymous token lacks permission" in cluster.lictor(
         "kv", "put", "a", "1", token="", fails=True
@@ -231,7 +231,7 @@ def test_a_deleted_token_is_refused_at_every_node_at_once(cluster: Guarded) -> N
     gone.took(WITHDRAWN_S, f"refusing a deleted token, {refused},", at=max(refused.values()))
 
 
-def test_a_policy_that_is_narrowed_counts_at_every_node_at_once(cluster: Guarded) -> None:
+def test_a_narrowed_policy_applies_on_every_node_at_once(cluster: Guarded) -> None:
     cluster.lictor("acl", "policy", "create", "-name", "shrink", "-rules", 'key_prefix "s" { policy = "write" }')
     token = json.loads(cluster.lictor("acl", "token", "create", "-policy-name", "shrink", "-json"))
     clients = [cluster.python(name, token["SecretID"]) for name in cluster.hosts]
@@ -254,7 +254,7 @@ def test_a_policy_that_is_narrowed_counts_at_every_node_at_once(cluster: Guarded
     assert clients[0].kv.get("s/a")[1] is not None
 
 
-def test_an_agent_without_servers_keeps_what_it_knew_of_tokens(cluster: Guarded) -> None:
+def test_an_agent_without_servers_uses_its_cached_tokens(cluster: Guarded) -> None:
     """Partitioned from every server: a known token goes on, an unknown one does not begin."""
     rules = 'agent_prefix "" { policy = "read" } operator = "write"'
     cluster.lictor("acl", "policy", "create", "-name", "isolated", "-rules", rules)
@@ -273,7 +273,7 @@ def test_an_agent_without_servers_keeps_what_it_knew_of_tokens(cluster: Guarded)
         agent.put("/v1/operator/debug/partition", {"Peers": []})
 
 
-def test_sidecars_stand_on_the_tokens_of_their_services(cluster: Guarded, tmp_path: Path) -> None:
+def test_sidecars_depend_on_their_service_tokens(cluster: Guarded, tmp_path: Path) -> None:
     """A service identity is all that an app's sidecar needs; another service's is no use to it."""
     secrets = {
         name: json.loads(cluster.lictor("acl", "token", "create", "-service-identity", name, "-json"))["SecretID"]
@@ -319,7 +319,7 @@ def test_sidecars_stand_on_the_tokens_of_their_services(cluster: Guarded, tmp_pa
         assert wait_until(served, PATIENCE_S), (address, right.read_text(), caller.read_text())
 
 
-def test_gateways_run_with_the_permission_for_their_name_alone(cluster: Guarded, tmp_path: Path) -> None:
+def test_gateways_need_only_the_permission_for_their_own_name(cluster: Guarded, tmp_path: Path) -> None:
     cluster.lictor("acl", "policy", "create", "-name", "edge", "-rules", 'service "edge" { policy = "write" }')
     token = json.loads(cluster.lictor("acl", "token", "create", "-policy-name", "edge", "-json"))["SecretID"]
     commands = {
@@ -344,7 +344,7 @@ def test_gateways_run_with_the_permission_for_their_name_alone(cluster: Guarded,
     assert "lacks permission 'service:write'" in refused
 
 
-def test_an_agents_own_token_stands_in_for_none(cluster: Guarded) -> None:
+def test_the_agent_token_is_not_used_for_requests_without_a_token(cluster: Guarded) -> None:
     rules = 'node_prefix "" { policy = "read" }'
     cluster.lictor("acl", "policy", "create", "-name", "nodes", "-rules", rules)
     token = json.loads(cluster.lictor("acl", "token", "create", "-policy-name", "nodes", "-json"))["SecretID"]

@@ -18,7 +18,7 @@ from tests.support.ports import free_ports
 from tests.support.promises import PATIENCE_S
 
 
-def test_it_serves_the_api_with_its_services_and_leaves_nothing(tmp_path: Path) -> None:
+def test_dev_agent_serves_the_api_and_its_services_and_cleans_up(tmp_path: Path) -> None:
     http, dns, server, grpc = free_ports(4)
     config = {
         "ports": {"http": http, "dns": dns, "server": server, "grpc": grpc, "serf_lan": 1, "serf_wan": 2},
@@ -57,7 +57,7 @@ def test_it_serves_the_api_with_its_services_and_leaves_nothing(tmp_path: Path) 
     assert not directory.exists()
 
 
-def test_harnesses_that_start_consul_find_it(tmp_path: Path) -> None:
+def test_harnesses_that_start_consul_work_with_it(tmp_path: Path) -> None:
     """The configuration is that of Consul's own ``sdk/testutil``, which starts ``consul`` from the PATH."""
     consul = tmp_path / "consul"
     consul.write_text(f"#!{sys.executable} -P\nfrom cli.main import main\nraise SystemExit(main())\n")

@@ -54,7 +54,7 @@ def join_by_command(http: str, server: str) -> None:
     assert wait_until(lambda: main(["join", "-http-addr", http, server]) == 0, 2 * PATIENCE_S)
 
 
-def test_hosts_join_by_a_secret_that_came_later_or_has_changed(tmp_path: Path) -> None:
+def test_hosts_join_with_a_secret_that_was_added_or_changed_later(tmp_path: Path) -> None:
     http, rpc, join, *others = free_ports(7)
     server = ("-server", "-bootstrap", "-node=first", f"-http-port={http}", f"-server-port={rpc}",
               f"-serf-lan-port={join}")  # fmt: skip

@@ -10,7 +10,7 @@ from tests.e2e.support_e2e import Mesh, a_free_port, running
 from tests.support.promises import PATIENCE_S
 
 
-def test_a_call_to_an_instance_that_went_meanwhile_ends_though_the_plan_leads_elsewhere(lictor: Mesh) -> None:
+def test_a_call_to_an_instance_deregistered_during_an_outage_closes_despite_a_new_plan(lictor: Mesh) -> None:
     port = a_free_port()
     server = Api(lictor.supervisor.http_addr("server-1"))
 

@@ -53,7 +53,7 @@ class Shell:
         return code, printed.out + printed.err
 
 
-async def test_files_are_applied_once_and_an_export_is_the_same_elsewhere(
+async def test_apply_is_idempotent_and_an_export_reproduces_the_state_elsewhere(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     mesh, copy = tmp_path / "mesh.hcl", tmp_path / "copy.yaml"

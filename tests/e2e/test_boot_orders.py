@@ -167,7 +167,7 @@ def host(booted: Host) -> Host:
     return booted
 
 
-def test_a_rejected_token_is_named_and_ends_incoming_calls_until_a_reload(host: Host) -> None:
+def test_a_rejected_token_is_reported_and_blocks_inbound_calls_until_a_reload(host: Host) -> None:
     accessors = {name: host.tokens[name]["AccessorID"] for name in ("api", "egress", "edge")}
     for name, accessor in accessors.items():
         host.api.write("DELETE", f"/v1/acl/token/{accessor}")

@@ -70,7 +70,7 @@ def shop_behind_gateway(mesh: Mesh, kind: str) -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.parametrize("kind", [LICTOR, ENVOY])
-def test_only_a_gateway_can_name_the_user_and_the_client(stage: Mesh, kind: str) -> None:
+def test_only_a_gateway_can_set_the_user_and_client_headers(stage: Mesh, kind: str) -> None:
     logged_in = {"Authorization": f"Bearer {SIGNER.token(iss='login')}", **FORGED}
     with shop_behind_gateway(stage, kind) as (ingress, mesh):
         assert users(ingress, "/account", logged_in) == ["jo"]
@@ -101,7 +101,7 @@ def check_rate_limit_buckets(stage: Mesh, ingress: str, mesh: str, headers: dict
 
 
 @pytest.mark.parametrize("kind", [LICTOR, ENVOY])
-def test_a_denied_header_does_not_reach_the_app_with_dots(stage: Mesh, kind: str) -> None:
+def test_a_denied_header_cannot_reach_the_app_when_spelled_with_dots(stage: Mesh, kind: str) -> None:
     denied = {"Action": "deny", "HTTP": {"Header": [{"Name": "X-Debug", "Present": True}]}}
     sources = [{"Name": "web", "Permissions": [denied, {"Action": "allow", "HTTP": {"PathPrefix": "/"}}]}]
     with shop_behind_gateway(stage, kind) as (_, mesh):

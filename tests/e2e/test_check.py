@@ -28,7 +28,7 @@ def _lines(text: str) -> dict[str, str]:
     return {line[9:22].strip(): line[:8].strip() + ": " + line[23:] for line in rows}
 
 
-def test_a_host_before_the_installation(
+def test_check_on_a_host_before_installation(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("LICTOR_HTTP_ADDR", raising=False)
@@ -53,7 +53,7 @@ def test_a_host_before_the_installation(
     assert "server-9" in capsys.readouterr().err
 
 
-async def test_a_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_check_on_a_running_cluster(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async def check(url: str) -> tuple[int, dict[str, Any]]:
         code = await asyncio.to_thread(main, ["check", "-json", "-http-addr", url])
         text = capsys.readouterr().out

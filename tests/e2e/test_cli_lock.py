@@ -39,7 +39,7 @@ def key(cluster: Mesh, name: str) -> dict[str, Any] | None:
     return answer.json()[0] if answer.status == 200 else None
 
 
-def test_one_runs_and_the_next_follows_through_a_killed_leader(cluster: Mesh) -> None:
+def test_one_holder_runs_at_a_time_across_a_leader_failure(cluster: Mesh) -> None:
     with lock(cluster, 0, "jobs/one") as first:
         assert first.next("began") == "0"
         with lock(cluster, 1, "jobs/one") as second:
@@ -61,7 +61,7 @@ def test_one_runs_and_the_next_follows_through_a_killed_leader(cluster: Mesh) ->
     assert all(row["Name"] != "lictor lock for jobs/one" for row in cluster.api(0).get("/v1/session/list").json())
 
 
-def test_the_exit_code_is_the_programs_and_a_lost_lock_ends_it(cluster: Mesh) -> None:
+def test_lock_returns_the_programs_exit_code_and_stops_it_when_the_lock_is_lost(cluster: Mesh) -> None:
     done = cluster.lictor(
         "lock", "jobs/code", "--", "sh", "-c", "test $LICTOR_LOCK_HELD = true && exit 7", may_fail=True
     )
@@ -80,7 +80,7 @@ def test_the_exit_code_is_the_programs_and_a_lost_lock_ends_it(cluster: Mesh) ->
     assert (refused.returncode, "something else" in refused.stderr) == (1, True)
 
 
-def test_a_signal_goes_to_the_program_and_the_lock_is_given_back(cluster: Mesh) -> None:
+def test_a_signal_is_forwarded_to_the_program_and_the_lock_is_released(cluster: Mesh) -> None:
     with lock(cluster, 0, "jobs/signal") as held:
         held.next("began")
         with lock(cluster, 1, "jobs/signal", "-name", "waiting") as waiting:
@@ -104,7 +104,7 @@ def test_locks_of_consuls_library_are_respected(cluster: Mesh) -> None:
     assert cluster.lictor("lock", "jobs/theirs", "--", "true").returncode == 0
 
 
-def test_sessions_by_hand(cluster: Mesh, tmp_path: Path) -> None:
+def test_managing_sessions_with_the_cli(cluster: Mesh, tmp_path: Path) -> None:
     def say(*arguments: str) -> subprocess.CompletedProcess[str]:
         return cluster.lictor("session", *arguments, may_fail=True)
 

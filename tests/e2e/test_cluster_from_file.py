@@ -75,7 +75,7 @@ def project(tmp_path):
     project.run("cluster", "down", code=None)
 
 
-def test_the_life_of_a_mesh_with_acls(project):
+def test_lifecycle_of_a_mesh_with_acls(project):
     acls = 'acl_enabled = true\nacl_token_file = "root.token"'
     project.write(replicas=2, cluster=acls, more='[services.web]\nupstreams = ["api"]')
     project.run("cluster", "up", "-config", "mesh.toml", "-token-file", "root.token")  # which it creates
@@ -107,7 +107,7 @@ def test_the_life_of_a_mesh_with_acls(project):
     assert sorted(path.name for path in project.directory.iterdir()) == ["mesh.hcl", "mesh.toml"]
 
 
-def test_only_a_named_file_runs_commands(project):
+def test_only_an_explicitly_given_file_runs_commands(project):
     marker = project.directory / "ran"
     (project.directory / "lictor-data").mkdir()
     file = project.directory / "lictor-data/cluster.toml"

@@ -23,7 +23,7 @@ def endpoint(port: int) -> Endpoint:
     return Endpoint("node", "127.0.0.1", port, "backend", "backend-1")
 
 
-async def test_a_proxy_of_consul_is_called(tmp_path: Path) -> None:
+async def test_a_sidecar_calls_a_consul_proxy(tmp_path: Path) -> None:
     async with Mesh() as mesh:
         app = await mesh.app()
         client = await mesh.member("web", "web-1", upstreams=("backend",))
@@ -40,7 +40,7 @@ async def test_a_proxy_of_consul_is_called(tmp_path: Path) -> None:
             assert await client.ask() == b""
 
 
-async def test_a_proxy_of_another_service_is_not_taken_for_the_one_that_was_called(tmp_path: Path) -> None:
+async def test_a_proxy_with_another_services_identity_is_rejected(tmp_path: Path) -> None:
     async with Mesh() as mesh:
         app = await mesh.app()
         client = await mesh.member("web", "web-1", upstreams=("backend",))
@@ -50,9 +50,7 @@ async def test_a_proxy_of_another_service_is_not_taken_for_the_one_that_was_call
 
 
 @pytest.mark.parametrize(("protocol", "flags"), [("http", ()), ("http2", ("--http2-prior-knowledge",))])
-async def test_an_app_with_connect_native_answers_requests(
-    tmp_path: Path, protocol: str, flags: tuple[str, ...]
-) -> None:
+async def test_a_connect_native_app_serves_requests(tmp_path: Path, protocol: str, flags: tuple[str, ...]) -> None:
     async with Mesh() as mesh, consul_peer(tmp_path, mesh.ca, "backend", "serve-http") as port:
         client = await mesh.member("web", "web-1", upstreams=("backend",))
         await client.route("backend", endpoint(port), protocol=protocol)
@@ -65,7 +63,7 @@ async def test_an_app_with_connect_native_answers_requests(
             assert said == f"{'HTTP/2.0' if protocol == 'http2' else 'HTTP/1.1'} {WEB} x=1".encode()
 
 
-async def test_a_proxy_of_consul_calls(tmp_path: Path) -> None:
+async def test_a_consul_proxy_calls_a_sidecar(tmp_path: Path) -> None:
     async with Mesh() as mesh:
         app = await mesh.app()
         server = await mesh.member("backend", "backend-1", port=app.port)

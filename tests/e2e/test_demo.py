@@ -37,7 +37,7 @@ def _left_behind(marker: str) -> list[str]:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGHUP])  # SIGTERM goes the way of SIGHUP
-def test_an_interrupted_demo_clears_up(number: signal.Signals, tmp_path: Path) -> None:
+def test_an_interrupted_demo_cleans_up(number: signal.Signals, tmp_path: Path) -> None:
     directory = tmp_path / "demo"
     log = tmp_path / "out"
     # A background job inherits an ignored SIGINT, and Python leaves that so; the demo is to see it as at a terminal.

@@ -69,7 +69,7 @@ def test_the_configuration_examples_are_accepted(empty: Mesh, page: str, tmp_pat
     assert write_examples(empty, page, tmp_path) >= EXAMPLE_COUNTS[page]
 
 
-def test_the_acme_examples_make_a_plan(empty: Mesh, tmp_path: Path) -> None:
+def test_the_acme_examples_compile_to_a_plan(empty: Mesh, tmp_path: Path) -> None:
     """A dry run, because writing them would order a certificate from Let's Encrypt."""
     assert write_examples(empty, "tasks/automatic-https.md", tmp_path, "-dry-run") == 2
     assert empty.api().get("/v1/config/acme-certificate").json() == []

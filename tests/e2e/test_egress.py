@@ -118,7 +118,7 @@ def folder() -> Iterator[Path]:
     shutil.rmtree(home, ignore_errors=True)
 
 
-def test_programs_reach_what_is_outside_by_two_gateways(lictor: Mesh, folder: Path) -> None:
+def test_programs_reach_external_services_through_two_terminating_gateways(lictor: Mesh, folder: Path) -> None:
     need("psql", "nginx", "curl")
     trusted = str(folder / "ca.pem")
     with ExitStack() as all_of_them:
@@ -172,7 +172,7 @@ def test_programs_reach_what_is_outside_by_two_gateways(lictor: Mesh, folder: Pa
         assert wait_until(lambda: "localhost" not in said(curl), PATIENCE_S)
 
 
-def test_why_names_what_is_wrong_with_the_certificate(lictor: Mesh, folder: Path) -> None:
+def test_why_explains_a_certificate_error(lictor: Mesh, folder: Path) -> None:
     need("nginx")
     with site(folder) as port:
         register(lictor, "shop", "127.0.0.1", port)

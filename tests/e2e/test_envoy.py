@@ -34,7 +34,7 @@ from tests.e2e.support_envoy import (
 from tests.support.apps import serving
 
 
-def test_a_caller_who_is_refused_at_once_hears_nothing() -> None:
+def test_a_rejected_caller_receives_no_data() -> None:
     class Refusal(socketserver.BaseRequestHandler):
         def handle(self) -> None:
             self.request.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # close by a reset
@@ -44,7 +44,7 @@ def test_a_caller_who_is_refused_at_once_hears_nothing() -> None:
         assert {call(f"127.0.0.1:{port}") for _ in range(300)} == {b""}
 
 
-def test_intentions_open_and_close_the_way(stage: Mesh) -> None:
+def test_intentions_allow_and_deny_connections(stage: Mesh) -> None:
     with echo() as port:
         stand(stage, LICTOR, "store", port, host=1)
         stand(stage, ENVOY, "vault", port, host=1)
@@ -81,7 +81,7 @@ class _Counting(socketserver.StreamRequestHandler):
 
 
 @pytest.mark.parametrize(("caller", "instance"), [(LICTOR, ENVOY), (ENVOY, LICTOR)])
-def test_a_caller_that_ends_its_side_is_answered(stage: Mesh, caller: str, instance: str) -> None:
+def test_a_caller_that_half_closes_still_gets_a_response(stage: Mesh, caller: str, instance: str) -> None:
     source, destination = f"asks-by-{caller}", f"counts-by-{instance}"
     with serving(socketserver.ThreadingTCPServer(("127.0.0.1", 0), _Counting)) as port:
         stand(stage, instance, destination, port, host=1)
@@ -102,7 +102,7 @@ def test_a_caller_that_ends_its_side_is_answered(stage: Mesh, caller: str, insta
         assert [answer(size) for size in (1, 1_000_000, 5)] == [b"1\n", b"1000000\n", b"5\n"]
 
 
-def test_requests_are_decided_by_method_and_path(stage: Mesh) -> None:
+def test_requests_are_authorized_by_method_and_path(stage: Mesh) -> None:
     with serving(ThreadingHTTPServer(("127.0.0.1", 0), Web)) as port:
         stand(stage, ENVOY, "site", port, "-protocol", "http", host=1)
         stand(stage, ENVOY, "shop", 0, "-upstreams", "site")
@@ -129,7 +129,7 @@ def test_requests_are_decided_by_method_and_path(stage: Mesh) -> None:
             assert http_call(address, "GET", path)[0] == 200, path
 
 
-def test_an_instance_that_comes_is_called_and_one_that_goes_is_not(stage: Mesh) -> None:
+def test_added_instances_receive_calls_and_removed_ones_do_not(stage: Mesh) -> None:
     allow(stage, "shop", "store")
     with echo("one") as first, echo("two") as second:
         stand(stage, ENVOY, "store", first)
@@ -142,7 +142,7 @@ def test_an_instance_that_comes_is_called_and_one_that_goes_is_not(stage: Mesh) 
         assert wait_until(lambda: {call(address) for _ in range(6)} == {b"two hello\n"}, TIMEOUT_S)
 
 
-def test_requests_take_the_way_that_configuration_entries_say(stage: Mesh) -> None:
+def test_requests_are_routed_by_config_entries(stage: Mesh) -> None:
     def configure(kind: str, name: str, **more: Any) -> None:
         stage.api().put("/v1/config", {"Kind": kind, "Name": name, **more})
 
@@ -175,7 +175,7 @@ def test_requests_take_the_way_that_configuration_entries_say(stage: Mesh) -> No
                 stage.api().write("DELETE", f"/v1/config/service-defaults/{service}")
 
 
-def test_a_rotation_of_the_authority_loses_no_call(stage: Mesh) -> None:
+def test_ca_rotation_loses_no_call(stage: Mesh) -> None:
     allow(stage, "shop", "store")
     with echo() as port:
         stand(stage, ENVOY, "store", port, host=1)
@@ -205,7 +205,7 @@ def test_a_rotation_of_the_authority_loses_no_call(stage: Mesh) -> None:
         live.close()
 
 
-def test_a_revoked_certificate_is_refused_and_its_connection_ended(stage: Mesh) -> None:
+def test_a_revoked_certificate_is_rejected_and_its_connection_closed(stage: Mesh) -> None:
     allow(stage, "shop", "store")
     leaf = stage.api().get("/v1/agent/connect/ca/leaf/shop").json()
     tls = tls_of(stage, "shop")
@@ -257,7 +257,7 @@ def streaming(mesh: Mesh) -> set[str]:
     return {one.removesuffix("-sidecar-proxy") for one in held}
 
 
-def test_an_agent_that_restarts_disturbs_no_envoy(stage: Mesh) -> None:
+def test_an_agent_restart_does_not_disrupt_envoy(stage: Mesh) -> None:
     allow(stage, "shop", "store")
     with echo() as port:
         stand(stage, ENVOY, "store", port)
@@ -279,7 +279,7 @@ def test_an_agent_that_restarts_disturbs_no_envoy(stage: Mesh) -> None:
         live.close()
 
 
-def test_an_envoy_that_is_stopped_is_no_longer_passing_until_it_goes_on(stage: Mesh) -> None:
+def test_a_paused_envoy_fails_its_check_until_it_resumes(stage: Mesh) -> None:
     with echo() as port:
         stand(stage, ENVOY, "store", port)
         assert wait_until(lambda: streaming(stage) == {"store-1"}, TIMEOUT_S)
@@ -293,7 +293,7 @@ def test_an_envoy_that_is_stopped_is_no_longer_passing_until_it_goes_on(stage: M
         assert wait_until(lambda: streaming(stage) == {"store-1"}, TIMEOUT_S)
 
 
-def test_calls_go_to_the_near_instance_and_are_bound_as_configuration_entries_say(stage: Mesh) -> None:
+def test_calls_prefer_the_nearest_instance_and_obey_configured_limits(stage: Mesh) -> None:
     allow(stage, "shop", "store")
     limits = {"UpstreamConfig": {"Overrides": [{"Name": "store", "Limits": {"MaxConnections": 2}}]}}
     stage.api().put("/v1/config", {"Kind": "service-defaults", "Name": "shop", **limits})

@@ -33,7 +33,7 @@ def mode(mesh: Mesh, service: str) -> str:
 
 
 @pytest.mark.parametrize("caller", [LICTOR, ENVOY])
-def test_requests(stage: Mesh, caller: str) -> None:
+def test_audit_mode_for_requests(stage: Mesh, caller: str) -> None:
     shop, store = f"shop-{caller}", f"store-{caller}"
     take(stage, store, "audit", "http")
     allow(stage, shop, store, PERMISSION)
@@ -60,7 +60,7 @@ def test_requests(stage: Mesh, caller: str) -> None:
 
 
 @pytest.mark.parametrize("caller", [LICTOR, ENVOY])
-def test_connections(stage: Mesh, caller: str) -> None:
+def test_audit_mode_for_connections(stage: Mesh, caller: str) -> None:
     till, vault = f"till-{caller}", f"vault-{caller}"
     take(stage, vault, "audit")
     with echo() as port, ExitStack() as lines:

@@ -62,7 +62,7 @@ def split(lines: list[Busy]) -> tuple[list[Busy], list[Busy]]:
         (LICTOR, deregister),  # an Envoy registers again at once
     ],
 )
-def test_calls_to_an_instance_that_is_withdrawn_end_and_those_to_others_go_on(
+def test_only_calls_to_a_revoked_instance_are_closed(
     stage: Mesh, kind: str, withdraw: Callable[[Mesh], None]
 ) -> None:
     allow(stage, "shop", "store")
@@ -87,7 +87,7 @@ def test_calls_to_an_instance_that_is_withdrawn_end_and_those_to_others_go_on(
             assert wait_until(lambda: b"one hello\n" in {call(store) for _ in range(4)}, TIMEOUT_S)
 
 
-def test_an_agent_that_has_restarted_still_ends_the_calls_to_one_instance_alone(stage: Mesh) -> None:
+def test_a_restarted_agent_still_closes_only_the_calls_to_one_instance(stage: Mesh) -> None:
     allow(stage, "shop", "store")
     with echo("one") as first, echo("two") as second:
         stand(stage, LICTOR, "store", first, host=1)
@@ -112,7 +112,7 @@ def test_an_agent_that_has_restarted_still_ends_the_calls_to_one_instance_alone(
             untouched(stage, "shop-1", *twos)
 
 
-def test_no_call_is_lost_to_an_instance_that_cannot_be_reached(stage: Mesh) -> None:
+def test_no_call_is_lost_to_an_unreachable_instance(stage: Mesh) -> None:
     """It has the fewest calls, so it is the first choice of nearly every try."""
     allow(stage, "shop", "store")
     proxy = {"DestinationServiceName": "store", "DestinationServiceID": "store-9"}

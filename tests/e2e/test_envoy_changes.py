@@ -22,7 +22,7 @@ def redirect(mesh: Mesh, service: str, to: str) -> None:
 
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
-def test_no_call_is_lost_while_an_upstream_leads_to_another_service(stage: Mesh, protocol: str) -> None:
+def test_no_call_is_lost_when_an_upstream_switches_to_another_service(stage: Mesh, protocol: str) -> None:
     for name in ("blue", "green"):
         allow(stage, "shop", name)
     answers: dict[object, int] = {}
@@ -68,7 +68,7 @@ def test_no_call_is_lost_while_an_upstream_leads_to_another_service(stage: Mesh,
     assert set(answers) == expected, answers
 
 
-def test_the_catalog_tells_what_an_envoy_does_not_take(stage: Mesh) -> None:
+def test_the_catalog_reports_configuration_that_envoy_rejects(stage: Mesh) -> None:
     def check() -> tuple[str, str]:
         rows = stage.api(1).get("/v1/health/checks/shop-sidecar-proxy").json()
         row = next((one for one in rows if one["CheckID"] == "service:shop-1-sidecar-proxy"), None)

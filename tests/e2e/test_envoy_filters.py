@@ -137,7 +137,7 @@ def test_a_permission_on_a_dotted_header_covers_its_other_spellings(site: Site) 
     assert not site.caller.admitted(("GET", "/", [("app.debug-mode", "1")]))
 
 
-def test_a_change_affects_no_request_that_both_versions_decide_alike(site: Site) -> None:
+def test_a_change_affects_no_request_with_the_same_decision_before_and_after(site: Site) -> None:
     token = SIGNER.token(**ISSUED)
     valid = [("x-one", token), ("x-two", token), ("x-a", "1"), ("x-b", "1")]
     by_path = rules("allow", PathExact="/ok")

@@ -27,7 +27,7 @@ STEERING = {
 
 
 @pytest.mark.parametrize("kind", [ENVOY, LICTOR])
-def test_a_caller_steers_no_envoy_by_headers(stage: Mesh, kind: str) -> None:
+def test_a_caller_cannot_control_envoy_with_headers(stage: Mesh, kind: str) -> None:
     seen: Counter[str] = Counter()
 
     class App(Web):
@@ -62,7 +62,7 @@ def test_a_caller_steers_no_envoy_by_headers(stage: Mesh, kind: str) -> None:
         assert not [name for name in told | shown if name.startswith("x-envoy-")]
 
 
-def test_a_caller_that_never_finishes_a_requests_head_is_ended(stage: Mesh) -> None:
+def test_a_caller_that_never_finishes_its_request_headers_is_disconnected(stage: Mesh) -> None:
     allow(stage, "shop", "site")
     with serving_http(Web) as port:
         stand(stage, ENVOY, "site", port, "-protocol", "http")

@@ -86,20 +86,20 @@ def test_hundreds_of_cookies_pass(address: tuple[str, int]) -> None:
     assert ask(address, "GET / HTTP/1.1").lower().count(b"set-cookie: ") == 300
 
 
-def test_a_head_as_large_as_a_lictor_sidecar_takes_it_passes(address: tuple[str, int]) -> None:
+def test_the_largest_head_that_a_lictor_sidecar_accepts_is_forwarded(address: tuple[str, int]) -> None:
     assert b" 200 " in ask(address, f"GET /{'a' * 64_000} HTTP/1.1")[:20]
     many = [f"x-{number}: 1" for number in range(120)]
     assert b" 200 " in ask(address, "GET / HTTP/1.1", *many, "Connection: close")[:20]
 
 
 @pytest.mark.parametrize("protocol", ["websocket", "tcp", "SPDY/3.1"])
-def test_connections_switch_to_other_protocols(address: tuple[str, int], protocol: str) -> None:
+def test_connections_upgrade_to_other_protocols(address: tuple[str, int], protocol: str) -> None:
     answer = ask(address, "GET / HTTP/1.1", "Connection: Upgrade", f"Upgrade: {protocol}", after="hello\n")
     assert answer.startswith(b"HTTP/1.1 101 ")
     assert answer.endswith(b"hello\n")
 
 
-def test_a_request_that_offers_tls_is_served_without(address: tuple[str, int]) -> None:
+def test_a_tls_upgrade_request_is_served_without_upgrading(address: tuple[str, int]) -> None:
     """As Apache's HttpClient sends them by default."""
     answer = ask(address, "GET /a HTTP/1.1", "Upgrade: TLS/1.2", "Connection: Upgrade, close")
     assert answer.startswith(b"HTTP/1.1 200 ")
@@ -113,7 +113,7 @@ def user_of(connection: http.client.HTTPConnection, login: str = "") -> str | No
     return answer.getheader("X-User")
 
 
-def test_a_login_that_holds_for_a_connection_is_the_clients_own(
+def test_connection_based_authentication_is_not_shared_between_clients(
     address: tuple[str, int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http.client, "_MAXHEADERS", 400)

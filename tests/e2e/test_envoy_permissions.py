@@ -291,12 +291,12 @@ def sidecars(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sidecars]:
         yield Sidecars(api, home, ports)
 
 
-def test_by_path_and_method(sidecars: Sidecars) -> None:
+def test_permissions_match_by_path_and_method(sidecars: Sidecars) -> None:
     wrong = sidecars.compare(BY_PATH, SAME_PATHS, STRICTER_PATHS)
     assert not wrong, json.dumps(wrong, indent=1)
 
 
-def test_by_header(sidecars: Sidecars) -> None:
+def test_permissions_match_by_header(sidecars: Sidecars) -> None:
     wrong = sidecars.compare(BY_HEADER, SAME_HEADERS, STRICTER_HEADERS)
     assert not wrong, json.dumps(wrong, indent=1)
 
@@ -340,6 +340,6 @@ def test_a_jwt_is_needed_if_any_interpretation_matches_its_permission(sidecars: 
 
 
 @pytest.mark.usefixtures("providers")
-def test_by_token(sidecars: Sidecars) -> None:
+def test_permissions_match_by_jwt(sidecars: Sidecars) -> None:
     wrong = sidecars.compare(BY_TOKEN, WITH_TOKENS, [])
     assert not wrong, json.dumps(wrong, indent=1)

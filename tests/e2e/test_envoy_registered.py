@@ -76,7 +76,7 @@ def test_a_registered_sidecar_outlives_its_envoy(tmp_path: Path) -> None:
             assert not [name for name in statuses() if "maintenance" in name]
 
 
-def test_envoys_show_figures_and_calls_as_proxy_defaults_say(tmp_path: Path) -> None:
+def test_envoy_metrics_and_access_logs_follow_proxy_defaults(tmp_path: Path) -> None:
     need_envoy()
     public, figures, bind = free_ports(3)
     sidecar = {"port": public, "proxy": {"upstreams": [{"destination_name": "db", "local_bind_port": bind}]}}

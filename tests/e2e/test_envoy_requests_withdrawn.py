@@ -55,7 +55,7 @@ def told_apart(mesh: Mesh, envoy: str, *addresses: str) -> None:
     assert wait_until(left, TIMEOUT_S)
 
 
-def test_a_permission_that_is_withdrawn_ends_what_it_allowed_and_no_other_callers_requests(stage: Mesh) -> None:
+def test_revoking_a_permission_aborts_only_the_requests_that_it_allowed(stage: Mesh) -> None:
     def permit(source: str, *prefixes: str) -> None:
         rules = [{"Action": "allow", "HTTP": {"PathPrefix": prefix}} for prefix in prefixes]
         allow(stage, source, "site", *rules)
@@ -88,7 +88,7 @@ def test_a_permission_that_is_withdrawn_ends_what_it_allowed_and_no_other_caller
             theirs.close()
 
 
-def test_requests_under_way_to_an_instance_that_is_revoked_end(stage: Mesh) -> None:
+def test_in_flight_requests_to_a_revoked_instance_are_aborted(stage: Mesh) -> None:
     for name in ("site", "news"):
         allow(stage, "shop", name)
     with serving(ThreadingHTTPServer(("127.0.0.1", 0), StreamingApp)) as port:
@@ -113,7 +113,7 @@ def test_requests_under_way_to_an_instance_that_is_revoked_end(stage: Mesh) -> N
 
 
 @pytest.mark.parametrize("kind", [LICTOR, ENVOY])
-def test_requests_under_way_at_an_instance_that_is_deregistered_end(stage: Mesh, kind: str) -> None:
+def test_in_flight_requests_at_a_deregistered_instance_are_aborted(stage: Mesh, kind: str) -> None:
     """Their caller's Envoy ends none of them: the instance's own sidecar does."""
     for name in ("site", "news"):
         stage.api().put("/v1/config", {"Kind": "service-defaults", "Name": name, "Protocol": "http"})

@@ -118,7 +118,7 @@ def takes(connection: http.client.HTTPConnection, match: int, asked: Asked) -> b
     return answer.status == 200
 
 
-def test_a_route_takes_the_same_requests(envoy: int) -> None:
+def test_a_route_matches_the_same_requests_in_both_proxies(envoy: int) -> None:
     connection = http.client.HTTPConnection("127.0.0.1", envoy, timeout=PATIENCE_S)
     wrong = [
         (match, asked)

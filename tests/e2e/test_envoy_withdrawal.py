@@ -46,7 +46,7 @@ def busy(*addresses: str) -> Iterator[list[Busy]]:
 
 
 @pytest.mark.parametrize("kind", [ENVOY, LICTOR])
-def test_a_denial_ends_the_callers_connections_and_no_others(stage: Mesh, kind: str) -> None:
+def test_a_denial_closes_only_that_callers_connections(stage: Mesh, kind: str) -> None:
     other = LICTOR if kind == ENVOY else ENVOY
     with echo() as port:
         stand(stage, ENVOY, "vault", port, host=1)
@@ -75,7 +75,7 @@ def test_a_denial_ends_the_callers_connections_and_no_others(stage: Mesh, kind: 
             untouched(stage, "vault-2", tills)
 
 
-def test_where_anyone_may_come_a_denial_ends_the_connections_of_whom_it_denies(stage: Mesh) -> None:
+def test_a_denial_under_allow_all_closes_the_denied_callers_connections(stage: Mesh) -> None:
     allow(stage, "*", "vault")
     with echo() as port:
         stand(stage, ENVOY, "vault", port, host=1)
@@ -95,7 +95,7 @@ def test_where_anyone_may_come_a_denial_ends_the_connections_of_whom_it_denies(s
 
 
 @pytest.mark.parametrize(("gone", "stays"), [(ENVOY, LICTOR), (LICTOR, ENVOY)])
-def test_a_revoked_instances_connections_end_and_those_of_its_services_others_go_on(
+def test_revoking_an_instance_leaves_other_instances_of_its_service_connected(
     stage: Mesh, gone: str, stays: str
 ) -> None:
     allow(stage, "shop", "vault")
@@ -166,7 +166,7 @@ def test_a_caller_that_lies_about_its_name_gains_nothing(stage: Mesh) -> None:
 
 
 @pytest.mark.parametrize("kind", [ENVOY, LICTOR])
-def test_calls_to_an_instance_that_is_revoked_end_and_those_to_other_services_go_on(stage: Mesh, kind: str) -> None:
+def test_calls_to_a_revoked_instance_close_and_calls_to_other_services_continue(stage: Mesh, kind: str) -> None:
     for name in ("store", "vault"):
         allow(stage, "shop", name)
     with echo("one") as first, echo("two") as second:
@@ -189,7 +189,7 @@ def test_calls_to_an_instance_that_is_revoked_end_and_those_to_other_services_go
 
 
 @pytest.mark.parametrize("kind", [ENVOY, LICTOR])
-def test_calls_to_an_instance_that_is_deregistered_are_ended_by_its_envoy(stage: Mesh, kind: str) -> None:
+def test_a_deregistered_instances_envoy_closes_its_calls(stage: Mesh, kind: str) -> None:
     allow(stage, "shop", "store")
     with echo("one") as first, echo("two") as second:
         stand(stage, ENVOY, "store", first)
@@ -207,7 +207,7 @@ def test_calls_to_an_instance_that_is_deregistered_are_ended_by_its_envoy(stage:
                 untouched(stage, "store-2", *(one for one in more if not one.ended_at))
 
 
-def test_a_cluster_that_changes_is_in_force_at_once(stage: Mesh) -> None:
+def test_a_cluster_change_applies_immediately(stage: Mesh) -> None:
     """Envoy waits for its instances to be told anew, for 15 s when nobody does."""
     allow(stage, "shop", "store")
     with echo() as port:

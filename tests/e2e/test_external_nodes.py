@@ -39,7 +39,7 @@ def register(mesh: Mesh, name: str, port: int) -> None:
     mesh.api().put("/v1/catalog/register", {**row, "Service": {"ID": name, "Service": "orders", "Port": port}})
 
 
-def test_an_outside_service_is_checked_though_its_checker_is_killed(lictor: Mesh) -> None:
+def test_an_external_service_is_still_checked_after_its_checker_is_killed(lictor: Mesh) -> None:
     clients = ["client-1", "client-2"]
 
     def checks() -> list[dict[str, Any]]:

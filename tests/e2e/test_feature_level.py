@@ -43,7 +43,7 @@ async def raised(running: Cluster) -> None:
     await eventually(lambda: all(server.level.current == LEVEL for server in running.servers.values()))
 
 
-async def test_a_new_cluster_takes_new_writes_from_its_first_moment(tmp_path: Path) -> None:
+async def test_a_new_cluster_accepts_new_level_writes_immediately(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=3, clients=1) as running:
         backends = [node.backend for node in (*running.servers.values(), *running.clients.values())]
         for number, backend in enumerate(backends):
@@ -51,7 +51,7 @@ async def test_a_new_cluster_takes_new_writes_from_its_first_moment(tmp_path: Pa
         await raised(running)
 
 
-async def test_new_writes_wait_for_the_last_server_and_name_it(
+async def test_new_level_writes_wait_for_the_last_server_and_name_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     older = Older(monkeypatch, "server-1", "server-2", "server-3")
@@ -72,7 +72,7 @@ async def test_new_writes_wait_for_the_last_server_and_name_it(
         await raised(running)
 
 
-async def test_a_server_that_does_not_answer_keeps_new_writes_out(
+async def test_an_unresponsive_server_blocks_new_level_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     older = Older(monkeypatch, "server-1", "server-2", "server-3")
@@ -87,7 +87,7 @@ async def test_a_server_that_does_not_answer_keeps_new_writes_out(
         (await leader.backend.apply(c.KVSet("new", b"", flags=7))).unwrap()
 
 
-async def test_a_backup_of_newer_servers_waits_for_the_last_one_too(
+async def test_restoring_a_newer_backup_also_waits_for_the_last_server(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     older = Older(monkeypatch, "server-1", "server-2", "server-3")

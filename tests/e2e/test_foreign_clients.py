@@ -51,7 +51,7 @@ def register(cluster: Mesh, host: int, service: str, instance: str, port: int, *
     cluster.api(host).put("/v1/agent/service/register", body)
 
 
-def test_npm_consul_reads_watches_and_locks_through_a_killed_leader(cluster: Mesh, tmp_path: Path) -> None:
+def test_npm_consul_reads_watches_and_locks_across_a_leader_failure(cluster: Mesh, tmp_path: Path) -> None:
     need("node", "npm")
     home = npm_home(tmp_path / "npm")
     api = cluster.api(1)
@@ -101,7 +101,7 @@ class Caller(threading.Thread):
                 self.bad.append(str(error))
 
 
-def test_haproxy_balances_over_srv_records_through_a_killed_leader(cluster: Mesh, tmp_path: Path) -> None:
+def test_haproxy_balances_over_srv_records_across_a_leader_failure(cluster: Mesh, tmp_path: Path) -> None:
     need("haproxy")
     front = free_ports(23100, 1)[0]
     url = f"http://127.0.0.1:{front}/"
@@ -148,7 +148,7 @@ class Digger(threading.Thread):
                 self.bad.append(str(found))
 
 
-def test_dig_is_answered_through_a_killed_leader(cluster: Mesh) -> None:
+def test_dns_answers_dig_across_a_leader_failure(cluster: Mesh) -> None:
     need("dig")
     register(cluster, 1, "dug", "dug-1", 1)
     digger = Digger(dns_port(cluster), "_dug._tcp.service.consul", {"1", "2"})
@@ -199,7 +199,7 @@ class Targets:
 
 
 @pytest.mark.parametrize("job", ["http", "dns"])
-def test_prometheus_finds_targets_through_a_killed_leader(cluster: Mesh, tmp_path: Path, job: str) -> None:
+def test_prometheus_finds_targets_across_a_leader_failure(cluster: Mesh, tmp_path: Path, job: str) -> None:
     need("prometheus", "dnsmasq", "unshare")
     if job == "dns" and not is_root():
         pytest.skip("needs root: Prometheus asks DNS on port 53 of /etc/resolv.conf only")

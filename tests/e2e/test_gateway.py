@@ -54,7 +54,7 @@ def edge(lictor: Mesh) -> Iterator[str]:
             yield f"http://127.0.0.1:{listener}"
 
 
-def test_calls_from_outside_need_a_route_and_an_intention(lictor: Mesh, edge: str) -> None:
+def test_ingress_calls_need_a_route_and_an_intention(lictor: Mesh, edge: str) -> None:
     assert wait_until(lambda: get(f"{edge}/shop")[0] == 403, PATIENCE_S), get(f"{edge}/shop")
     lictor.lictor("intentions", "create", "edge", "site")
     assert wait_until(lambda: get(f"{edge}/shop/1")[0] == 200, PATIENCE_S), get(f"{edge}/shop/1")
@@ -72,7 +72,7 @@ def test_calls_from_outside_need_a_route_and_an_intention(lictor: Mesh, edge: st
     assert wait_until(lambda: get(f"{edge}/shop/1")[0] == 403, PATIENCE_S)
 
 
-def test_the_page_leads_to_https(lictor: Mesh) -> None:
+def test_the_documented_steps_set_up_https(lictor: Mesh) -> None:
     """Type what docs/tasks/ingress.md says."""
     page = (ROOT / "docs/tasks/ingress.md").read_text()
     (script,) = re.findall(r"^```sh\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)

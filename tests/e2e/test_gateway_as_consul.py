@@ -104,7 +104,7 @@ def code(url: str, *flags: str) -> str:
     return subprocess.run([*command, *flags, url], capture_output=True, text=True, check=False).stdout
 
 
-def test_the_tutorial_for_hosts_leads_to_https(lictor: Mesh, consul: dict[str, str], tmp_path: Path) -> None:
+def test_consuls_vm_tutorial_sets_up_https(lictor: Mesh, consul: dict[str, str], tmp_path: Path) -> None:
     need("openssl", "curl")
     port, listener = free_ports(8080, 2)
     files = {"site.cnf": REQUEST, "gateway.hcl": GATEWAY % listener, "route.hcl": ROUTE, "intention.hcl": INTENTION}

@@ -13,7 +13,7 @@ from tests.support.gateways import certificate_for, stored
 from tests.support.promises import PATIENCE_S
 
 
-def test_a_certificate_that_ends_soon_or_cannot_be_read(lictor: Mesh, tmp_path: Path) -> None:
+def test_an_expiring_or_unreadable_certificate_is_reported(lictor: Mesh, tmp_path: Path) -> None:
     (listener,) = free_ports(8443, 1)
     certificate = certificate_for("127.0.0.1", days=3, age=87)
     files = stored(certificate, tmp_path)

@@ -17,7 +17,7 @@ from tests.support.gateways import certificate_for
 from tests.support.promises import PATIENCE_S
 
 
-def test_no_way_of_looking_shows_the_key(lictor: Mesh, tmp_path: Path) -> None:
+def test_no_interface_exposes_the_private_key(lictor: Mesh, tmp_path: Path) -> None:
     port, listener, admin = free_ports(8080, 3)
     certificate = certificate_for("127.0.0.1")
     secrets = [line for line in certificate.private_key.splitlines() if "-" not in line]

@@ -67,7 +67,7 @@ async def test_npm_publishes_and_installs_a_scoped_package(tmp_path: Path) -> No
 
 
 @pytest.mark.skipif(not MINIO, reason="MINIO_PROGRAM names no program")
-async def test_boto3_signatures_hold_for_awkward_keys(tmp_path: Path) -> None:
+async def test_boto3_signatures_stay_valid_for_unusual_keys(tmp_path: Path) -> None:
     boto3 = pytest.importorskip("boto3")
 
     def use(url: str) -> None:

@@ -121,7 +121,7 @@ async def test_a_reload_loses_no_request(edge: Edge) -> None:
     assert edge.lost == []
 
 
-async def test_a_gateway_takes_part_in_the_traces_of_its_clients(edge: Edge) -> None:
+async def test_a_gateway_joins_its_clients_traces(edge: Edge) -> None:
     async with outside(reuse=False) as client:
         assert await edge.call(client, traceparent=CALLERS) == 200
     await until(lambda: bool(edge.collector.of("edge")))

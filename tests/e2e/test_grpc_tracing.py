@@ -38,7 +38,7 @@ async def grpc_stage(*instances: str) -> AsyncIterator[tuple[GrpcStage, Collecto
 METADATA = (("traceparent", CALLERS), ("tracestate", "a=1"))
 
 
-async def test_a_grpc_call_is_a_chain_from_app_to_app() -> None:
+async def test_grpc_spans_form_a_chain_from_app_to_app() -> None:
     async with grpc_stage("b1") as (stage, collector), stage.channel() as channel:
         assert await channel.unary_unary(UNARY)(b"hello", metadata=METADATA) == b"b1hello"
         await until(lambda: len(collector.spans) == 2)
@@ -58,7 +58,7 @@ async def test_a_grpc_call_is_a_chain_from_app_to_app() -> None:
 
 
 @pytest.mark.parametrize("late", [False, True])
-async def test_a_grpc_calls_status_is_the_spans(late: bool) -> None:
+async def test_the_grpc_status_becomes_the_span_status(late: bool) -> None:
     async with grpc_stage("b1") as (stage, collector), stage.channel() as channel:
         echo = stage.echoes["b1"]
         echo.fail, echo.fail_late = grpc.StatusCode.NOT_FOUND, late
@@ -72,7 +72,7 @@ async def test_a_grpc_calls_status_is_the_spans(late: bool) -> None:
         assert ours.values["error.type"] == "NOT_FOUND"
 
 
-async def test_grpc_calls_that_are_denied_or_find_no_instance() -> None:
+async def test_spans_of_grpc_calls_that_are_denied_or_have_no_instance() -> None:
     async with grpc_stage("b1") as (stage, collector), stage.channel() as channel:
         await stage.servers["b1"].push(intentions=())
         with pytest.raises(grpc.aio.AioRpcError):
@@ -82,7 +82,7 @@ async def test_grpc_calls_that_are_denied_or_find_no_instance() -> None:
         assert (ours.values["error.type"], ours.values["lictor.origin"]) == ("PERMISSION_DENIED", "denied")
 
 
-async def test_a_grpc_call_that_is_tried_again_is_one_span_of_its_caller() -> None:
+async def test_a_retried_grpc_call_is_one_client_span() -> None:
     async with grpc_stage("b1", "b2") as (stage, collector), stage.channel() as channel:
         failing, serving = stage.echoes["b1"], stage.echoes["b2"]
         failing.fail = grpc.StatusCode.UNAVAILABLE
@@ -101,7 +101,7 @@ async def test_a_grpc_call_that_is_tried_again_is_one_span_of_its_caller() -> No
         assert len(collector.of("web")) == serving.calls[UNARY], "one for each call of the app"
 
 
-async def test_plain_http2_takes_part_as_well() -> None:
+async def test_plain_http2_is_traced_too() -> None:
     async with grpc_stage("b1") as (stage, collector):
         reader, writer = await stage.client.dial()
         raw = Raw(reader, writer)

@@ -73,7 +73,7 @@ async def test_all_four_kinds_of_call() -> None:
         assert 'method="POST",code="200",origin="app"} 4' in server.sidecar.metrics.render()
 
 
-async def test_methods_are_decided_one_by_one() -> None:
+async def test_each_method_is_authorized_separately() -> None:
     async with setting() as (_, server, service, channel), asyncio.timeout(30):
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await channel.unary_unary("/test.Echo/Other")(b"x")
@@ -94,7 +94,7 @@ async def test_methods_are_decided_one_by_one() -> None:
         assert service.calls == {"/test.Echo/Unary": 1}
 
 
-async def test_a_status_of_the_app_passes() -> None:
+async def test_the_apps_status_is_forwarded() -> None:
     async with setting() as (_, _, service, channel), asyncio.timeout(30):
         with pytest.raises(grpc.aio.AioRpcError) as failed:
             await channel.unary_unary("/test.Echo/Fail")(b"x")
@@ -136,7 +136,7 @@ async def test_many_calls_at_once_and_large_ones_do_not_block_each_other() -> No
             await flooding
 
 
-async def test_what_a_stalled_stream_makes_the_sidecar_hold_is_counted() -> None:
+async def test_data_buffered_for_a_stalled_stream_is_counted() -> None:
     async with setting() as (_, server, _, channel), asyncio.timeout(60):
         stalled = channel.stream_stream("/test.Echo/Both")()
         memory = server.sidecar.context.memory
@@ -154,7 +154,7 @@ async def test_what_a_stalled_stream_makes_the_sidecar_hold_is_counted() -> None
             await flooding
 
 
-async def test_a_connection_that_the_app_cut_is_made_again() -> None:
+async def test_a_connection_that_the_app_closed_is_reopened() -> None:
     async with setting() as (_, server, _, channel), asyncio.timeout(30):
         assert await channel.unary_unary("/test.Echo/Unary")(b"x") == b"x"
         for connection in list(server.sidecar._inbound.http.manager.connections):
@@ -164,7 +164,7 @@ async def test_a_connection_that_the_app_cut_is_made_again() -> None:
         assert await channel.unary_unary("/test.Echo/Unary")(b"y") == b"y", "dialled again"
 
 
-async def test_draining_ends_the_connection_after_the_call() -> None:
+async def test_draining_closes_the_connection_after_the_call() -> None:
     async with setting() as (_, server, _, channel), asyncio.timeout(30):
         both = channel.stream_stream("/test.Echo/Both")()
         await both.write(b"one")
@@ -235,7 +235,7 @@ async def raw() -> AsyncIterator[tuple[Raw, GrpcEcho, Member]]:
         ("/test.Echo/Fail", (("x_bad", "1"),), "403"),
     ],
 )
-async def test_refused_before_the_app(path: str, extra: tuple[tuple[str, str], ...], status: str) -> None:
+async def test_rejected_before_reaching_the_app(path: str, extra: tuple[tuple[str, str], ...], status: str) -> None:
     async with raw() as (client, service, _):
         stream_id = client.request(*extra, path=path)
         response = await client.next(h2.events.ResponseReceived, stream_id)
@@ -296,7 +296,7 @@ async def test_rapid_resets_are_cut_off() -> None:
         assert service.calls.total() < 2000
 
 
-async def test_a_stopped_sidecar_keeps_no_connection_to_an_app_that_does_not_hang_up() -> None:
+async def test_a_stopped_sidecar_closes_connections_that_the_app_keeps_open() -> None:
     gone = asyncio.Event()
 
     async def app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -324,7 +324,7 @@ async def test_a_stopped_sidecar_keeps_no_connection_to_an_app_that_does_not_han
 
 
 @pytest.mark.parametrize(("protocol", "agreed"), [("grpc", "h2"), ("http2", "h2"), ("http", "http/1.1")])
-async def test_a_foreign_peer_agrees_on_http2_where_the_app_speaks_it(protocol: str, agreed: str) -> None:
+async def test_a_third_party_peer_negotiates_http2_if_the_app_supports_it(protocol: str, agreed: str) -> None:
     async with setting() as (_, server, service, _), asyncio.timeout(30):
         me = server.sidecar.config.self
         assert me is not None

@@ -87,7 +87,7 @@ async def test_large_messages_pass_both_ways_beside_small_ones_and_a_stalled_str
         await until(lambda: not any(each.used for each in budgets))
 
 
-async def test_many_streams_at_once_need_more_links_than_one() -> None:
+async def test_many_concurrent_streams_open_additional_links() -> None:
     async with stage("b1") as s, s.channel() as channel:
         calls = [channel.stream_stream(BOTH)() for _ in range(400)]
         for number, call in enumerate(calls):
@@ -120,7 +120,7 @@ async def test_a_deadline_and_a_cancel_reach_the_app() -> None:
         assert await channel.unary_unary(UNARY)(b"x") == b"b1x"
 
 
-async def test_a_canary_takes_its_share_of_calls_and_a_change_is_in_force_at_once() -> None:
+async def test_a_canary_gets_its_share_of_calls_and_changes_apply_immediately() -> None:
     async with stage("b1:v1", "b2:v2") as s, s.channel() as channel:
         splits = [{"Weight": 90, "ServiceSubset": "v1"}, {"Weight": 10, "ServiceSubset": "v2"}]
         await s.follow(resolver_backend={"Subsets": SUBSETS}, splitter_backend={"Splits": splits})
@@ -141,7 +141,7 @@ async def test_a_canary_takes_its_share_of_calls_and_a_change_is_in_force_at_onc
         both.cancel()
 
 
-async def test_methods_are_routed_one_by_one_on_one_connection() -> None:
+async def test_each_method_on_a_connection_is_routed_separately() -> None:
     async with stage("b1") as s, s.channel() as channel:
         await s.echo("o1", service="other")
         await s.follow(
@@ -166,7 +166,7 @@ async def test_methods_are_routed_one_by_one_on_one_connection() -> None:
         assert dict(await call.initial_metadata())["x-by"] == "route"
 
 
-async def test_a_grpc_status_is_tried_again_only_when_a_route_says_so() -> None:
+async def test_a_grpc_status_is_retried_only_if_the_route_enables_it() -> None:
     async with stage("b1", "b2") as s, s.channel() as channel:
         s.fields["config"] = {"passive_health_check": {"max_failures": 1000}}  # so that no status leaves b1 out
         await s.follow()
@@ -205,7 +205,7 @@ async def test_a_denied_caller_and_a_denied_method() -> None:
         assert s.echoes["b1"].calls[UNARY] == 0
 
 
-async def test_http1_on_the_same_listener_is_served_as_such() -> None:
+async def test_the_same_listener_also_serves_http1() -> None:
     async with stage("b1") as s:
         s.endpoints = []
         await s.follow()
@@ -217,7 +217,7 @@ async def test_http1_on_the_same_listener_is_served_as_such() -> None:
         await hang_up(writer)
 
 
-async def test_a_client_that_resets_streams_at_once_is_cut_off() -> None:
+async def test_a_client_that_resets_streams_rapidly_is_disconnected() -> None:
     async with stage("b1") as s:
         reader, writer = await s.client.dial()
         raw = Raw(reader, writer)
@@ -234,7 +234,7 @@ async def test_a_client_that_resets_streams_at_once_is_cut_off() -> None:
         assert s.echoes["b1"].calls[UNARY] < 4000
 
 
-async def test_more_streams_than_are_taken_and_malformed_requests_are_refused() -> None:
+async def test_excess_streams_and_malformed_requests_are_rejected() -> None:
     async with stage("b1") as s:
         reader, writer = await s.client.dial()
         raw = Raw(reader, writer)
@@ -253,14 +253,14 @@ async def test_an_upstream_that_is_the_app_itself() -> None:
             assert await counted(channel, 150) == {b"b1": 150}
 
 
-async def test_calls_wait_for_an_app_of_our_own_that_takes_one_at_a_time() -> None:
+async def test_calls_queue_for_a_local_app_with_a_limit_of_one_stream() -> None:
     async with stage("b1") as s, GrpcEcho("slow", streams_max=1) as echo:
         await s.client.route("backend", loopback_port=echo.port, protocol="grpc")
         async with s.channel() as channel:
             assert await counted(channel, 30) == {b"slow": 30}
 
 
-async def test_a_foreign_peer_is_dialled_with_http2() -> None:
+async def test_a_third_party_peer_is_dialled_with_http2() -> None:
     async with Mesh() as mesh, asyncio.timeout(30):
         s = GrpcStage(mesh)
         echo = await s.echo("b1")

@@ -22,7 +22,7 @@ from tests.support.grpc_echo import BOTH, UNARY
 from tests.support.sidecars import Mesh, hang_up, until
 
 
-async def test_an_instance_that_is_killed_costs_only_what_it_had_begun() -> None:
+async def test_killing_an_instance_fails_only_its_in_flight_calls() -> None:
     async with stage("b1", "b2") as s, s.channel() as channel:
         both = [channel.stream_stream(BOTH)() for _ in range(20)]
         for call in both:
@@ -43,7 +43,7 @@ async def test_an_instance_that_is_killed_costs_only_what_it_had_begun() -> None
         await until(lambda: s.leases() == 0)
 
 
-async def test_an_instance_whose_app_is_down_is_passed_over() -> None:
+async def test_an_instance_whose_app_is_down_is_skipped() -> None:
     async with stage("b1", "b2") as s, s.channel() as channel:
         await s.echoes["b1"].server.stop(0)
         assert await counted(channel, 50) == {b"b2": 50}
@@ -77,7 +77,7 @@ async def test_an_instance_that_left_the_catalog_loses_its_streams() -> None:
         calls[b"b2"].cancel()
 
 
-async def test_draining_the_caller_lets_calls_end() -> None:
+async def test_draining_the_caller_lets_calls_finish() -> None:
     async with stage("b1") as s, s.channel() as channel:
         both = channel.stream_stream(BOTH)()
         await both.write(b"one")
@@ -91,7 +91,7 @@ async def test_draining_the_caller_lets_calls_end() -> None:
         await asyncio.wait_for(draining, 5)
 
 
-async def test_no_instance_is_unavailable() -> None:
+async def test_an_upstream_without_instances_returns_unavailable() -> None:
     async with stage("b1") as s, s.channel() as channel:
         s.endpoints = []
         await s.follow()
@@ -133,7 +133,7 @@ def _listens(port: int) -> bool:
 
 
 @pytest.mark.parametrize("protocol", ["http2", "tcp"])
-async def test_an_app_that_ends_its_connections_now_and_then_costs_no_request(tmp_path: Path, protocol: str) -> None:
+async def test_no_request_is_lost_when_an_app_periodically_closes_connections(tmp_path: Path, protocol: str) -> None:
     """``tcp``: the instance's sidecar only relays, so the app's GOAWAYs are the caller's to deal with."""
     async with Mesh() as mesh, asyncio.timeout(60), nginx(tmp_path) as port:
         server = await mesh.member("backend", "b1", port=port)

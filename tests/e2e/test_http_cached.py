@@ -16,7 +16,7 @@ from tests.support.http_api import SigningBackend, TestCa, serving
 from tests.support.promises import PATIENCE_S
 
 
-async def test_an_agent_cut_off_from_its_servers_says_so(tmp_path: Path) -> None:
+async def test_a_disconnected_agent_reports_stale_cached_responses(tmp_path: Path) -> None:
     config = config_of(tmp_path)
     server, client = (NodeProcess(config, node, on_stop=lambda why: None) for node in config.nodes.values())
     await server.start()

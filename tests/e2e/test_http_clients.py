@@ -79,7 +79,7 @@ class Watcher(threading.Thread):
         self._client.http.session.close()
 
 
-def test_reads_and_watches_live_through_a_killed_leader(cluster: Mesh) -> None:
+def test_reads_and_watches_survive_a_leader_failure(cluster: Mesh) -> None:
     here, there = client_of(cluster, 0), client_of(cluster, 1)
     assert here.agent.service.register("steady", service_id="steady-1", port=80)
     assert wait_until(lambda: there.health.service("steady", passing=True)[1], PATIENCE_S)

@@ -20,7 +20,7 @@ def post(body: bytes) -> bytes:
 
 
 @with_mesh
-async def test_requests_of_one_connection_are_spread(mesh: Mesh) -> None:
+async def test_requests_on_one_connection_are_load_balanced(mesh: Mesh) -> None:
     apps = [App(answer=simple(b"0")), App(answer=simple(b"1")), App(answer=simple(b"2"))]
     client, _ = await fleet(mesh, *apps, config={"load_balancer": "round_robin"})
     answers = await ask(client, *[get(f"/{n}") for n in range(12)])
@@ -39,7 +39,7 @@ async def test_requests_of_one_connection_are_spread(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_any_request_goes_elsewhere_when_an_app_is_down(mesh: Mesh) -> None:
+async def test_any_request_is_retried_elsewhere_when_an_app_is_down(mesh: Mesh) -> None:
     apps = [App(answer=simple(b"0")), App(answer=simple(b"1"))]
     client, _ = await fleet(mesh, *apps)
     await mesh.apps[0].stop()
@@ -49,7 +49,7 @@ async def test_any_request_goes_elsewhere_when_an_app_is_down(mesh: Mesh) -> Non
 
 
 @with_mesh
-async def test_any_request_goes_elsewhere_when_an_app_behind_permissions_is_down(mesh: Mesh) -> None:
+async def test_any_request_is_retried_elsewhere_when_an_app_behind_permissions_is_down(mesh: Mesh) -> None:
     """Its sidecar has accepted the streams that are kept, and is the first to learn that there is no app any more."""
     apps = [App(answer=simple(b"0")), App(answer=simple(b"1"))]
     client, servers = await fleet(mesh, *apps, config={"load_balancer": "round_robin"})
@@ -74,7 +74,7 @@ async def test_any_request_goes_elsewhere_when_an_app_behind_permissions_is_down
 
 
 @with_mesh
-async def test_an_instance_that_takes_a_session_and_then_no_stream_is_given_up_on(mesh: Mesh) -> None:
+async def test_an_instance_that_accepts_a_session_but_no_streams_times_out(mesh: Mesh) -> None:
     """As one that is stopped: the kernel still takes what is sent."""
     client, servers = await fleet(mesh, App(), App(answer=simple(b"1")), config={"load_balancer": "round_robin"})
     servers[0].answer_no_stream()
@@ -90,7 +90,7 @@ async def test_an_instance_that_takes_a_session_and_then_no_stream_is_given_up_o
 
 
 @with_mesh
-async def test_any_request_goes_elsewhere_when_a_sidecar_is_gone(mesh: Mesh) -> None:
+async def test_any_request_is_retried_elsewhere_when_a_sidecar_is_down(mesh: Mesh) -> None:
     apps = [App(answer=simple(b"0")), App(answer=simple(b"1"))]
     client, servers = await fleet(mesh, *apps)
     await ask(client, *[get() for _ in range(6)])
@@ -107,7 +107,7 @@ def dying(name: bytes) -> Answer:
 
 
 @with_mesh
-async def test_a_request_that_an_app_may_have_seen_is_repeated_only_if_idempotent(mesh: Mesh) -> None:
+async def test_a_request_that_an_app_may_have_seen_is_retried_only_if_idempotent(mesh: Mesh) -> None:
     apps = [App(answer=dying(b"0"))]
     client, _ = await fleet(mesh, *apps)
     (answer,) = await ask(client, post(b"pay"))
@@ -119,7 +119,7 @@ async def test_a_request_that_an_app_may_have_seen_is_repeated_only_if_idempoten
 
 
 @with_mesh
-async def test_an_idempotent_request_survives_an_app_that_dies_of_it(mesh: Mesh) -> None:
+async def test_an_idempotent_request_survives_crashing_one_app(mesh: Mesh) -> None:
     apps = [App(answer=dying(b"0")), App(answer=simple(b"1"))]
     client, _ = await fleet(mesh, *apps, config={"load_balancer": "round_robin"})
     answers = await ask(client, *[get() for _ in range(6)])
@@ -127,7 +127,7 @@ async def test_an_idempotent_request_survives_an_app_that_dies_of_it(mesh: Mesh)
 
 
 @with_mesh
-async def test_one_request_that_no_app_survives_takes_no_instance_from_the_others(mesh: Mesh) -> None:
+async def test_a_request_that_crashes_every_app_does_not_eject_instances(mesh: Mesh) -> None:
     async def answer(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if seen.target == "/poison":
             writer.transport.abort()
@@ -165,7 +165,7 @@ async def test_denied_by_the_destination(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_no_instance_is_a_503_that_says_so(mesh: Mesh) -> None:
+async def test_an_upstream_without_instances_returns_503_with_the_reason(mesh: Mesh) -> None:
     client, _ = await fleet(mesh, App())
     await client.route("backend", protocol="http")
     (answer,) = await ask(client, get())
@@ -174,7 +174,7 @@ async def test_no_instance_is_a_503_that_says_so(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_try_that_takes_too_long_is_made_elsewhere(mesh: Mesh) -> None:
+async def test_a_timed_out_attempt_is_retried_on_another_instance(mesh: Mesh) -> None:
     release = asyncio.Event()
 
     async def hang(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -230,7 +230,7 @@ async def test_websocket_through_both_filters(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_tunnels_other_than_websocket_and_methods_of_ones_own_pass_both_filters(mesh: Mesh) -> None:
+async def test_other_upgrades_and_custom_methods_pass_both_filters(mesh: Mesh) -> None:
     """As ``docker exec``, a client behind a proxy and a cache's tools send them."""
     client, servers = await fleet(mesh, App(answer=tunnelling))
     allowed = Permission("allow", HTTPMatch(methods=("POST", "CONNECT", "BREW")))
@@ -253,7 +253,7 @@ async def test_tunnels_other_than_websocket_and_methods_of_ones_own_pass_both_fi
 
 
 @with_mesh
-async def test_kept_streams_end_when_the_certificate_is_renewed(mesh: Mesh) -> None:
+async def test_pooled_streams_close_when_the_certificate_is_renewed(mesh: Mesh) -> None:
     """Or a session of the old identity would live on for as long as requests come."""
     app = App()
     client, _ = await fleet(mesh, app)
@@ -286,7 +286,7 @@ async def test_pipelined_requests_keep_their_order(mesh: Mesh, eof: bool) -> Non
 
 
 @with_mesh
-async def test_a_message_that_one_sidecar_takes_the_next_one_takes_too(mesh: Mesh) -> None:
+async def test_a_message_accepted_by_one_sidecar_is_accepted_by_the_next(mesh: Mesh) -> None:
     """Each adds fields of its own to a head, and both have limits."""
     head, limit = b"GET / HTTP/1.1\r\nHost: a\r\n", 64 * 1024
 
@@ -333,7 +333,7 @@ def signed(login: str) -> bytes:
 
 
 @with_mesh
-async def test_a_login_that_holds_for_a_connection_is_the_clients_own(mesh: Mesh) -> None:
+async def test_connection_based_authentication_is_not_shared_between_clients(mesh: Mesh) -> None:
     apps = [signing_in("ann", "ben"), signing_in("ann", "ben")]
     client, _ = await fleet(mesh, *apps, config={"load_balancer": "round_robin"})
     out, ann, ben = (401, b""), (200, b"ann"), (200, b"ben")
@@ -353,7 +353,7 @@ async def test_a_login_that_holds_for_a_connection_is_the_clients_own(mesh: Mesh
 
 
 @with_mesh
-async def test_a_client_that_has_signed_in_is_parted_when_the_app_parts(mesh: Mesh) -> None:
+async def test_an_authenticated_client_is_disconnected_when_the_app_disconnects(mesh: Mesh) -> None:
     """On another connection of the app it would be a stranger, and not know."""
     app = signing_in("ann")
     client, _ = await fleet(mesh, app)

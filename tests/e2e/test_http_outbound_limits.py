@@ -21,7 +21,7 @@ from tests.support.sidecars import Member, Mesh, hang_up, until
 
 
 @with_mesh
-async def test_too_many_requests_are_turned_away(mesh: Mesh) -> None:
+async def test_excess_requests_are_rejected(mesh: Mesh) -> None:
     release = asyncio.Event()
 
     async def wait(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -62,7 +62,7 @@ class Held:
 
 
 @with_mesh
-async def test_requests_wait_while_all_connections_that_may_be_are_in_use(mesh: Mesh) -> None:
+async def test_requests_queue_at_the_connection_limit(mesh: Mesh) -> None:
     held = Held()
     limits = {"max_connections": 2, "max_pending_requests": 2}
     client, _ = await fleet(mesh, held.app, config={"limits": limits})
@@ -90,7 +90,7 @@ async def test_requests_wait_while_all_connections_that_may_be_are_in_use(mesh: 
 
 
 @with_mesh
-async def test_connections_of_the_app_that_ask_for_nothing_take_no_place(mesh: Mesh) -> None:
+async def test_idle_app_connections_do_not_count_against_the_limit(mesh: Mesh) -> None:
     client, _ = await fleet(mesh, App(answer=simple(b"1")), config={"limits": {"max_connections": 1}})
     writers = [(await client.dial())[1] for _ in range(4)]
     assert [status for status, _ in await ask(client, get(), get())] == [200, 200]
@@ -125,7 +125,7 @@ async def test_connections_of_the_app_are_bounded(mesh: Mesh, protocol: str, mon
 
 @with_mesh
 @pytest.mark.parametrize("protocol", ["http", "tcp"])
-async def test_who_went_away_is_told_from_who_merely_sends_no_more(
+async def test_a_disconnect_is_distinguished_from_a_half_close(
     mesh: Mesh, protocol: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An app that never answers would hold a connection for ever for each client that gave up."""
@@ -150,7 +150,7 @@ async def test_who_went_away_is_told_from_who_merely_sends_no_more(
 
 
 @with_mesh
-async def test_what_waits_for_a_connection_may_give_up_time_out_or_be_let_in(mesh: Mesh) -> None:
+async def test_a_queued_request_can_be_cancelled_time_out_or_proceed(mesh: Mesh) -> None:
     held = Held()
     config: dict[str, Any] = {"limits": {"max_connections": 1}}
     client, servers = await fleet(mesh, held.app, config=config)
@@ -190,7 +190,7 @@ async def test_what_waits_for_a_connection_may_give_up_time_out_or_be_let_in(mes
 
 
 @with_mesh
-async def test_too_many_requests_that_await_a_connection_are_turned_away(mesh: Mesh) -> None:
+async def test_excess_queued_requests_are_rejected(mesh: Mesh) -> None:
     app = App()
     client, server, _ = await mesh.pair(app.handle)
     silent = socket.create_server(("127.0.0.1", 0))  # takes connections and never shakes hands
@@ -217,7 +217,7 @@ async def test_too_many_requests_that_await_a_connection_are_turned_away(mesh: M
 
 
 @with_mesh
-async def test_heads_that_do_not_arrive_whole_count_in_the_memory_budget(mesh: Mesh) -> None:
+async def test_incomplete_heads_count_against_the_memory_budget(mesh: Mesh) -> None:
     answered = asyncio.Event()
 
     async def slow(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -45,7 +45,7 @@ async def ask(client: Member, *requests: str) -> list[str]:
 
 
 @with_mesh
-async def test_requests_are_decided_one_by_one(mesh: Mesh) -> None:
+async def test_each_request_is_authorized_separately(mesh: Mesh) -> None:
     app = App()
     client, server = await pair(mesh, app)
     assert await ask(client, "GET /api/x", "GET /admin", "POST /api/x", "GET /api/../admin", "GET /api") == [
@@ -70,7 +70,7 @@ async def test_requests_are_decided_one_by_one(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_protocol_of_http_needs_no_permissions(mesh: Mesh) -> None:
+async def test_an_http_protocol_needs_no_permissions(mesh: Mesh) -> None:
     app = App()
     client, server = await pair(mesh, app)
     await server.allow("web")
@@ -86,7 +86,7 @@ async def test_a_protocol_of_http_needs_no_permissions(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_what_is_under_way_is_cut_when_the_permission_goes(mesh: Mesh) -> None:
+async def test_in_flight_requests_are_aborted_when_their_permission_is_removed(mesh: Mesh) -> None:
     gone = asyncio.Event()
 
     async def hang(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -112,7 +112,7 @@ async def test_what_is_under_way_is_cut_when_the_permission_goes(mesh: Mesh) -> 
 
 
 @with_mesh
-async def test_bytes_that_are_not_http_get_a_400_where_permissions_hold(mesh: Mesh) -> None:
+async def test_non_http_bytes_get_a_400_when_permissions_apply(mesh: Mesh) -> None:
     app = App()
     client, _ = await pair(mesh, app)
     reader, writer = await client.dial()
@@ -124,7 +124,7 @@ async def test_bytes_that_are_not_http_get_a_400_where_permissions_hold(mesh: Me
 
 
 @with_mesh
-async def test_draining_ends_idle_http_connections(mesh: Mesh) -> None:
+async def test_draining_closes_idle_http_connections(mesh: Mesh) -> None:
     app = App()
     client, server = await pair(mesh, app)
     reader, writer = await client.dial()
@@ -138,7 +138,7 @@ async def test_draining_ends_idle_http_connections(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_foreign_peer_is_decided_request_by_request_too(mesh: Mesh) -> None:
+async def test_a_third_party_peer_is_also_authorized_per_request(mesh: Mesh) -> None:
     """One TLS connection without mux, as Envoy makes them."""
     app = App()
     _, server = await pair(mesh, app)

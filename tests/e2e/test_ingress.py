@@ -64,7 +64,7 @@ def test_a_service_is_exposed_by_one_command(lictor: Mesh) -> None:
                 lictor.lictor("connect", "expose", *flags[:-1], "tcp")
 
 
-def test_listeners_with_tls_show_a_certificate_of_the_mesh(lictor: Mesh) -> None:
+def test_tls_listeners_present_a_mesh_certificate(lictor: Mesh) -> None:
     port, listener = free_ports(8080, 2)
     api = lictor.api()
 

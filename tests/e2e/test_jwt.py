@@ -29,7 +29,7 @@ async def curl(port: int, token: str = "") -> tuple[int, str]:
     return int(status), body
 
 
-async def test_callers_show_tokens_whose_keys_change(
+async def test_jwt_authentication_survives_key_rotation(
     stand: Stand,
     tmp_path: Path,
     caplog: pytest.LogCaptureFixture,

@@ -73,7 +73,7 @@ def echoes(connection: socket.socket) -> bool:
         return False
 
 
-def test_what_was_seen_is_allowed_and_nothing_else(lictor: Mesh) -> None:
+def test_only_observed_calls_are_allowed(lictor: Mesh) -> None:
     api = lictor.api()
 
     def typed(*words: str, may_fail: bool = False) -> Any:

@@ -60,7 +60,7 @@ async def check_whole(running: Cluster, root: str) -> None:
 
 
 @pytest.mark.parametrize("order", [NAMES, NAMES[::-1]], ids=["empty first", "empty last"])
-async def test_one_lost_disk_is_filled_again_by_the_others(
+async def test_a_server_that_lost_its_disk_recovers_from_its_peers(
     tmp_path: Path, order: tuple[str, ...], caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level("INFO")
@@ -77,7 +77,7 @@ async def test_one_lost_disk_is_filled_again_by_the_others(
         await eventually(lambda: "server-1 has caught up with the cluster and is now a voter" in caplog.text)
 
 
-async def test_a_refilled_server_votes_when_it_says_so(tmp_path: Path) -> None:
+async def test_a_recovered_server_is_a_voter_once_it_reports_so(tmp_path: Path) -> None:
     """Its log begins with memberships in which the server of that name had a vote, before the disk was lost."""
     async with cluster(tmp_path) as running:
         await write(running)
@@ -101,7 +101,7 @@ async def test_a_refilled_server_votes_when_it_says_so(tmp_path: Path) -> None:
         assert voters == [set(NAMES)]
 
 
-async def test_the_only_disk_with_the_state_goes_on_with_it_once_an_operator_says_so(
+async def test_the_only_surviving_disk_is_used_once_an_operator_confirms(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with cluster(tmp_path, clients=1) as running:
@@ -154,7 +154,7 @@ async def test_a_snapshot_of_a_stopped_server_holds_its_whole_state(tmp_path: Pa
     assert restored.digest() == machine.digest()
 
 
-async def test_nobody_founds_a_cluster_while_a_founder_is_missing(
+async def test_no_cluster_is_bootstrapped_while_an_initial_server_is_missing(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with cluster(tmp_path) as running:

@@ -145,7 +145,7 @@ async def no_way_back(running: Cluster, tree: Path, old: dict[str, Agent], caplo
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda release: release.commit)
-async def test_an_upgrade_server_by_server_under_writes(
+async def test_rolling_upgrade_under_writes(
     release: Release, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     tree = released(tmp_path / "released", release)

@@ -43,7 +43,7 @@ async def keys_of(backend: Backend) -> list[str]:
     return keys
 
 
-async def test_a_backup_of_another_cluster_is_refused_unless_that_is_meant(tmp_path: Path) -> None:
+async def test_a_backup_of_another_cluster_is_rejected_unless_forced(tmp_path: Path) -> None:
     saved = await saved_of(tmp_path, "theirs")
     async with cluster(tmp_path, clients=1) as running:
         follower = await running.follower()
@@ -62,7 +62,7 @@ async def test_a_backup_of_another_cluster_is_refused_unless_that_is_meant(tmp_p
         await eventually(lambda: trust_domain_of(store()) != ours)
 
 
-async def test_a_backup_whose_authority_could_sign_nothing_here_is_refused_always(tmp_path: Path) -> None:
+async def test_a_backup_with_an_unusable_ca_key_is_always_rejected(tmp_path: Path) -> None:
     saved = await saved_of(tmp_path / "theirs", "theirs")
     async with cluster(tmp_path / "ours", clients=1) as running:
         client = running.clients["client-1"].backend

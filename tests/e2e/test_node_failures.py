@@ -36,7 +36,7 @@ async def step(events: Any) -> ViewEvent:
         return cast(ViewEvent, await anext(events))
 
 
-async def test_the_leaders_end_loses_no_write_and_wakes_no_one_falsely(tmp_path: Path) -> None:
+async def test_stopping_the_leader_loses_no_write_and_causes_no_spurious_wakeup(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=2) as running:
         leader = await running.leader()
         index = await register(running.clients["client-1"].backend, "web", "n1")
@@ -149,7 +149,7 @@ async def test_an_election_fails_no_healthy_agent(tmp_path: Path) -> None:
         assert result.index == index, "the check has not changed"
 
 
-async def test_a_session_that_is_not_renewed_ends_and_frees_its_lock(tmp_path: Path) -> None:
+async def test_a_session_that_is_not_renewed_expires_and_releases_its_lock(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1) as running:
         leader = await running.leader()
         client = running.clients["client-1"].backend
@@ -176,7 +176,7 @@ async def test_everything_comes_back_after_all_servers_stopped(tmp_path: Path) -
         assert (await client.query("kv.get", {"key": "a"})).value["Value"] == b"1"
 
 
-async def test_an_agent_leaves_a_server_that_is_cut_off_from_its_peers(tmp_path: Path) -> None:
+async def test_an_agent_switches_away_from_a_partitioned_server(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1, extra=FAST_LIVENESS) as running:
         await running.leader()
         client = running.clients["client-1"]

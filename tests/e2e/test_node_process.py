@@ -46,7 +46,7 @@ async def leader_of(port: int) -> str:
             return ""
 
 
-async def test_a_server_and_a_client_are_put_together_and_taken_down(tmp_path: Path) -> None:
+async def test_a_server_and_a_client_start_and_stop(tmp_path: Path) -> None:
     config = config_of(tmp_path)
     stops: list[str] = []
     nodes = [NodeProcess(config, node, on_stop=stops.append) for node in config.nodes.values()]
@@ -64,7 +64,7 @@ async def test_a_server_and_a_client_are_put_together_and_taken_down(tmp_path: P
     assert await leader_of(config.node("server-1").http_port) == ""
 
 
-async def test_a_start_that_fails_leaves_nothing_open(tmp_path: Path) -> None:
+async def test_a_failed_start_leaves_nothing_open(tmp_path: Path) -> None:
     config = config_of(tmp_path)
     server = config.node("server-1")
     taken = await asyncio.start_server(lambda reader, writer: None, "127.0.0.1", server.http_port)
@@ -76,7 +76,7 @@ async def test_a_start_that_fails_leaves_nothing_open(tmp_path: Path) -> None:
     await again.stop()
 
 
-async def test_a_server_whose_raft_does_not_start_leaves_its_port(
+async def test_a_server_whose_raft_fails_to_start_releases_its_port(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     config = config_of(tmp_path)
@@ -99,7 +99,7 @@ async def spawn(config: ClusterConfig, node: str) -> asyncio.subprocess.Process:
     )  # fmt: skip
 
 
-async def test_a_process_says_ready_ends_on_sigterm_and_shares_its_data_with_no_one(tmp_path: Path) -> None:
+async def test_a_process_reports_ready_exits_on_sigterm_and_locks_its_data_directory(tmp_path: Path) -> None:
     config = config_of(tmp_path)
     process = await spawn(config, "server-1")
     assert process.stderr is not None

@@ -30,7 +30,7 @@ class Caller:
         return outcome
 
 
-async def test_the_leader_begins_a_write_and_tells_its_outcome(tmp_path: Path) -> None:
+async def test_the_leader_submits_a_write_and_reports_its_outcome(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1) as running:
         leader, follower = await running.leader(), await running.follower()
         caller = Caller()
@@ -44,7 +44,7 @@ async def test_the_leader_begins_a_write_and_tells_its_outcome(tmp_path: Path) -
         assert len(caller.told) == 1
 
 
-async def test_a_follower_that_is_linked_to_the_leader_begins_a_write_there(tmp_path: Path) -> None:
+async def test_a_follower_forwards_a_submitted_write_to_the_leader(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
         follower = await running.follower()
         await eventually(lambda: follower.backend.route.current_connection() is not None)
@@ -66,7 +66,7 @@ async def test_a_follower_that_is_linked_to_the_leader_begins_a_write_there(tmp_
         assert not caller.told
 
 
-async def test_a_write_that_was_on_its_way_to_a_leader_that_is_gone_is_done_by_the_next(tmp_path: Path) -> None:
+async def test_a_write_in_flight_to_a_failed_leader_is_applied_by_the_next(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
         leader, follower = await running.leader(), await running.follower()
         await eventually(lambda: follower.backend.route.current_connection() is not None)
@@ -83,7 +83,7 @@ async def test_a_write_that_was_on_its_way_to_a_leader_that_is_gone_is_done_by_t
         assert len(caller.told) == 1
 
 
-async def test_a_refusal_is_told_as_apply_returns_it(tmp_path: Path) -> None:
+async def test_a_rejection_is_reported_as_apply_returns_it(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=1) as running:
         backend = (await running.leader()).backend
         for command in (KVLock("k", b"v", "no-such-session"), KVCas("k", b"v", 7), SessionRenew("no-such-session")):
@@ -97,7 +97,7 @@ async def test_a_refusal_is_told_as_apply_returns_it(tmp_path: Path) -> None:
         assert not caller.told
 
 
-async def test_a_write_whose_leader_is_cut_off_is_told_when_a_new_one_has_done_it(tmp_path: Path) -> None:
+async def test_a_write_to_a_partitioned_leader_is_reported_once_a_new_leader_applies_it(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
         leader = await running.leader()
         others = [name for name in running.servers if name != leader.node.name]

@@ -37,7 +37,7 @@ def blocked_pipe() -> tuple[int, int]:
     return unread, pipe
 
 
-def test_neither_agents_nor_sidecars_need_their_output(tmp_path: Path) -> None:
+def test_agents_and_sidecars_survive_unwritable_output(tmp_path: Path) -> None:
     http, dns, server, grpc, admin = free_ports(5)
     address, log, calls = f"127.0.0.1:{http}", tmp_path / "logs" / "lictor.log", tmp_path / "logs" / "calls"
     api = Api(address)

@@ -87,7 +87,7 @@ async def ends(reader: asyncio.StreamReader) -> bytes:
 
 
 @with_mesh
-async def test_http1_requests_under_way_are_decided_anew_each(mesh: Mesh) -> None:
+async def test_each_in_flight_http1_request_is_reauthorized(mesh: Mesh) -> None:
     app = Streams()
     client, server, _ = await mesh.pair(app.handle)
     await server.push(
@@ -124,7 +124,7 @@ async def test_http1_requests_under_way_are_decided_anew_each(mesh: Mesh) -> Non
 
 
 @with_mesh
-async def test_a_relayed_call_ends_when_its_requests_are_to_be_decided(mesh: Mesh) -> None:
+async def test_a_tcp_call_closes_when_per_request_authorization_starts(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     reader, writer = await client.dial()
     writer.write(b"x")
@@ -136,7 +136,7 @@ async def test_a_relayed_call_ends_when_its_requests_are_to_be_decided(mesh: Mes
 
 
 @with_mesh
-async def test_permissions_that_go_end_nothing(mesh: Mesh) -> None:
+async def test_dropping_permissions_aborts_nothing(mesh: Mesh) -> None:
     app = Streams()
     client, server, _ = await mesh.pair(app.handle)
     await server.push(intentions=(paths("/kept"),))
@@ -148,7 +148,7 @@ async def test_permissions_that_go_end_nothing(mesh: Mesh) -> None:
     await hang_up(writer)
 
 
-async def test_each_grpc_stream_is_decided_anew() -> None:
+async def test_each_grpc_stream_is_reauthorized() -> None:
     method = "/test.Echo/{}".format
     async with setting() as (_, server, service, channel), asyncio.timeout(30):
         both = channel.stream_stream(method("Both"))()

@@ -71,9 +71,7 @@ while True:
 """
 
 
-def test_a_sidecar_holds_more_connections_than_the_usual_limit_and_leaves_its_program_that_limit(
-    allowed: Mesh, tmp_path: Path
-) -> None:
+def test_a_sidecar_raises_its_own_file_limit_but_not_its_programs(allowed: Mesh, tmp_path: Path) -> None:
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard < 2000:
         pytest.skip("needs a hard limit of 2,000 descriptors")

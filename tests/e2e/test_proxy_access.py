@@ -33,7 +33,7 @@ def lines(path: Path) -> list[dict[str, Any]]:
 
 
 @with_mesh
-async def test_each_call_is_a_line_on_both_sides_and_a_traced_request_a_span(
+async def test_each_call_is_logged_on_both_sides_and_a_traced_request_has_a_span(
     mesh: Mesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(span_export, "EXPORT_S", 0.01)
@@ -93,7 +93,7 @@ async def ask_refused(client: Any) -> None:
 
 
 @with_mesh
-async def test_the_log_is_opened_anew_after_it_was_moved_away(mesh: Mesh, tmp_path: Path) -> None:
+async def test_the_log_is_reopened_after_rotation(mesh: Mesh, tmp_path: Path) -> None:
     path, moved = tmp_path / "access.log", tmp_path / "access.log.1"
     log = AccessLog(str(path))
     log.take(ENTRY)
@@ -108,7 +108,7 @@ async def test_the_log_is_opened_anew_after_it_was_moved_away(mesh: Mesh, tmp_pa
     assert os.stat(path).st_mode & 0o007 == 0
 
 
-async def test_what_does_not_fit_is_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_overflow_is_dropped_and_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(access, "LINES_MAX_BYTES", 1000)
     log = AccessLog(str(tmp_path / "log"))
     for _ in range(100):
@@ -119,7 +119,7 @@ async def test_what_does_not_fit_is_dropped_and_counted(tmp_path: Path, monkeypa
 
 
 @with_mesh
-async def test_spans_that_wait_when_a_sidecar_ends_are_sent(
+async def test_pending_spans_are_sent_when_a_sidecar_stops(
     mesh: Mesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(span_export, "EXPORT_S", 3600.0)
@@ -143,7 +143,7 @@ async def test_spans_that_wait_when_a_sidecar_ends_are_sent(
     assert sent == [TRACE]
 
 
-def test_a_log_that_cannot_be_written_is_one_error() -> None:
+def test_an_unwritable_log_is_reported_once() -> None:
     async def make() -> None:
         Proxy(SidecarOptions(access_log="/nowhere/access.log"))
 
@@ -159,7 +159,7 @@ HOSTILE = [
 
 
 @with_mesh
-async def test_what_a_caller_sends_forges_no_line_and_no_span(
+async def test_a_caller_cannot_forge_log_lines_or_spans(
     mesh: Mesh, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(span_export, "EXPORT_S", 0.01)
@@ -196,7 +196,7 @@ async def test_what_a_caller_sends_forges_no_line_and_no_span(
 
 
 @with_mesh
-async def test_a_request_that_is_given_up_names_its_instance_and_counts_retries(mesh: Mesh, tmp_path: Path) -> None:
+async def test_a_failed_request_logs_its_instance_and_retry_count(mesh: Mesh, tmp_path: Path) -> None:
     async def hang(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
 

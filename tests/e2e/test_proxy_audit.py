@@ -57,7 +57,7 @@ def only(path: str) -> Intention:
 
 
 @with_mesh
-async def test_tcp_is_let_through_counted_and_cut_when_the_mode_ends(mesh: Mesh) -> None:
+async def test_tcp_is_allowed_counted_and_closed_when_audit_mode_ends(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     await server.push(intentions=(deny("web", "backend"),), mode=AUDIT)
     reader, writer = await client.talk()
@@ -78,7 +78,7 @@ async def test_tcp_is_let_through_counted_and_cut_when_the_mode_ends(mesh: Mesh)
 
 
 @with_mesh
-async def test_tcp_is_not_read_as_http_for_the_sake_of_permissions(mesh: Mesh) -> None:
+async def test_permissions_do_not_cause_tcp_to_be_parsed_as_http(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     await server.push(intentions=(only("/a"),), mode=AUDIT)
     reader, writer = await client.talk()
@@ -90,7 +90,7 @@ async def test_tcp_is_not_read_as_http_for_the_sake_of_permissions(mesh: Mesh) -
 
 
 @with_mesh
-async def test_requests_are_judged_one_by_one_and_pass_as_they_came(mesh: Mesh) -> None:
+async def test_each_request_is_evaluated_and_forwarded_unchanged(mesh: Mesh) -> None:
     client, server, app = await http_pair(mesh)
     await server.push(intentions=(only("/a"),), mode=AUDIT)
     assert [await get(client, target) for target in ("/a", "/b?secret=1", "/x/../a", "/a%2Fb")] == [200] * 4
@@ -104,7 +104,7 @@ async def test_requests_are_judged_one_by_one_and_pass_as_they_came(mesh: Mesh) 
 
 
 @with_mesh
-async def test_recording_refuses_as_ever_and_notes_what_passes(mesh: Mesh) -> None:
+async def test_recording_still_enforces_intentions_and_records_allowed_calls(mesh: Mesh) -> None:
     client, server, _ = await http_pair(mesh)
     assert await get(client, "/before") == 200
     assert requests(server) == {("", "")}, "nothing is noted unless it is asked for"
@@ -120,7 +120,7 @@ async def test_recording_refuses_as_ever_and_notes_what_passes(mesh: Mesh) -> No
 
 
 @with_mesh
-async def test_missing_knowledge_denies_in_audit_mode_too(mesh: Mesh) -> None:
+async def test_an_unknown_policy_denies_in_audit_mode_too(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     await server.push(mode=AUDIT)
     assert await client.ask() == b"hi\n"

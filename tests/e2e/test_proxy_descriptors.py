@@ -36,7 +36,7 @@ def left(count: int) -> Iterator[None]:
 
 @pytest.mark.parametrize("protocol", ["tcp", "http", "grpc"])
 @with_mesh
-async def test_an_instance_is_not_blamed_for_what_we_have_not(mesh: Mesh, protocol: str) -> None:
+async def test_local_descriptor_exhaustion_is_not_blamed_on_an_instance(mesh: Mesh, protocol: str) -> None:
     client, server, _ = await mesh.pair(naming("b1") if protocol == "tcp" else App(answer=simple(b"b1")).handle)
     await client.route("backend", server.endpoint, protocol=protocol)
     upstream = client.sidecar.upstreams.by_name["backend"]
@@ -57,7 +57,7 @@ async def test_an_instance_is_not_blamed_for_what_we_have_not(mesh: Mesh, protoc
 
 
 @with_mesh
-async def test_connections_wait_for_descriptors_without_a_busy_loop_and_the_others_go_on(mesh: Mesh) -> None:
+async def test_new_connections_wait_for_descriptors_without_spinning_or_blocking_others(mesh: Mesh) -> None:
     client, _, _ = await mesh.pair()
     live = [await client.dial() for _ in range(5)]
     for reader, writer in live:
@@ -85,7 +85,7 @@ async def test_connections_wait_for_descriptors_without_a_busy_loop_and_the_othe
 
 
 @with_mesh
-async def test_a_certificate_is_renewed_once_there_are_descriptors_again(
+async def test_a_certificate_is_renewed_once_descriptors_are_available(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its contexts take one; a sidecar that has none goes on with the certificate before."""

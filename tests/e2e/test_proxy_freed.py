@@ -79,7 +79,7 @@ def test_what_is_told_apart() -> None:
 
 
 @with_mesh
-async def test_connections_and_their_sessions(mesh: Mesh) -> None:
+async def test_connections_and_sessions_are_freed(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
     with nothing_left_to_the_collector():
@@ -97,7 +97,7 @@ async def test_connections_and_their_sessions(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_what_could_not_be_reached(mesh: Mesh) -> None:
+async def test_failed_connection_attempts_are_freed(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     gone = await mesh.member("backend", "backend-2")
     endpoint = gone.endpoint
@@ -113,7 +113,7 @@ async def test_what_could_not_be_reached(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_connection_that_its_app_resets(mesh: Mesh) -> None:
+async def test_a_connection_that_its_app_resets_is_freed(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
     with nothing_left_to_the_collector():
@@ -125,7 +125,7 @@ async def test_a_connection_that_its_app_resets(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_http_connections_and_the_streams_that_were_kept(mesh: Mesh) -> None:
+async def test_http_connections_and_pooled_streams_are_freed(mesh: Mesh) -> None:
     client, (server,) = await fleet(mesh, App(answer=simple(b"0")))
     await server.push(self=_speaking(server, "http"))
     assert await ask(client, get()) == [(200, b"0")]
@@ -143,7 +143,7 @@ async def test_http_connections_and_the_streams_that_were_kept(mesh: Mesh) -> No
 
 
 @with_mesh
-async def test_upgraded_connections(mesh: Mesh) -> None:
+async def test_upgraded_connections_are_freed(mesh: Mesh) -> None:
     async def upgrade(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
         writer.write(await reader.readline())
@@ -160,7 +160,7 @@ async def test_upgraded_connections(mesh: Mesh) -> None:
             await until(lambda: at_rest(client, server))
 
 
-async def test_http2_connections_and_links() -> None:
+async def test_http2_connections_and_links_are_freed() -> None:
     async with GrpcEcho() as app, Mesh() as mesh:
         server = await mesh.member("backend", "backend-1", port=app.port)
         client = await mesh.member("web", "web-1", upstreams=("backend",))

@@ -43,7 +43,7 @@ async def test_client_that_vanishes_frees_everything(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_nothing_of_a_finished_call_stays(mesh: Mesh) -> None:
+async def test_a_finished_call_leaks_nothing(mesh: Mesh) -> None:
     kinds = (MuxStream, tcp_call.TcpCall, tcp_call.AppConnection, Call, AppChannel)
 
     def alive() -> int:
@@ -65,7 +65,7 @@ async def test_nothing_of_a_finished_call_stays(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_what_all_slow_readers_together_make_us_hold_is_bounded(mesh: Mesh) -> None:
+async def test_total_buffering_for_slow_readers_is_bounded(mesh: Mesh) -> None:
     async def flood(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if await reader.readline() == b"flood\n":
             while True:

@@ -28,7 +28,7 @@ PATHS = ("/ready", "/stats", "/metrics", "/config_dump", "/clusters", "/nothing"
 PAIR = {"source": "web", "destination": "backend"}
 
 
-def test_every_metric_is_explained_and_nothing_else_is() -> None:
+def test_documented_metrics_match_exported_metrics() -> None:
     text = "".join(path.read_text() for path in PROXY.rglob("*.py") if path.name != "metric_names.py")
     names = {re.sub(r"_(bucket|sum|count)$", "", name) for name in re.findall(r'"(lictor_[a-z_]+)"', text)}
     assert names <= set(HELP), "each has a line in proxy/telemetry/metric_names.py"
@@ -40,7 +40,7 @@ async def page(member: Member, path: str = "/metrics") -> str:
             return await answer.text()
 
 
-async def test_metrics_alone_are_served_to_other_hosts() -> None:
+async def test_only_metrics_are_served_to_other_hosts() -> None:
     (port,) = free_ports(1)
     async with Mesh() as mesh, aiohttp.ClientSession() as http:
         await mesh.member("web", "web-1", options={"metrics_address": ("127.0.0.1", port)})
@@ -77,7 +77,7 @@ async def pair_of_http(mesh: Mesh) -> tuple[Member, Member]:
 
 
 @with_mesh
-async def test_the_whole_page_of_both_sidecars_reads_as_prometheus_wants_it(mesh: Mesh) -> None:
+async def test_metrics_of_both_sidecars_are_valid_for_prometheus(mesh: Mesh) -> None:
     need("promtool")
     client, server = await pair_of_http(mesh)
     assert (await ask(client, b"GET /a HTTP/1.1\r\nHost: b\r\n\r\n"))[0][0] == 200
@@ -108,7 +108,7 @@ async def test_the_whole_page_of_both_sidecars_reads_as_prometheus_wants_it(mesh
 
 
 @with_mesh
-async def test_the_page_of_several_workers_reads_as_prometheus_wants_it(mesh: Mesh) -> None:
+async def test_metrics_of_several_workers_are_valid_for_prometheus(mesh: Mesh) -> None:
     need("promtool")
     app = await mesh.app(naming("b1"))
     server = await mesh.member("backend", "backend-1", port=app.port, workers=2)
@@ -123,7 +123,7 @@ async def test_the_page_of_several_workers_reads_as_prometheus_wants_it(mesh: Me
 
 
 @with_mesh
-async def test_no_answer_of_the_admin_endpoint_has_anything_of_a_private_key(mesh: Mesh) -> None:
+async def test_no_admin_response_contains_private_key_material(mesh: Mesh) -> None:
     client, server = await pair_of_http(mesh)
     assert (await ask(client, b"GET /a HTTP/1.1\r\nHost: b\r\nAuthorization: Bearer tok-5ecret\r\n\r\n"))[0][0] == 200
     for member in (client, server):
@@ -148,9 +148,7 @@ def parts_of_key(pem: str) -> list[str]:
 
 
 @with_mesh
-async def test_what_is_no_request_for_the_admin_endpoint_fills_no_log(
-    mesh: Mesh, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_invalid_admin_requests_do_not_flood_the_log(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
     """Whoever is on the host may send it anything, as often as they like."""
     client, _, _ = await mesh.pair()
     for junk in (

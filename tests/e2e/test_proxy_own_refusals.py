@@ -33,7 +33,7 @@ async def ask(client: Member, protocol: str) -> None:
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 @with_mesh
-async def test_a_port_that_no_intention_opens(mesh: Mesh, protocol: str) -> None:
+async def test_calls_that_no_intention_allows_are_reported(mesh: Mesh, protocol: str) -> None:
     client = await caller(mesh)
     error = "upstream 'backend': on port 9090 there is api, and no intention lets web-1 reach it"
     await client.route("backend", service="", error=error, denied="api", protocol=protocol)
@@ -48,7 +48,7 @@ async def test_a_port_that_no_intention_opens(mesh: Mesh, protocol: str) -> None
 
 @pytest.mark.parametrize("protocol", ["tcp", "http", "http2"])
 @with_mesh
-async def test_no_instance_and_none_that_can_be_reached(mesh: Mesh, protocol: str) -> None:
+async def test_missing_and_unreachable_instances_are_reported(mesh: Mesh, protocol: str) -> None:
     client = await caller(mesh)
     await client.route("backend", protocol=protocol)
     await ask(client, "http" if protocol == "http2" else protocol)
@@ -76,7 +76,7 @@ async def test_a_revoked_identity_has_its_own_reason(mesh: Mesh) -> None:
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 @with_mesh
-async def test_what_the_callee_refuses_is_counted_there_alone(mesh: Mesh, protocol: str) -> None:
+async def test_a_rejection_by_the_destination_is_counted_only_there(mesh: Mesh, protocol: str) -> None:
     client, server, app = await mesh.pair()
     await client.route("backend", server.endpoint, protocol=protocol)
     await server.push(intentions=())
@@ -93,7 +93,7 @@ async def test_what_the_callee_refuses_is_counted_there_alone(mesh: Mesh, protoc
 
 
 @with_mesh
-async def test_own_app_is_no_callee(mesh: Mesh) -> None:
+async def test_the_local_app_is_not_reported_as_a_destination(mesh: Mesh) -> None:
     closed = await mesh.app()
     await closed.stop()
     client = await caller(mesh)
@@ -103,7 +103,7 @@ async def test_own_app_is_no_callee(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_workers_add_theirs_up(mesh: Mesh) -> None:
+async def test_counts_are_summed_across_workers(mesh: Mesh) -> None:
     client = await mesh.member("web", "web-1", upstreams=("backend",), workers=2)
     await client.route("backend")
     for _ in range(6):

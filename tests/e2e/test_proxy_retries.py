@@ -65,7 +65,7 @@ async def test_deregistered_instance_loses_its_calls(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_an_instance_that_was_deregistered_ends_its_callers_calls_itself(mesh: Mesh) -> None:
+async def test_a_deregistered_instance_closes_its_inbound_calls_itself(mesh: Mesh) -> None:
     """Whoever calls may not know of it: another mesh's proxy, or one whose agent is away."""
     client, server, _ = await mesh.pair()
     behind = await mesh.app(echo)
@@ -108,7 +108,7 @@ async def test_upstream_in_error_closes_at_once(mesh: Mesh, caplog: pytest.LogCa
 
 
 @with_mesh
-async def test_full_session_makes_way_for_another(mesh: Mesh) -> None:
+async def test_a_full_session_causes_another_to_be_opened(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     client.sidecar.context.pool._max_streams = 10
     held = [await client.dial() for _ in range(25)]
@@ -121,7 +121,7 @@ async def test_full_session_makes_way_for_another(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_instance_that_never_answers_is_given_up_on(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unresponsive_instance_times_out(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer that takes the session and then no stream: what was not sent yet goes elsewhere, the rest is closed."""
     monkeypatch.setattr(tcp_call, "ACCEPT_TIMEOUT_S", 0.2)
     client, server, _ = await mesh.pair()

@@ -49,7 +49,7 @@ async def test_refused_without_intention_and_allowed_with_one(mesh: Mesh) -> Non
 
 
 @with_mesh
-async def test_an_app_that_speaks_first_is_heard_whole(mesh: Mesh) -> None:
+async def test_an_apps_greeting_arrives_complete(mesh: Mesh) -> None:
     async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"220 ready\r\n")
         writer.write_eof()
@@ -89,7 +89,7 @@ async def test_large_transfer_both_ways(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_half_close_lets_the_answer_through(mesh: Mesh) -> None:
+async def test_half_close_lets_the_response_through(mesh: Mesh) -> None:
     async def count(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         data = await reader.read(-1)
         writer.write(b"%d" % len(data))
@@ -135,7 +135,7 @@ async def test_slow_reader_delays_nobody(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_deleted_intention_cuts_the_live_call_and_no_other(mesh: Mesh) -> None:
+async def test_deleting_an_intention_closes_only_the_affected_call(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     other = await mesh.member("other", "other-1", upstreams=("backend",))
     await server.allow("web", "other")
@@ -177,7 +177,7 @@ async def test_revoked_identity_loses_its_session_and_comes_back_when_restored(
 
 
 @with_mesh
-async def test_own_revocation_stops_our_calls_at_the_source(mesh: Mesh) -> None:
+async def test_a_revoked_sidecar_stops_its_own_outbound_calls(mesh: Mesh) -> None:
     client, _, _ = await mesh.pair()
     reader, writer = await client.talk()
     await client.revoke(Revocation("instance", "web-1"))
@@ -189,7 +189,7 @@ async def test_own_revocation_stops_our_calls_at_the_source(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_loopback_upstream_goes_plainly_to_the_own_app(mesh: Mesh) -> None:
+async def test_a_loopback_upstream_connects_to_the_local_app_in_plaintext(mesh: Mesh) -> None:
     app = await mesh.app()
     member = await mesh.member("backend", "backend-1", port=app.port, upstreams=("backend",))
     await member.route("backend", loopback_port=app.port)
@@ -209,7 +209,7 @@ async def test_renewed_leaf_and_rotated_root_drop_nothing(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_drain_lets_live_calls_end_and_takes_no_new_ones(mesh: Mesh) -> None:
+async def test_draining_lets_calls_finish_and_accepts_no_new_ones(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     reader, writer = await client.talk()
     server.sidecar.start_drain(5)
@@ -222,7 +222,7 @@ async def test_drain_lets_live_calls_end_and_takes_no_new_ones(mesh: Mesh) -> No
 
 
 @with_mesh
-async def test_app_aborts_are_carried_across(mesh: Mesh) -> None:
+async def test_app_aborts_are_propagated(mesh: Mesh) -> None:
     """Either app dropping its connection ends the other's."""
 
     async def reset(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -239,7 +239,7 @@ async def test_app_aborts_are_carried_across(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_lost_configuration_keeps_serving(mesh: Mesh) -> None:
+async def test_a_sidecar_keeps_serving_after_losing_its_config_stream(mesh: Mesh) -> None:
     """Static stability: the stream's end changes nothing."""
     client, server, _ = await mesh.pair()
     for member in (client, server):
@@ -249,7 +249,7 @@ async def test_lost_configuration_keeps_serving(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_taken_port_is_said_at_bind(mesh: Mesh) -> None:
+async def test_a_port_in_use_is_reported_at_bind(mesh: Mesh) -> None:
     member = await mesh.member("web", "web-1", upstreams=("backend",))
     options = SidecarOptions(upstreams=(("other", "127.0.0.1", member.ports.upstreams["backend"]),))
     with pytest.raises(PortUnavailable, match="choose another port"):
@@ -257,7 +257,7 @@ async def test_taken_port_is_said_at_bind(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_decisions_are_remembered_by_source_not_by_certificate(mesh: Mesh) -> None:
+async def test_decisions_are_cached_by_source_not_by_certificate(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     for _ in range(3):
         await client.push(leaf=mesh.ca.leaf("web", "web-1"))
@@ -266,7 +266,7 @@ async def test_decisions_are_remembered_by_source_not_by_certificate(mesh: Mesh)
 
 
 @with_mesh
-async def test_a_session_knows_how_far_its_peer_is(mesh: Mesh) -> None:
+async def test_a_session_measures_its_round_trip_time(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
     sessions = [*client.sidecar.context.pool._live, *server.sidecar._mesh.sessions]  # type: ignore[union-attr]

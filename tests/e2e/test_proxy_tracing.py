@@ -58,7 +58,7 @@ def parent_of(seen: Seen) -> str:
 
 
 @with_mesh
-async def test_a_request_is_a_chain_from_app_to_app(mesh: Mesh) -> None:
+async def test_request_spans_form_a_chain_from_app_to_app(mesh: Mesh) -> None:
     async with collecting() as collector:
         app, options = App(answer=simple(b"hello")), {"otlp_endpoint": collector.endpoint}
         client, server = await pair(mesh, app, options, options)
@@ -90,7 +90,7 @@ async def test_a_request_is_a_chain_from_app_to_app(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_equal_requests_are_spans_of_their_own(mesh: Mesh) -> None:
+async def test_identical_requests_get_separate_spans(mesh: Mesh) -> None:
     """Heads that were seen before are not parsed again: nothing of one request's span may stay with them."""
     async with collecting() as collector:
         app, options = App(answer=simple(b"hello")), {"otlp_endpoint": collector.endpoint}
@@ -107,7 +107,7 @@ async def test_equal_requests_are_spans_of_their_own(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_one_that_exports_nothing_passes_all_of_it_on(mesh: Mesh) -> None:
+async def test_a_sidecar_without_an_exporter_forwards_trace_context_unchanged(mesh: Mesh) -> None:
     app = App(answer=simple(b"hello"))
     client, _ = await pair(mesh, app, {}, {})
     sent = [
@@ -122,7 +122,7 @@ async def test_one_that_exports_nothing_passes_all_of_it_on(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_each_sidecar_alone_takes_part(mesh: Mesh) -> None:
+async def test_tracing_works_with_only_one_sidecar_enabled(mesh: Mesh) -> None:
     async with collecting() as collector:
         app = App(answer=simple(b"hello"))
         client, _ = await pair(mesh, app, {}, {"otlp_endpoint": collector.endpoint})
@@ -133,7 +133,7 @@ async def test_each_sidecar_alone_takes_part(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_invalid_context_ends_at_a_sidecar_that_takes_part(mesh: Mesh) -> None:
+async def test_a_tracing_sidecar_drops_invalid_context(mesh: Mesh) -> None:
     async with collecting() as collector:
         app = App(answer=simple(b"hello"))
         client, _ = await pair(mesh, app, {"otlp_endpoint": collector.endpoint}, {})
@@ -169,7 +169,7 @@ async def test_the_access_log_names_the_spans(mesh: Mesh, tmp_path: Path) -> Non
 
 
 @with_mesh
-async def test_a_request_that_is_tried_again_is_one_span_of_its_caller(mesh: Mesh) -> None:
+async def test_a_retried_request_is_one_client_span(mesh: Mesh) -> None:
     async with collecting() as collector:
         stage = Stage(traced_by(mesh, collector))
         for instance, answer in (("b1", simple(b"no", status="503 Busy")), ("b2", simple(b"yes"))):
@@ -197,7 +197,7 @@ async def test_a_request_that_is_tried_again_is_one_span_of_its_caller(mesh: Mes
 
 
 @with_mesh
-async def test_what_a_sidecar_answers_itself_is_a_span_too(mesh: Mesh) -> None:
+async def test_a_local_reply_has_a_span_too(mesh: Mesh) -> None:
     async with collecting() as collector:
         app, options = App(answer=simple(b"hello")), {"otlp_endpoint": collector.endpoint}
         client, server = await pair(mesh, app, options, options)
@@ -221,7 +221,7 @@ async def test_what_a_sidecar_answers_itself_is_a_span_too(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_websocket_is_a_span_until_it_is_one(mesh: Mesh) -> None:
+async def test_a_websocket_span_ends_at_the_upgrade(mesh: Mesh) -> None:
     async def upgrade(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
         writer.write(await reader.readexactly(4))
@@ -242,7 +242,7 @@ async def test_a_websocket_is_a_span_until_it_is_one(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_foreign_peers_request_is_a_span_with_its_address(mesh: Mesh) -> None:
+async def test_a_third_party_peers_request_has_a_span_with_its_address(mesh: Mesh) -> None:
     async with collecting() as collector:
         app = App(answer=simple(b"hello"))
         _, server = await pair(mesh, app, {}, {"otlp_endpoint": collector.endpoint})
@@ -258,7 +258,7 @@ async def test_a_foreign_peers_request_is_a_span_with_its_address(mesh: Mesh) ->
 
 
 @with_mesh
-async def test_traces_begin_where_a_ratio_says_so(mesh: Mesh) -> None:
+async def test_traces_start_according_to_the_sampling_ratio(mesh: Mesh) -> None:
     async with collecting() as collector:
         app, options = App(answer=simple(b"hello")), {"otlp_endpoint": collector.endpoint}
         client, _ = await pair(mesh, app, {**options, "otlp_sample": 1.0}, options)
@@ -274,7 +274,7 @@ async def test_traces_begin_where_a_ratio_says_so(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_those_who_get_a_request_hear_that_it_is_not_recorded(mesh: Mesh) -> None:
+async def test_the_unsampled_flag_is_propagated(mesh: Mesh) -> None:
     async with collecting() as collector:
         app, options = App(answer=simple(b"hello")), {"otlp_endpoint": collector.endpoint}
         client, _ = await pair(mesh, app, {**options, "otlp_sample": 1e-15}, {**options, "otlp_sample": 1.0})
@@ -287,7 +287,7 @@ async def test_those_who_get_a_request_hear_that_it_is_not_recorded(mesh: Mesh) 
         assert {span.trace_id for span in collector.spans} == {TRACE}
 
 
-async def test_several_workers_take_part_alike(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tracing_works_with_several_workers(monkeypatch: pytest.MonkeyPatch) -> None:
     async with collecting() as collector, Mesh() as mesh:
         app = App(answer=simple(b"hello"))
         shown = (("X-Scope-OrgID", "team"),)
@@ -302,7 +302,7 @@ async def test_several_workers_take_part_alike(monkeypatch: pytest.MonkeyPatch) 
 
 
 @with_mesh
-async def test_a_route_has_the_last_word_on_what_is_sent(mesh: Mesh) -> None:
+async def test_a_route_can_override_the_trace_headers(mesh: Mesh) -> None:
     async with collecting() as collector:
         stage = Stage(traced_by(mesh, collector))
         await stage.server("backend", "b1")
@@ -319,7 +319,7 @@ async def test_a_route_has_the_last_word_on_what_is_sent(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_what_traced_requests_leave_is_freed_at_once(mesh: Mesh) -> None:
+async def test_traced_requests_are_freed_immediately(mesh: Mesh) -> None:
     async with collecting() as collector:
         app, options = App(answer=simple(b"hello")), {"otlp_endpoint": collector.endpoint}
         client, _ = await pair(mesh, app, options, options)

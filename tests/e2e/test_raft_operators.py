@@ -58,7 +58,7 @@ def voters(supervisor: Supervisor, at: str) -> dict[str, bool]:
     return {row["ID"]: row["Voter"] for row in rows}
 
 
-def test_servers_are_added_removed_moved_and_cleaned_up_while_it_runs(tmp_path: Path) -> None:
+def test_servers_are_added_removed_moved_and_cleaned_up_in_a_running_cluster(tmp_path: Path) -> None:
     with five(tmp_path) as supervisor:
         leader = supervisor.leader()
         other, third = [name for name in supervisor.names[:3] if name != leader]
@@ -133,7 +133,7 @@ def test_servers_are_added_removed_moved_and_cleaned_up_while_it_runs(tmp_path: 
         assert len(api.get("/v1/kv/k/", {"keys": ""}).json()) == 51
 
 
-def test_servers_that_leave_are_no_members_until_they_are_started_again(tmp_path: Path) -> None:
+def test_servers_that_leave_are_not_members_until_restarted(tmp_path: Path) -> None:
     def leave(name: str) -> str:
         command = [sys.executable, "-m", "cli", "leave", "-http-addr", supervisor.http_addr(name)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)

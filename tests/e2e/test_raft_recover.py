@@ -33,7 +33,7 @@ async def recovered(config: ClusterConfig, name: str) -> Path | None:
     return await asyncio.to_thread(recover, config, config.node(name))
 
 
-async def test_it_takes_part_in_nothing_until_the_others_have_let_it_go(tmp_path: Path) -> None:
+async def test_a_recovering_server_stays_out_until_its_peers_have_removed_it(tmp_path: Path) -> None:
     async with cluster(tmp_path) as running:
         lost = (await running.follower()).node
         leader = await running.leader()
@@ -78,7 +78,7 @@ async def test_it_takes_part_in_nothing_until_the_others_have_let_it_go(tmp_path
         assert len(keys) == 30
 
 
-async def test_recovery_is_refused_where_it_would_lose_or_cannot_work(tmp_path: Path) -> None:
+async def test_recovery_is_refused_if_it_would_lose_data_or_cannot_work(tmp_path: Path) -> None:
     async with cluster(tmp_path / "three", clients=1) as running:
         await running.leader()
         names = list(running.servers)
@@ -125,7 +125,7 @@ def _locked(path: Path) -> bool:
     return False
 
 
-def test_a_damaged_server_recovers_by_the_command_it_names(tmp_path: Path) -> None:
+def test_a_damaged_server_recovers_with_the_suggested_command(tmp_path: Path) -> None:
     with mesh(tmp_path) as lictor:
         lictor.wait_leader()
         for number in range(20):

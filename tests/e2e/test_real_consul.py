@@ -43,7 +43,7 @@ def consul(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield f"127.0.0.1:{http}"
 
 
-def test_consuls_command_is_answered(lictor: str, tmp_path: Path) -> None:
+def test_the_consul_cli_works_against_lictor(lictor: str, tmp_path: Path) -> None:
     def consul(*words: str) -> str:
         return typed(lictor, [CONSUL], *words)
 
@@ -59,7 +59,7 @@ def test_consuls_command_is_answered(lictor: str, tmp_path: Path) -> None:
     assert consul("operator", "raft", "list-peers").count("leader") == 1
 
 
-def test_what_consul_has_is_carried_over(lictor: str, consul: str, tmp_path: Path) -> None:
+def test_consul_data_is_migrated(lictor: str, consul: str, tmp_path: Path) -> None:
     entry = tmp_path / "entry.hcl"
     entry.write_text('Kind = "service-defaults" Name = "shop" Protocol = "http"'.replace('" ', '"\n'))
     typed(consul, [CONSUL], "kv", "put", "-flags=7", "shop/limit", "12")

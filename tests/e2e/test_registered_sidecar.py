@@ -13,7 +13,7 @@ from tests.e2e.support_e2e import Mesh, running
 from tests.support.promises import PATIENCE_S
 
 
-def test_a_sidecar_runs_as_it_is_registered_and_stays_so(lictor: Mesh, tmp_path: Path) -> None:
+def test_a_sidecar_runs_as_registered_and_keeps_its_registration(lictor: Mesh, tmp_path: Path) -> None:
     app_port, public, own, bind, open_port = free_ports(24000, 5)
     exposed = {"Path": "/", "ListenerPort": open_port, "LocalPathPort": app_port}
     here, there = lictor.api(0), lictor.api(1)
@@ -72,7 +72,7 @@ def test_a_sidecar_runs_as_it_is_registered_and_stays_so(lictor: Mesh, tmp_path:
     lictor.lictor("intentions", "delete", "asker", "answerer")
 
 
-def test_what_is_not_registered_or_cannot_be_had_is_said(lictor: Mesh) -> None:
+def test_missing_registrations_and_unusable_settings_are_reported(lictor: Mesh) -> None:
     def told(*arguments: str) -> str:
         done = lictor.lictor("connect", *arguments, host=0, may_fail=True)
         assert done.returncode in (1, 2), done

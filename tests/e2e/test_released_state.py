@@ -34,7 +34,7 @@ def unpack(directory: Path) -> tuple[Cluster, dict[str, Any]]:
     return Cluster(config), json.loads((config.data_dir / "facts.json").read_text())
 
 
-async def test_state_of_version_0_1_0_opens_whole_and_the_cluster_gets_an_id(
+async def test_state_of_version_0_1_0_loads_completely_and_the_cluster_gets_an_id(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     running, facts = unpack(tmp_path)

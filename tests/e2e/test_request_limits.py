@@ -72,7 +72,7 @@ def serves(address: str, port: int) -> bool:
         return False
 
 
-def test_a_busy_client_gets_its_share_through_three_gateways_and_nobody_else_waits(lictor: Mesh, port: int) -> None:
+def test_a_limit_shared_by_three_gateways_throttles_only_the_busy_client(lictor: Mesh, port: int) -> None:
     for address in GATEWAYS:
         assert wait_until(lambda at=address: serves(at, port), PATIENCE_S), address  # type: ignore[misc]
     until = time.monotonic() + SETTLED_S + MEASURED_S
@@ -87,7 +87,7 @@ def test_a_busy_client_gets_its_share_through_three_gateways_and_nobody_else_wai
     assert "for each client, by request-limits 'edge'" in lictor.lictor("top", "-once").stdout
 
 
-def test_faults_and_copies_are_named_where_people_look(lictor: Mesh) -> None:
+def test_fault_injection_and_mirroring_are_reported_to_operators(lictor: Mesh) -> None:
     (port,) = free_ports(8090, 1)
     api = lictor.api()
     for name in ("shop", "shop-next"):

@@ -79,7 +79,7 @@ async def pair(agent: str, directory: Path) -> AsyncIterator[Pair]:
             print(f"--- {one.log.name}\n{one.log.read_text()[-4000:]}")
 
 
-async def test_a_reload_refuses_no_call_and_cuts_none(agent: str, tmp_path: Path) -> None:
+async def test_a_reload_rejects_and_closes_no_call(agent: str, tmp_path: Path) -> None:
     async with pair(agent, tmp_path) as mesh:
         await mesh.calls.hold()
         mesh.calls.begin()
@@ -110,7 +110,7 @@ async def test_calls_wait_while_a_sidecar_is_restarted(agent: str, tmp_path: Pat
         assert mesh.calls.lost == []
 
 
-async def test_a_replaced_process_still_ends_what_is_denied(agent: str, tmp_path: Path) -> None:
+async def test_a_replaced_process_still_closes_denied_calls(agent: str, tmp_path: Path) -> None:
     async with pair(agent, tmp_path) as mesh:
         await mesh.calls.hold()
         await mesh.sidecars["api"].reload()
@@ -155,7 +155,7 @@ async def test_an_app_keeps_running_while_its_sidecar_is_replaced(agent: str, tm
 
 
 @pytest.mark.parametrize("proxy", ["gateway edge", "connect -service-id job"])
-async def test_stopping_a_proxy_ends_a_reload_that_waits_for_the_agent(proxy: str, tmp_path: Path) -> None:
+async def test_stopping_a_proxy_cancels_a_reload_that_waits_for_the_agent(proxy: str, tmp_path: Path) -> None:
     """The new process would otherwise keep the ports, so that the next start fails."""
     log, (admin,) = tmp_path / "proxy.log", free_ports(1)
     environment = {name: value for name, value in os.environ.items() if name != "NOTIFY_SOCKET"}

@@ -91,7 +91,7 @@ async def test_no_request_is_lost_while_instances_are_stopped_in_turn(mesh: Mesh
 
 
 @with_mesh
-async def test_the_app_reaches_its_upstreams_until_it_has_ended(mesh: Mesh) -> None:
+async def test_the_app_reaches_its_upstreams_until_it_exits(mesh: Mesh) -> None:
     client, _, _ = await mesh.pair()
     draining = asyncio.create_task(client.sidecar.drain(PATIENCE_S, app_runs=True))
     await until(lambda: client.sidecar.draining)
@@ -107,7 +107,7 @@ async def test_the_app_reaches_its_upstreams_until_it_has_ended(mesh: Mesh) -> N
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 @with_mesh
-async def test_a_call_that_needs_an_upstream_ends_well_though_only_the_sidecar_is_stopped(
+async def test_a_call_that_needs_an_upstream_completes_when_only_the_sidecar_is_stopped(
     mesh: Mesh, protocol: str
 ) -> None:
     """As by Ctrl-C, or by the admin endpoint: the app is asked, and asks another in turn."""
@@ -137,7 +137,7 @@ async def test_a_call_that_needs_an_upstream_ends_well_though_only_the_sidecar_i
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 @pytest.mark.parametrize("knows", ["caller", "callee"])
 @with_mesh
-async def test_the_request_under_way_is_answered_when_its_instance_is_deregistered(
+async def test_an_in_flight_request_completes_when_its_instance_is_deregistered(
     mesh: Mesh, protocol: str, knows: str
 ) -> None:
     held = HeldApp()
@@ -157,7 +157,7 @@ async def test_the_request_under_way_is_answered_when_its_instance_is_deregister
 
 
 @with_mesh
-async def test_a_connection_that_no_instance_has_taken_goes_to_another_when_its_own_is_deregistered(
+async def test_a_pending_connection_moves_to_another_instance_on_deregistration(
     mesh: Mesh,
 ) -> None:
     """As at the end of a sidecar that its callers did not yet know to be ending."""
@@ -179,7 +179,7 @@ async def test_a_connection_that_no_instance_has_taken_goes_to_another_when_its_
 
 
 @with_mesh
-async def test_the_time_to_drain_ends_the_upstreams_of_an_app_that_goes_on(mesh: Mesh) -> None:
+async def test_the_drain_timeout_closes_the_upstreams_of_an_app_that_keeps_running(mesh: Mesh) -> None:
     client, _, _ = await mesh.pair()
     async with asyncio.timeout(PATIENCE_S):
         await client.sidecar.drain(0.2, app_runs=True)
@@ -189,7 +189,7 @@ async def test_the_time_to_drain_ends_the_upstreams_of_an_app_that_goes_on(mesh:
 
 @pytest.mark.parametrize("protocol", ["tcp", "http"])
 @with_mesh
-async def test_a_crowd_of_calls_to_an_instance_that_ends_goes_to_another(mesh: Mesh, protocol: str) -> None:
+async def test_a_burst_of_calls_to_a_stopping_instance_moves_to_another(mesh: Mesh, protocol: str) -> None:
     """All of them wait for one connection to it."""
     end = asyncio.Event()
 

@@ -19,7 +19,7 @@ from tests.support.traffic import Stage
 
 
 @with_mesh
-async def test_a_route_bounds_the_time_of_its_requests(mesh: Mesh) -> None:
+async def test_a_route_enforces_its_request_timeout(mesh: Mesh) -> None:
     async def never(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.sleep(3600)
 
@@ -32,7 +32,7 @@ async def test_a_route_bounds_the_time_of_its_requests(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_requests_time_begins_at_its_end_and_is_over_at_the_end_of_the_response(mesh: Mesh) -> None:
+async def test_the_timeout_runs_from_the_end_of_the_request_to_the_end_of_the_response(mesh: Mesh) -> None:
     async def trickle(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n")
         while seen.target == "/trickle":
@@ -64,7 +64,7 @@ async def test_a_requests_time_begins_at_its_end_and_is_over_at_the_end_of_the_r
 
 
 @with_mesh
-async def test_a_route_ends_requests_on_which_nothing_is_said(mesh: Mesh) -> None:
+async def test_a_route_times_out_idle_requests(mesh: Mesh) -> None:
     async def slowly(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if seen.target == "/silent":
             await asyncio.Event().wait()
@@ -89,7 +89,7 @@ async def test_a_route_ends_requests_on_which_nothing_is_said(mesh: Mesh) -> Non
 
 
 @with_mesh
-async def test_a_route_ends_websockets_on_which_neither_side_says_anything(mesh: Mesh) -> None:
+async def test_a_route_times_out_idle_websockets(mesh: Mesh) -> None:
     ended: list[str] = []
 
     async def upgrade(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -154,7 +154,7 @@ async def ends(reader: asyncio.StreamReader) -> bytes:
     ids=["default", "configured"],
 )
 @with_mesh
-async def test_consecutive_5xx_leave_an_instance_out(mesh: Mesh, passive: dict[str, Any], failures: int) -> None:
+async def test_consecutive_5xx_eject_an_instance(mesh: Mesh, passive: dict[str, Any], failures: int) -> None:
     stage = Stage(mesh)
     await stage.server("backend", "b1", answer=simple(b"b1", "500 Bad"))
     await stage.server("backend", "b2")
@@ -168,7 +168,7 @@ async def test_consecutive_5xx_leave_an_instance_out(mesh: Mesh, passive: dict[s
 
 
 @with_mesh
-async def test_an_instance_takes_so_many_calls_as_its_service_says(mesh: Mesh) -> None:
+async def test_an_instance_enforces_its_inbound_connection_limit(mesh: Mesh) -> None:
     stage = Stage(mesh)
     stage.entries.clear()
     app = await mesh.app(naming("b1"))
@@ -189,7 +189,7 @@ async def test_an_instance_takes_so_many_calls_as_its_service_says(mesh: Mesh) -
 
 
 @with_mesh
-async def test_a_caller_has_as_long_for_the_handshake_as_proxy_defaults_say(mesh: Mesh) -> None:
+async def test_the_handshake_timeout_comes_from_proxy_defaults(mesh: Mesh) -> None:
     server = await Stage(mesh).add("backend", "b1", "v1", 1)
     me = server.sidecar.config.self
     assert me is not None
@@ -201,7 +201,7 @@ async def test_a_caller_has_as_long_for_the_handshake_as_proxy_defaults_say(mesh
 
 
 @with_mesh
-async def test_an_app_has_as_long_to_take_a_connection_as_its_service_says(mesh: Mesh) -> None:
+async def test_the_local_connect_timeout_comes_from_the_service(mesh: Mesh) -> None:
     stage = Stage(mesh)
     stage.entries.clear()
     with socket.create_server(("127.0.0.1", 0), backlog=1) as full:

@@ -25,7 +25,7 @@ async def bodies(stage: Stage, *requests: bytes) -> list[bytes]:
 
 
 @with_mesh
-async def test_a_subset_that_has_no_instance_is_named(mesh: Mesh) -> None:
+async def test_a_subset_without_instances_is_reported(mesh: Mesh) -> None:
     stage = Stage(mesh)
     await stage.server("backend", "b1", "v1")
     await stage.caller()
@@ -135,7 +135,7 @@ async def test_a_subset_without_instances_fails_over_and_back(mesh: Mesh) -> Non
 
 
 @with_mesh
-async def test_a_redirect_takes_new_requests_elsewhere_and_lets_old_ones_end(mesh: Mesh) -> None:
+async def test_a_redirect_moves_new_requests_and_lets_old_ones_finish(mesh: Mesh) -> None:
     go = asyncio.Event()
 
     async def slow(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -163,7 +163,7 @@ async def test_a_redirect_takes_new_requests_elsewhere_and_lets_old_ones_end(mes
 
 
 @with_mesh
-async def test_a_call_to_an_instance_that_the_plan_has_left_ends_when_it_is_deregistered(mesh: Mesh) -> None:
+async def test_a_call_to_an_instance_no_longer_in_the_plan_closes_on_deregistration(mesh: Mesh) -> None:
     async def never(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await asyncio.Event().wait()
 
@@ -237,7 +237,7 @@ async def test_retries_follow_the_route(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_cookie_keeps_its_caller_at_one_instance(mesh: Mesh) -> None:
+async def test_a_cookie_pins_its_caller_to_one_instance(mesh: Mesh) -> None:
     stage = Stage(mesh)
     for number in range(4):
         await stage.server("backend", f"b{number}")

@@ -28,7 +28,7 @@ def to_backend(client: Member, server: Member, **fields: object) -> SidecarUpstr
 
 
 @with_mesh
-async def test_an_upstream_is_removed_and_its_live_call_goes_on(mesh: Mesh) -> None:
+async def test_removing_an_upstream_leaves_its_open_call_running(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     call = await client.talk()
     await client.push(upstreams=())
@@ -60,7 +60,7 @@ async def test_an_upstream_moves_to_another_port_and_may_get_another_name(mesh: 
 
 
 @with_mesh
-async def test_a_changed_upstream_leads_new_calls_to_the_other_service(mesh: Mesh) -> None:
+async def test_a_changed_upstream_routes_new_calls_to_the_other_service(mesh: Mesh) -> None:
     client, _, _ = await mesh.pair()
 
     async def other(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -79,7 +79,7 @@ async def test_a_changed_upstream_leads_new_calls_to_the_other_service(mesh: Mes
 
 
 @with_mesh
-async def test_what_has_no_port_is_said_and_tried_again(mesh: Mesh) -> None:
+async def test_a_port_that_cannot_be_opened_is_reported_and_retried(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     taken = await mesh.app(echo)
     await client.push(upstreams=(to_backend(client, server, bind_port=taken.port),))
@@ -93,7 +93,7 @@ async def test_what_has_no_port_is_said_and_tried_again(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_sidecar_listens_where_its_registration_says(mesh: Mesh) -> None:
+async def test_a_sidecar_listens_on_its_registered_address(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     call, old = await client.talk(), server.endpoint
     me = server.sidecar.config.self

@@ -40,7 +40,7 @@ def ran(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.skipif(not VAULT, reason="VAULT_PROGRAM names no program")
-def test_vault_keeps_its_secrets_and_its_leaders_lock_and_registers_itself(address: str, tmp_path: Path) -> None:
+def test_vault_stores_its_secrets_and_leader_lock_and_registers_itself(address: str, tmp_path: Path) -> None:
     api, cluster = (f"127.0.0.1:{port}" for port in free_ports(2))
     file, log = tmp_path / "vault.hcl", tmp_path / "log"
     file.write_text(f"""
@@ -80,7 +80,7 @@ def test_vault_keeps_its_secrets_and_its_leaders_lock_and_registers_itself(addre
 
 
 @pytest.mark.skipif(not TERRAFORM, reason="TERRAFORM_PROGRAM names no program")
-def test_terraform_keeps_its_state_and_locks_it(address: str, tmp_path: Path) -> None:
+def test_terraform_stores_and_locks_its_state(address: str, tmp_path: Path) -> None:
     started, go_on = tmp_path / "started", tmp_path / "go-on"
     os.mkfifo(go_on)
     (tmp_path / "main.tf").write_text(f"""

@@ -85,7 +85,7 @@ class Watcher:
         self.http.close()
 
 
-def test_leader_changes_wake_none_falsely_and_lose_no_change(cluster: Mesh) -> None:
+def test_leader_changes_cause_no_spurious_wakeups_and_lose_no_change(cluster: Mesh) -> None:
     api = cluster.api(0, wait_s=20.0)
     watchers = [Watcher(host, path, version) for host in cluster.hosts for path, version in PATHS.items()]
     quiet = [Watcher(host, path, None) for host in cluster.hosts for path in QUIET]

@@ -236,7 +236,9 @@ async def _on_other_hosts(stand: Stand) -> None:
     await stand.expect("agent", "lost-1 runs on n4, whose agent is not responding: no heartbeat", "web", "lost")
 
 
-async def test_the_callers_sidecar_tries_whoever_is_asked(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_the_callers_sidecar_probes_whichever_agent_is_queried(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     async with (
         cluster(tmp_path / "servers", servers=3, clients=2, extra=PATIENT) as made,
         Mesh() as mesh,

@@ -16,7 +16,7 @@ ENDED_S_MAX = 1.0
 
 
 @pytest.mark.parametrize("by", ["intention", "identity"])
-async def test_a_withdrawal_among_a_thousand_streams_ends_its_own_alone_and_promptly(by: str) -> None:
+async def test_a_revocation_among_a_thousand_streams_promptly_closes_only_its_own(by: str) -> None:
     loop = asyncio.get_running_loop()
     async with Mesh() as mesh:
         app = await mesh.app(echo)

@@ -33,7 +33,7 @@ def _anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_resolve(page: Path) -> None:
     broken = []
     for target in LINK.findall(FENCE.sub("", page.read_text())):
         if "://" in target or target.startswith("mailto:"):

@@ -93,11 +93,11 @@ def test_types_are_strict() -> None:
     _run(_tool("mypy"))
 
 
-def test_arrows_between_packages() -> None:
+def test_import_rules_between_packages() -> None:
     _run(_tool("lint-imports"), "--no-cache")
 
 
-def test_pure_modules_import_no_io_clock_or_chance() -> None:
+def test_pure_modules_import_no_io_clock_or_randomness() -> None:
     for path in _sources(*PURE):
         assert path.exists(), f"{path} is listed as pure and is gone"
         roots = {name.partition(".")[0] for name in _imports(path)}
@@ -106,7 +106,7 @@ def test_pure_modules_import_no_io_clock_or_chance() -> None:
         assert not re.search(r"\buuid[14]\(", path.read_text()), f"{path.relative_to(ROOT)} makes a random id"
 
 
-def test_pysyncobj_has_one_door() -> None:
+def test_pysyncobj_is_imported_in_one_place() -> None:
     """Only the adapter knows it: everything else must survive its replacement."""
     for path in _sources(*PACKAGES):
         if any(name.partition(".")[0] == "pysyncobj" for name in _imports(path)):
@@ -142,7 +142,7 @@ FOREIGN = re.compile(
 UNFINISHED = re.compile(rf"\b(?:{'|'.join(MARKERS)})\b")
 
 
-def test_no_file_knows_this_machine_or_is_unfinished() -> None:
+def test_no_file_has_local_paths_or_unfinished_work() -> None:
     for path in _tracked():
         try:
             text = path.read_text()
@@ -154,13 +154,13 @@ def test_no_file_knows_this_machine_or_is_unfinished() -> None:
             assert not UNFINISHED.search(line), f"{where} is unfinished: {line}"
 
 
-def test_the_lock_names_versions_only() -> None:
+def test_the_lock_file_has_only_version_pins() -> None:
     for line in (ROOT / "requirements.lock").read_text().splitlines():
         assert "://" not in line, f"{line}: the lock must work with any index"
         assert not line.startswith("-"), line
 
 
-def test_the_lock_covers_what_the_project_names() -> None:
+def test_the_lock_file_covers_all_declared_dependencies() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     wanted = [*project["dependencies"], *project["optional-dependencies"]["test"]]
     locked = {line.partition("==")[0].lower() for line in (ROOT / "requirements.lock").read_text().splitlines()}

@@ -7,7 +7,7 @@ import pytest
 from tests.hosts.changes import CHANGES, judged, run
 
 
-def test_only_calls_in_progress_when_an_instance_is_taken_away_are_excused() -> None:
+def test_only_calls_in_flight_on_a_removed_instance_are_excused() -> None:
     log = "100.0 5000.0 !TimeoutError: timed out\n106.0 9.0 !TimeoutError: timed out\n107.0 9.0 Hello"
     report = judged(log, [("replace client-2", 102.0)], [])
     assert report.calls == 3
@@ -16,7 +16,7 @@ def test_only_calls_in_progress_when_an_instance_is_taken_away_are_excused() -> 
 
 
 @pytest.mark.timeout(900)
-def test_no_call_is_lost_but_on_an_instance_that_is_taken_away() -> None:
+def test_no_call_is_lost_except_on_a_removed_instance() -> None:
     # One server and one instance; `python -m tests.hosts` changes all of them. Restarts: test_nothing_lost.py.
     changes = [change for change in CHANGES if change != "restart"]
     report = run(0.0, changes=changes, nodes=("server-1", "client-2"))

@@ -159,7 +159,7 @@ def edge() -> Iterator[Edge]:
         yield edge
 
 
-def test_programs_outside_call_by_two_gateways_and_one_may_be_killed(edge: Edge) -> None:
+def test_external_clients_survive_the_loss_of_one_of_two_gateways(edge: Edge) -> None:
     for address in edge.addresses:
         for version in ("--http1.1", "--http2"):
             assert "open" in edge.type(f"curl -s {version} --cacert shop.pem https://{address}:8443/")

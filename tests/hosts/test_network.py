@@ -47,7 +47,7 @@ def reaches(source: Host, target: Host, address: str = "") -> bool:
     return source.run(sys.executable, "-c", SEND, address or target.address, check=False).returncode == 0
 
 
-async def test_hosts_are_cut_off_healed_readdressed_and_replaced(network: Network) -> None:
+async def test_hosts_are_partitioned_healed_readdressed_and_replaced(network: Network) -> None:
     a, b, c = [await serving(network, name) for name in "abc"]
     assert reaches(a, b)
     network.cut(a, b)

@@ -126,7 +126,7 @@ class Hosts:
 
 
 @pytest.mark.timeout(1800)
-async def test_nothing_is_lost_while_all_is_replaced() -> None:
+async def test_no_call_is_lost_during_a_full_upgrade() -> None:
     with host_cluster(servers=len(CALLERS), clients=len(INSTANCES)) as cluster:
         hosts = Hosts(cluster)
         await hosts.start()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.hosts.cluster import host_cluster, wait_until
 
 
-def test_a_new_host_takes_the_name_of_one_that_failed_and_the_dead_address_is_gone() -> None:
+def test_a_new_host_reuses_a_failed_hosts_name_and_the_old_address_is_removed() -> None:
     with host_cluster(servers=1, clients=1) as cluster:
         cluster.start()
         cluster.wait_ready()

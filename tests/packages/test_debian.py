@@ -137,7 +137,7 @@ def machines(base: Path) -> Iterator[Machines]:
                 print(f"--- {name}\n{machine.shell('tail -n 30 /run/units/*.log', check=False).stdout}")
 
 
-def test_the_page_leads_to_a_first_call(machines: Machines) -> None:
+def test_the_installation_guide_ends_in_a_working_call(machines: Machines) -> None:
     outputs = [machines.type(step.where, step.script) for step in steps("getting-started/installation.md")[1:]]
     assert "Directory listing" in outputs[-1]
     assert all(name in "".join(outputs) for name in HOSTS), "members are shown"
@@ -145,7 +145,7 @@ def test_the_page_leads_to_a_first_call(machines: Machines) -> None:
     assert "assigned the cluster id" not in logs, "a new cluster keeps the id of its founding"
 
 
-def test_the_cluster_is_operated_as_the_page_says(machines: Machines) -> None:
+def test_the_operations_guide_works_as_written(machines: Machines) -> None:
     happens: dict[str, Callable[[], object]] = {
         "Add a server": lambda: machines.add("server-4"),
         "Lost quorum": lambda: machines.type("server-2, server-3", "systemctl stop lictor-agent"),
@@ -165,7 +165,7 @@ def test_the_cluster_is_operated_as_the_page_says(machines: Machines) -> None:
     ]
 
 
-def test_the_package_has_commands_pages_and_completion(machines: Machines) -> None:
+def test_the_package_has_commands_man_pages_and_completion(machines: Machines) -> None:
     machine = machines.by_name["web"]
     version, revision, data_plane = machine.shell("lictor version").stdout.splitlines()
     assert (version, data_plane) == (f"Lictor v{LICTOR_VERSION}", "Data plane: compiled")
@@ -204,7 +204,7 @@ def test_systemd_accepts_the_units(base: Path) -> None:
         assert complaints == []
 
 
-def test_an_upgrade_leaves_running_processes_their_own_code(machines: Machines) -> None:
+def test_an_upgrade_does_not_change_the_code_of_running_processes(machines: Machines) -> None:
     machine = machines.by_name["api"]
     snapshots = "ls -d /opt/lictor/snapshots/code-*"
     machine.shell("systemctl restart lictor-agent lictor-sidecar@api")

@@ -174,7 +174,7 @@ async def prepare(node: Node) -> None:
 
 
 @pytest.mark.parametrize("fact", FACTS)
-async def test_what_one_way_refuses_none_allows(tmp_path: Path, fact: str) -> None:
+async def test_a_write_denied_by_one_endpoint_is_denied_by_all(tmp_path: Path, fact: str) -> None:
     bearing, ways = FACTS[fact]
     rng = random.Random(fact)
     async with guarded(tmp_path) as node:

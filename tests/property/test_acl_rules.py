@@ -60,7 +60,7 @@ def merged(rules: list[Rule], resource: str) -> int:
 
 @given(st.lists(rule(), max_size=12), st.sampled_from((DENY, WRITE)), names)
 @example([Rule("operator", "", False, DENY)], WRITE, "")
-def test_a_decision_is_that_of_the_most_specific_rule(rules: list[Rule], default: int, name: str) -> None:
+def test_the_most_specific_rule_decides(rules: list[Rule], default: int, name: str) -> None:
     authorizer = compile_rules(rules, default)
     for resource in (*SINGLETON_RESOURCES, *NAMED_RESOURCES, INTENTION):
         asked = "" if resource in SINGLETON_RESOURCES else name
@@ -73,7 +73,7 @@ def test_a_decision_is_that_of_the_most_specific_rule(rules: list[Rule], default
 # An exact rule hides a prefix's for one name; what merely begins with that name is another.
 @example([Rule("agent", "a", True, DENY), Rule("agent", "a", False, READ)], WRITE, "")
 @example([Rule("agent", "a", True, WRITE), Rule("agent", "a", False, DENY)], DENY, "")
-def test_what_is_said_of_all_names_holds_for_each(rules: list[Rule], default: int, prefix: str) -> None:
+def test_a_decision_for_all_names_holds_for_each_name(rules: list[Rule], default: int, prefix: str) -> None:
     authorizer = compile_rules(rules, default)
     tails = ["", "a", "b", "/", "ab", "/a", "zz", *(one.name for one in rules)]
     for resource in (*NAMED_RESOURCES, INTENTION):
@@ -134,7 +134,7 @@ def test_both_syntaxes_mean_the_same(rules: list[Rule]) -> None:
         (r'key "\ud83d\ude00\/" { policy = "read" }', "😀/"),
     ],
 )
-def test_names_and_texts_are_read_as_hcl_1_has_them(text: str, name: str) -> None:
+def test_names_and_strings_are_parsed_as_in_hcl_1(text: str, name: str) -> None:
     assert parse_rules(text) == (Rule("key", name, False, READ),)
 
 
@@ -147,7 +147,7 @@ pieces = st.sampled_from(
 
 
 @given(st.one_of(st.lists(pieces, max_size=20).map(" ".join), st.text(max_size=60)))
-def test_any_text_is_rules_or_refused_with_its_place(text: str) -> None:
+def test_any_text_parses_or_is_rejected_with_a_position(text: str) -> None:
     try:
         parse_rules(text)
         refusal = None
@@ -182,7 +182,7 @@ def test_any_text_is_rules_or_refused_with_its_place(text: str) -> None:
         ("\n".join(f'key "{i}" {{policy="read"}}' for i in range(2000)), ""),
     ],
 )  # fmt: skip
-def test_a_fault_is_told_with_its_place(text: str, told: str) -> None:
+def test_an_error_reports_its_position(text: str, told: str) -> None:
     if not told:
         assert len(parse_rules(text)) == 2000
         return

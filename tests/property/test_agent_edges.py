@@ -38,7 +38,7 @@ def test_go_durations(text: str, seconds: float) -> None:
 
 
 @pytest.mark.parametrize("text", ["soon", "5", "5 s", "s", "1d", "1s1", "--1s", "١s", "1e3s", "inf", "9" * 99 + "s"])
-def test_other_texts_are_no_durations(text: str) -> None:
+def test_other_strings_are_not_durations(text: str) -> None:
     with pytest.raises(ValueError, match=r"duration|has no unit"):
         parse_duration_s(text)
 
@@ -124,7 +124,7 @@ def _outcome(value: Any, kind: Any, *, always_fold: bool = False) -> Any:
 
 @settings(suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(st.sampled_from([Registration, Deregistration, Intention, KVEntry]).flatmap(_pair))
-def test_exactly_spelled_json_means_what_folding_makes_of_it(pair: tuple[Any, Any]) -> None:
+def test_the_exact_key_fast_path_matches_key_folding(pair: tuple[Any, Any]) -> None:
     kind, value = pair
     assert _outcome(value, kind) == _outcome(value, kind, always_fold=True)
 
@@ -142,7 +142,7 @@ def test_exact_keys_are_not_folded_and_others_are() -> None:
 
 
 @given(st.binary(max_size=80))
-def test_any_bytes_are_a_definition_or_a_clear_refusal(data: bytes) -> None:
+def test_any_bytes_give_a_definition_or_a_clear_error(data: bytes) -> None:
     try:
         definition = loads(data, ServiceDefinition)
     except BadJson:
@@ -160,6 +160,6 @@ def test_any_bytes_are_a_definition_or_a_clear_refusal(data: bytes) -> None:
         (b"[]", "object"),
     ],
 )
-def test_refusals_name_the_field(body: bytes, named: str) -> None:
+def test_errors_name_the_field(body: bytes, named: str) -> None:
     with pytest.raises(BadJson, match=named):
         loads(body, ServiceDefinition)

@@ -45,7 +45,7 @@ def instance(service: str) -> ServiceInstance:
     on_port=st.frozensets(st.sampled_from(SERVICES)),
     reachable=st.frozensets(st.sampled_from(SERVICES)),
 )
-def test_rule(
+def test_resolution_matches_the_reference_implementation(
     name: str,
     named_service: str,
     port: int,

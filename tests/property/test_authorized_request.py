@@ -264,7 +264,7 @@ async def test_a_sidecar_forwards_nothing_that_a_permission_denies(send: Send) -
 
 
 @both_versions
-async def test_a_service_router_rewrites_nothing_to_outside_of_its_prefix(send: Send) -> None:
+async def test_a_service_router_rewrite_cannot_escape_its_prefix(send: Send) -> None:
     routes = [
         {
             "Match": {"HTTP": {"PathPrefix": old}},
@@ -282,7 +282,7 @@ async def test_a_service_router_rewrites_nothing_to_outside_of_its_prefix(send: 
 
 
 @both_versions
-async def test_kept_escaped_slashes_evade_no_permission(send: Send) -> None:
+async def test_preserved_escaped_slashes_cannot_bypass_a_permission(send: Send) -> None:
     denied = [Permission(DENY, HTTPMatch(path_exact=one)) for one in EXACT.values()]
     denied += [Permission(DENY, HTTPMatch(path_prefix=one)) for one in PREFIXES.values()]
     denied += [Permission(DENY, HTTPMatch(header=(HeaderMatch("x-role", exact="admin"),)))]

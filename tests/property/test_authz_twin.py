@@ -102,7 +102,7 @@ def test_agrees_with_scan_and_sort(
 
 
 @given(st.text(alphabet="/.%25eEfFcaA;?\\ x", max_size=30))
-def test_the_forwarded_path_reads_as_the_matched_one(path: str) -> None:
+def test_the_forwarded_path_is_equivalent_to_the_matched_one(path: str) -> None:
     """Whatever is sent on is in normal form: reading it again changes nothing."""
     request = Request("GET", "/" + path)
     if not request.ambiguity:

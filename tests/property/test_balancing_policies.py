@@ -44,7 +44,7 @@ def places(made: Balancer, now: float = 0.0) -> dict[int, str]:
 @example(count=16, gone=0)
 @example(count=41, gone=40)
 @example(count=64, gone=1)
-def test_a_key_moves_only_when_its_instance_goes(policy: str, moved_max: float, count: int, gone: int) -> None:
+def test_a_key_moves_only_when_its_instance_is_removed(policy: str, moved_max: float, count: int, gone: int) -> None:
     everyone = endpoints(count)
     made = balancer(everyone, policy=policy)
     before = places(made)
@@ -58,15 +58,13 @@ def test_a_key_moves_only_when_its_instance_goes(policy: str, moved_max: float, 
 
 
 @pytest.mark.parametrize(("policy", "count", "moved_max"), [(RING_HASH, 127, 0.0), (MAGLEV, 163, 0.03)])
-def test_a_newcomer_among_many_takes_its_share_and_moves_next_to_nothing_else(
-    policy: str, count: int, moved_max: float
-) -> None:
+def test_a_new_instance_gets_its_share_and_remaps_few_other_keys(policy: str, count: int, moved_max: float) -> None:
     before, after = (places(balancer(endpoints(many), policy=policy)) for many in (count, count + 1))
     assert sum(before[key] != after[key] != f"s-{count}" for key in KEYS) / len(KEYS) <= moved_max
 
 
 @pytest.mark.parametrize("asked", [(1, 1), (1024, 1024), (1024, 8_388_608), (8_388_608, 8_388_608)])
-def test_a_ring_is_as_large_as_it_may_be_and_no_larger(asked: tuple[int, int]) -> None:
+def test_ring_size_stays_within_its_limit(asked: tuple[int, int]) -> None:
     for count in (1, 2, 100, 300):
         ring = Ring([(n, f"s-{n}", 1) for n in range(count)], *asked)
         size = len(ring._points)
@@ -77,7 +75,7 @@ def test_a_ring_is_as_large_as_it_may_be_and_no_larger(asked: tuple[int, int]) -
 
 
 @pytest.mark.parametrize("policy", [RING_HASH, MAGLEV])
-def test_an_ejected_instance_gives_up_its_keys_alone_and_gets_them_back(policy: str) -> None:
+def test_ejection_remaps_only_that_instances_keys_until_it_returns(policy: str) -> None:
     made = balancer(endpoints(5), policy=policy)
     before = places(made)
     victim = next(iter(made.instances.values()))
@@ -124,7 +122,7 @@ def test_least_request_fills_instances_by_weight() -> None:
 
 
 @pytest.mark.parametrize("policy", [LEAST_REQUEST, RANDOM])
-def test_an_idle_newcomer_gets_its_warm_share(policy: str) -> None:
+def test_an_idle_new_instance_gets_its_slow_start_share(policy: str) -> None:
     made = balancer(endpoints(2), policy=policy, slow_start_s=10.0)
     made.update(endpoints(3), now=100.0)
     newcomer = list(made.instances.values())[-1]
@@ -143,7 +141,7 @@ def test_more_choices_find_the_idle_one_more_often() -> None:
     assert found[8] / 2000 == pytest.approx(8 / 20, abs=0.05)
 
 
-def test_near_instances_overflow_when_few_of_them_are_well() -> None:
+def test_traffic_spills_over_when_few_local_instances_are_healthy() -> None:
     near = [Endpoint("n", "h", i, "s", f"near-{i}", zone="a") for i in range(4)]
     far = [Endpoint("f", "h", 10 + i, "s", f"far-{i}", zone="b") for i in range(4)]
 
@@ -159,7 +157,7 @@ def test_near_instances_overflow_when_few_of_them_are_well() -> None:
     assert share_of_far(4) == 1
 
 
-def test_a_newcomer_is_warmed_up_and_the_first_ones_are_not() -> None:
+def test_slow_start_applies_to_new_instances_but_not_the_initial_ones() -> None:
     for policy in (RANDOM, ROUND_ROBIN):
         made = balancer(endpoints(2), policy=policy, slow_start_s=10.0)
         assert Counter(made.pick(1.0) for _ in range(1000)).most_common()[-1][1] > 400

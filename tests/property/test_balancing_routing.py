@@ -110,7 +110,9 @@ def matching(**http: Any) -> Routing:
         ({}, [head_of(), head_of("/x", "POST")], []),
     ],
 )
-def test_a_route_takes_what_it_says(http: dict[str, Any], hits: list[RequestView], misses: list[RequestView]) -> None:
+def test_a_route_matches_its_conditions(
+    http: dict[str, Any], hits: list[RequestView], misses: list[RequestView]
+) -> None:
     table = matching(**http)
     assert [taken(table, head) for head in hits] == ["hit"] * len(hits)
     assert [taken(table, head) for head in misses] == ["web"] * len(misses)
@@ -136,7 +138,7 @@ def test_splits_give_each_its_percentage(parts: list[int], seed: int) -> None:
         assert abs(counted[name] / 4000 - share) <= 5 * (share * (1 - share) / 4000) ** 0.5 + 1e-9, (name, counted)
 
 
-def test_a_split_of_nothing_takes_nothing() -> None:
+def test_a_zero_weight_split_gets_no_traffic() -> None:
     splits = [{"Weight": 0, "Service": "none"}, {"Weight": 100, "Service": "all"}]
     table = routing({("service-splitter", "web"): {"Splits": splits}})
     assert {taken(table, head_of()) for _ in range(500)} == {"all"}
@@ -184,7 +186,7 @@ def test_headers_are_removed_set_and_added(
     assert [line.decode().lower() for line in wire] == [f"{name}: {value}" for name, value in wanted]
 
 
-def test_what_a_request_is_hashed_by() -> None:
+def test_request_hash_inputs() -> None:
     def hashed(head: RequestView, *policies: HashPolicy) -> int | None:
         return hash_request(policies, head, "10.0.0.9", lambda: 0.25)[0]
 

@@ -104,7 +104,7 @@ def followed(plan: Plan, node: str, above: tuple[str, ...] = ()) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(entries(), services)
-def test_entries_make_a_plan_that_can_be_followed_or_one_refusal(given_: Entries, service: str) -> None:
+def test_entries_compile_to_a_valid_plan_or_one_error(given_: Entries, service: str) -> None:
     plan = compiled(service, given_)
     if isinstance(plan, BadEntry):
         assert plan.field
@@ -123,9 +123,7 @@ def test_entries_make_a_plan_that_can_be_followed_or_one_refusal(given_: Entries
 
 @settings(max_examples=200, deadline=None)
 @given(entries(), services, st.sampled_from(("service-resolver", "service-splitter", "service-router")), st.data())
-def test_only_the_plans_that_are_said_to_be_affected_change(
-    given_: Entries, name: str, kind: str, data: st.DataObject
-) -> None:
+def test_only_plans_reported_as_affected_change(given_: Entries, name: str, kind: str, data: st.DataObject) -> None:
     strategy = {"service-resolver": resolver(), "service-splitter": splitter(), "service-router": router()}[kind]
     try:
         entry = None if data.draw(st.booleans()) else check_entry(kind, name, data.draw(strategy))

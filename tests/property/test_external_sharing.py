@@ -18,7 +18,7 @@ def cluster(rng: random.Random) -> list[Checker]:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whoever_checks_offers_it_and_is_no_server_if_a_client_can(seed: int) -> None:
+def test_the_checker_is_capable_and_a_client_if_possible(seed: int) -> None:
     rng = random.Random(seed)
     checkers = cluster(rng)
     by_name, sharing = {one.node: one for one in checkers}, CheckAssigner(checkers)
@@ -52,7 +52,7 @@ def test_when_an_agent_is_gone_only_its_checks_move(seed: int) -> None:
         assert before.checker_of(node) in (gone.node, after.checker_of(node))
 
 
-def test_the_shares_are_about_equal_and_a_large_cluster_leaves_them_to_some() -> None:
+def test_checks_are_spread_evenly_and_over_a_subset_of_a_large_cluster() -> None:
     sharing = CheckAssigner([Checker(f"host-{n}", frozenset((CHECKS,))) for n in range(1000)])
     shares: dict[str, int] = {}
     for n in range(960):

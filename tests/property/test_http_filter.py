@@ -89,7 +89,7 @@ EXPRESSIONS = st.recursive(
 
 @given(EXPRESSIONS, st.lists(ROWS, max_size=4))
 @settings(max_examples=300, deadline=None)
-def test_expressions_mean_what_they_say(expression: tuple[str, Any], rows: list[dict[str, Any]]) -> None:
+def test_expressions_match_a_naive_evaluator(expression: tuple[str, Any], rows: list[dict[str, Any]]) -> None:
     text, meaning = expression
     predicate = compile_filter(text)
     assert [predicate(row) for row in rows] == [bool(meaning(row)) for row in rows], text
@@ -114,13 +114,13 @@ def refusal(text: str, row: dict[str, Any]) -> str:
 
 @given(st.text(max_size=60))
 @settings(max_examples=300, deadline=None)
-def test_any_text_is_a_filter_or_refused_by_its_cause(text: str) -> None:
+def test_any_text_parses_or_is_rejected_with_a_reason(text: str) -> None:
     assert CAUSE.match(refusal(text, {"Service": "web", "Port": 80, "Tags": ["a"]}) or OK)
 
 
 @given(st.lists(st.sampled_from(["a", "==", '"x"', "and", "or", "not", "(", ")", "in", "is", "empty", "matches"])))
 @settings(max_examples=300, deadline=None)
-def test_any_tokens_are_a_filter_or_refused_by_their_cause(tokens: list[str]) -> None:
+def test_any_tokens_parse_or_are_rejected_with_a_reason(tokens: list[str]) -> None:
     assert CAUSE.match(refusal(" ".join(tokens), {"a": "x"}) or OK)
 
 
@@ -139,7 +139,7 @@ def test_any_tokens_are_a_filter_or_refused_by_their_cause(tokens: list[str]) ->
         ("not " * 80 + "a == b", None),
     ],
 )
-def test_forms(text: str, held: bool | None) -> None:
+def test_expression_forms(text: str, held: bool | None) -> None:
     row = {
         "Meta": {"a.b": "1", "v": "1.2"}, "Checks": [{"Status": "passing"}, {"Status": "critical"}],
         "Native": True, "Port": 80, "Tags": ["a"],
@@ -151,5 +151,5 @@ def test_forms(text: str, held: bool | None) -> None:
         assert compile_filter(text)(row) is held
 
 
-def test_a_costly_pattern_costs_little() -> None:
+def test_a_pathological_regex_is_cheap_to_evaluate() -> None:
     assert not compile_filter('a matches "(a+)+$"')({"a": "a" * 5000 + "b"})

@@ -286,7 +286,7 @@ async def turns() -> None:
         await asyncio.sleep(0)
 
 
-def test_a_client_that_takes_no_answers_gets_no_more_requests_served() -> None:
+def test_a_client_that_reads_no_responses_gets_no_more_requests_served() -> None:
     async def work(client: Recorder, app: FakeApp) -> None:
         client.peer.write(GOOD[0])
         await turns()
@@ -306,7 +306,7 @@ def test_a_client_that_takes_no_answers_gets_no_more_requests_served() -> None:
     asyncio.run(pressed(work))
 
 
-def test_an_app_that_takes_no_more_is_sent_no_more() -> None:
+def test_an_app_that_stops_reading_is_sent_no_more_data() -> None:
     async def work(client: Recorder, app: FakeApp) -> None:
         client.peer.write(b"PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 1000000\r\n\r\n")
         await turns()

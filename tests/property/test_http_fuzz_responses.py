@@ -87,7 +87,7 @@ cuts = st.lists(st.integers(0, 100_000), max_size=12)
     cuts,
     st.booleans(),
 )
-def test_any_answer(method: bytes, data: bytes, where: list[int], app_ends: bool) -> None:
+def test_any_response_bytes(method: bytes, data: bytes, where: list[int], app_ends: bool) -> None:
     sent, aborted = asyncio.run(run(method, split(data, where), app_ends=app_ends))
     assert sent == b"" or sent.startswith(b"HTTP/1.1 ")
     head = sent.partition(b"\r\n\r\n")[0]
@@ -125,7 +125,7 @@ def content(sent: bytes) -> bytes:
 
 @settings(max_examples=200, deadline=None)
 @given(st.sampled_from(GOOD), cuts)
-def test_the_splits_of_an_answer_make_no_difference(data: bytes, where: list[int]) -> None:
+def test_splitting_a_response_makes_no_difference(data: bytes, where: list[int]) -> None:
     whole, whole_aborted = asyncio.run(run(b"GET", [data], app_ends=True))
     parts, parts_aborted = asyncio.run(run(b"GET", split(data, where), app_ends=True))
     assert not whole_aborted

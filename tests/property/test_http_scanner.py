@@ -117,7 +117,7 @@ def is_scanned_alike(text: bytes, *, request: bool) -> bool:
 
 
 @pytest.mark.parametrize("is_request", [True, False])
-def test_a_scanned_head_is_what_llhttp_makes_of_it(is_request: bool) -> None:
+def test_the_scanner_parses_a_head_as_llhttp_does(is_request: bool) -> None:
     chance = random.Random(1)
     scanned = sum(is_scanned_alike(message(chance, request=is_request), request=is_request) for _ in range(8000))
     assert 1500 < scanned < 6500, "both paths are exercised"
@@ -130,7 +130,7 @@ def test_a_scanned_head_is_what_llhttp_makes_of_it(is_request: bool) -> None:
         b"HTTP/1.1 200 OK\r\nDate: a\r\nTransfer-Encoding: chunked\r\nA: bc\r\n\r\n",
     ],
 )
-def test_with_any_byte_in_any_place(text: bytes) -> None:
+def test_the_scanner_agrees_for_any_byte_at_any_position(text: bytes) -> None:
     request = not text.startswith(b"HTTP")
     assert is_scanned_alike(text, request=request)
     for at in range(len(text)):
@@ -140,7 +140,7 @@ def test_with_any_byte_in_any_place(text: bytes) -> None:
             is_scanned_alike(text[:at] + bytes([octet]) + text[at:], request=request)
 
 
-def test_eight_bytes_at_a_time_find_the_first_unprintable_one() -> None:
+def test_the_eight_byte_scan_finds_the_first_unprintable_byte() -> None:
     for filler in (b" ", b"~"):
         for at in range(18):
             for octet in range(256):

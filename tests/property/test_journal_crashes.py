@@ -74,7 +74,7 @@ def test_planted_bug_of_a_skipped_sync_is_caught(
 
 @settings(max_examples=25, deadline=None)
 @given(calm_steps, st.integers(1, 255))
-def test_every_damaged_byte_that_is_marked_is_refused(operations: list[tuple[str, int]], mask: int) -> None:
+def test_damage_to_any_marked_byte_is_rejected(operations: list[tuple[str, int]], mask: int) -> None:
     run = built([*operations, ("add", 7), ("sync", 1)], segment_bytes=300)
     snapshot = run.disk.snapshot()
     files = {path: data for path, data in snapshot.items() if len(data) < 3000}
@@ -98,7 +98,7 @@ def test_every_damaged_byte_that_is_marked_is_refused(operations: list[tuple[str
 
 @settings(max_examples=10, deadline=None)
 @given(calm_steps, calm_steps)
-def test_a_tail_torn_at_any_byte_is_cut_to_a_written_state(
+def test_a_tail_torn_at_any_byte_is_truncated_to_a_written_state(
     before: list[tuple[str, int]], after: list[tuple[str, int]]
 ) -> None:
     run = built(before, segment_bytes=1 << 20)

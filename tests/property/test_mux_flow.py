@@ -123,7 +123,7 @@ data_steps = st.one_of(
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(data_steps, max_size=40))
-def test_one_frame_in_one_record_is_taken_as_any_frame_is(steps: list[tuple[str, int]]) -> None:
+def test_the_single_frame_fast_path_matches_the_general_path(steps: list[tuple[str, int]]) -> None:
     """The short way and the long one hand on, count, grant, hold and refuse the same."""
     short, long = Taker(), Taker()
     for action, size in steps:
@@ -149,7 +149,7 @@ def test_one_frame_in_one_record_is_taken_as_any_frame_is(steps: list[tuple[str,
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(data_steps, max_size=40))
-def test_what_a_stream_counts_by_itself_is_what_its_window_would_count(steps: list[tuple[str, int]]) -> None:
+def test_a_streams_inline_accounting_matches_its_window(steps: list[tuple[str, int]]) -> None:
     taker, growth, memory = Taker(), GrowthBudget(64 * 1024 * 1024), MemoryBudget(400_000)
     twin = ReceiveWindow(growth, memory)
     stream = taker.sink.stream

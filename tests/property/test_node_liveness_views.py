@@ -56,7 +56,7 @@ def test_a_new_leader_gives_everyone_a_full_deadline() -> None:
     assert sorted(deadlines.expired(9.0)) == ["a", "b"]
 
 
-def test_agents_beat_seldomer_the_more_there_are_but_never_too_seldom() -> None:
+def test_the_heartbeat_interval_grows_with_the_agent_count_up_to_a_limit() -> None:
     assert heartbeat_interval_s(300, 3, 5.0) == 0.1, "less than their own interval, which counts then"
     assert heartbeat_interval_s(5000, 3, 5.0) == pytest.approx(1.667, abs=0.001)
     assert heartbeat_interval_s(20_000, 3, 5.0) == heartbeat_interval_s(10**6, 1, 5.0) == 2.0, (
@@ -65,7 +65,7 @@ def test_agents_beat_seldomer_the_more_there_are_but_never_too_seldom() -> None:
     assert heartbeat_interval_s(5, 0, 5.0) > 0.0
 
 
-def test_silence_is_excused_while_servers_are_crowded_but_not_for_ever() -> None:
+def test_missed_heartbeats_are_tolerated_for_a_limited_time_under_overload() -> None:
     grace = GracePeriod(5.0)
     assert not grace.is_active(0.0)
     grace.record_overload(100.0)
@@ -83,7 +83,7 @@ def test_silence_is_excused_while_servers_are_crowded_but_not_for_ever() -> None
     assert grace.is_active(109.0 + GRACE_S_MAX), "it had been quiet"
 
 
-def test_many_connections_that_break_together_are_told_from_a_few_and_from_the_slow_coming_and_going() -> None:
+def test_a_mass_disconnect_is_distinguished_from_normal_churn() -> None:
     losses = ConnectionLosses()
     for _ in range(15):
         losses.record(10.0)
@@ -98,7 +98,7 @@ def test_many_connections_that_break_together_are_told_from_a_few_and_from_the_s
         assert not losses.is_mass_disconnect(20.0 + tick * 0.18, 1700)
 
 
-def test_many_beats_take_bounded_room() -> None:
+def test_many_heartbeats_use_bounded_memory() -> None:
     deadlines = Deadlines(5.0)
     for number in range(10_000):
         deadlines.renew("a", float(number))
@@ -119,7 +119,7 @@ def test_deltas_add_up_to_the_whole(versions: list[dict[str, object]]) -> None:
 
 
 @given(rows, rows)
-def test_a_reset_seen_by_a_holder_is_the_difference(held: dict[str, object], now: dict[str, object]) -> None:
+def test_a_subscriber_sees_a_reset_as_a_delta(held: dict[str, object], now: dict[str, object]) -> None:
     event = as_delta(held, ViewEvent(9, True, now))
     if event is None:
         assert held == now

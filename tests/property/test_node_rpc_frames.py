@@ -32,7 +32,7 @@ any_frame: st.SearchStrategy[Frame] = st.one_of(
 
 
 @given(st.lists(any_frame, max_size=8), st.lists(st.integers(1, 40), max_size=60))
-def test_any_cutting_gives_the_same_frames(sent: list[Frame], cuts: list[int]) -> None:
+def test_any_split_gives_the_same_frames(sent: list[Frame], cuts: list[int]) -> None:
     data = b"".join(encode_frame(frame) for frame in sent)
     reader = FrameReader(1_000_000)
     got: list[Frame] = []
@@ -43,7 +43,7 @@ def test_any_cutting_gives_the_same_frames(sent: list[Frame], cuts: list[int]) -
 
 
 @given(st.lists(st.binary(max_size=80), max_size=6))
-def test_noise_is_refused_or_waited_for_never_worse(pieces: list[bytes]) -> None:
+def test_random_bytes_are_rejected_or_buffered_without_other_errors(pieces: list[bytes]) -> None:
     reader = FrameReader(4096)
     for piece in pieces:
         try:

@@ -91,7 +91,7 @@ def _has_edns(data: bytes) -> bool:
 @example(b"\x00" * 12, True)
 @example(b"\x00\x01\x01\x00\x00\x01\x00\x00\x00\x00\x00\x00\xc0\x0c\x00\x01\x00\x01", True)  # a name that is itself
 @settings(max_examples=150, deadline=None)
-def test_any_bytes_are_no_more_than_a_bad_dns_message(data: bytes, udp: bool) -> None:
+def test_arbitrary_bytes_raise_only_a_dns_message_error(data: bytes, udp: bool) -> None:
     judge(data, udp=udp)
 
 
@@ -114,7 +114,7 @@ def mangled(draw: st.DrawFn) -> bytes:
 
 @given(mangled(), st.booleans())
 @settings(max_examples=150, deadline=None)
-def test_a_mangled_question_is_answered_or_refused(data: bytes, udp: bool) -> None:
+def test_a_mangled_dns_query_is_answered_or_rejected(data: bytes, udp: bool) -> None:
     judge(data, udp=udp)
 
 
@@ -145,7 +145,7 @@ VALUES = st.one_of(
 @given(st.lists(st.tuples(NAMES, VALUES), max_size=6), st.one_of(WORDS, st.sampled_from(["max-age=1", "max-age=x"])))
 @example([("max_stale", "-1s")], "")
 @settings(max_examples=200, deadline=None)
-def test_any_query_string_is_options_within_bounds_or_a_bad_request(
+def test_any_query_string_gives_bounded_options_or_a_bad_request(
     pairs: list[tuple[str, str]], cache_control: str
 ) -> None:
     query, headers = MultiDict(pairs), CIMultiDict({"Cache-Control": cache_control})
@@ -195,7 +195,7 @@ FIELDS = st.dictionaries(
 
 @given(WORDS, st.one_of(JSON, FIELDS.map(json.dumps), WORDS))
 @settings(max_examples=150, deadline=None)
-def test_any_metadata_of_an_envoy_is_a_registration_or_an_error_in_words(node_id: str, brought: Any) -> None:
+def test_any_envoy_metadata_gives_a_registration_or_a_clear_error(node_id: str, brought: Any) -> None:
     agent: Any = _Agent()
     request = messages.DeltaRequest(type_url=types.CLUSTER)
     request.node.id = node_id.replace("\x00", "")
@@ -231,7 +231,7 @@ REQUESTS: st.SearchStrategy[dict[str, Any]] = st.builds(
 @example([{"type_url": types.LISTENER, "initial_resource_versions": {types.MESH_LISTENER: "9" * 5000 + ".a"}}])
 @example([{"type_url": types.LISTENER, "initial_resource_versions": {types.MESH_LISTENER: "\u0661.a.b"}}])
 @settings(max_examples=150, deadline=None)
-def test_any_requests_of_an_envoy_leave_its_stream_in_order(requests: list[dict[str, Any]]) -> None:
+def test_any_xds_requests_leave_the_stream_consistent(requests: list[dict[str, Any]]) -> None:
     session = Session("web-1-sidecar-proxy")
     snapshot = make_snapshot()
     session.update(SidecarUpdate(version=1, **{name: getattr(snapshot, name) for name in snapshot.__struct_fields__}))

@@ -68,7 +68,7 @@ def test_least_request_sends_to_the_idle_one() -> None:
     assert picks(made, 50) == {idle.key.instance: 50}
 
 
-def test_weights_are_kept() -> None:
+def test_weights_are_respected() -> None:
     one, three = Endpoint("n", "h", 1, "s", "one", weight=1), Endpoint("n", "h", 2, "s", "three", weight=3)
     assert picks(balancer(one, three, policy=ROUND_ROBIN), 400) == {"one": 100, "three": 300}
     share = picks(balancer(one, three, policy=RANDOM), 4000)["three"] / 4000
@@ -101,7 +101,7 @@ def test_ejection_backs_off_and_ends_with_success() -> None:
     assert bad.ejected_until == 5.0
 
 
-def test_all_ejected_still_gives_the_one_whose_time_is_up_first() -> None:
+def test_if_all_are_ejected_the_one_that_returns_first_is_picked() -> None:
     made = balancer(*endpoints(2))
     first, second = made.instances.values()
     made.failed(second, 0.0)
@@ -110,7 +110,7 @@ def test_all_ejected_still_gives_the_one_whose_time_is_up_first() -> None:
     assert made.pick(0.6, {second.key}) is first
 
 
-def test_requests_that_are_not_answered_eject_only_when_none_is_for_a_while() -> None:
+def test_unanswered_requests_eject_only_after_a_period_without_responses() -> None:
     made = balancer(*endpoints(2))
     one, other = made.instances.values()
     for _ in range(3):
@@ -124,7 +124,7 @@ def test_requests_that_are_not_answered_eject_only_when_none_is_for_a_while() ->
     assert [judged.timed_out(bad, 0.0), judged.responded(bad, 500, 0.0)] == [False, True], "as an answer of 504"
 
 
-def test_where_all_are_ejected_for_their_answers_none_gets_the_load_of_all() -> None:
+def test_load_is_still_spread_when_all_are_ejected_for_errors() -> None:
     made = balancer(*endpoints(4), passive_health_check=True, base_ejection_s=30.0)
     for number, instance in enumerate(made.instances.values()):
         assert made.responded(instance, 500, number)
@@ -134,7 +134,7 @@ def test_where_all_are_ejected_for_their_answers_none_gets_the_load_of_all() -> 
     assert refusing.key.instance not in picks(made, 100, now=5.5)
 
 
-def test_panic_ignores_ejections_too_but_not_who_refuses_us() -> None:
+def test_panic_mode_ignores_ejections_but_not_denials() -> None:
     made = balancer(*endpoints(4), panic_threshold=0.5, base_ejection_s=30.0)
     first, second, third, fourth = made.instances.values()
     made.failed(first, 0.0)
@@ -148,14 +148,14 @@ def test_panic_ignores_ejections_too_but_not_who_refuses_us() -> None:
     assert third.key.instance not in picks(made, 100, now=1.5)
 
 
-def test_what_was_under_way_when_an_instance_was_ejected_does_not_eject_it_again() -> None:
+def test_requests_in_flight_at_ejection_do_not_eject_the_instance_again() -> None:
     made = balancer(*endpoints(2), passive_health_check=True, failures_to_eject=3, base_ejection_s=10.0)
     bad = next(iter(made.instances.values()))
     assert [made.responded(bad, 500, 0.0) for _ in range(12)] == [False, False, True] + [False] * 9
     assert [made.responded(bad, 500, 20.0) for _ in range(3)] == [False, False, True]
 
 
-def test_refused_is_avoided_for_a_moment() -> None:
+def test_an_instance_that_denied_a_call_is_briefly_avoided() -> None:
     made = balancer(*endpoints(2))
     denied, other = made.instances.values()
     made.refused(denied, 0.0)
@@ -163,7 +163,7 @@ def test_refused_is_avoided_for_a_moment() -> None:
     assert len(picks(made, 50, now=1.5)) == 2
 
 
-def test_update_keeps_what_is_known_and_reports_who_went() -> None:
+def test_an_update_keeps_existing_state_and_reports_removed_instances() -> None:
     made = balancer(*endpoints(3))
     kept = next(iter(made.instances.values()))
     kept.active = 7
@@ -188,7 +188,7 @@ def test_retry_budget_bounds_retries() -> None:
     assert sum(budget.try_acquire(1.0) for _ in range(100)) in (9, 10)
 
 
-def test_answers_of_500_and_above_in_a_row_leave_an_instance_out() -> None:
+def test_consecutive_5xx_eject_an_instance() -> None:
     made = balancer(
         *endpoints(4), passive_health_check=True, failures_to_eject=3, base_ejection_s=10.0, max_ejection_s=300.0
     )
@@ -209,7 +209,7 @@ def test_answers_of_500_and_above_in_a_row_leave_an_instance_out() -> None:
 
 
 @given(st.integers(1, 12), st.integers(0, 100))
-def test_no_more_than_a_share_of_the_instances_is_left_out_but_one_always_may_be(count: int, percent: int) -> None:
+def test_the_ejection_percentage_is_capped_but_always_allows_one(count: int, percent: int) -> None:
     made = balancer(
         *endpoints(count), passive_health_check=True, base_ejection_s=10.0, ejected_share_max=percent / 100
     )
@@ -220,7 +220,7 @@ def test_no_more_than_a_share_of_the_instances_is_left_out_but_one_always_may_be
         assert ejected == count
 
 
-def test_ejections_are_enforced_for_a_share_and_end_at_intervals() -> None:
+def test_ejections_follow_the_enforcement_percentage_and_expire_at_intervals() -> None:
     made = balancer(*endpoints(1000), passive_health_check=True, enforced_share=0.3)
     enforced = sum(made.responded(instance, 500, 0.0) for instance in made.instances.values())
     assert 230 < enforced < 370
@@ -230,7 +230,7 @@ def test_ejections_are_enforced_for_a_share_and_end_at_intervals() -> None:
     assert one.ejected_until == 10.0
 
 
-def test_an_instance_that_answers_with_server_errors_only_is_left_out_by_default() -> None:
+def test_an_instance_that_returns_only_5xx_is_ejected_by_default() -> None:
     made = balancer(*endpoints(2))
     bad, good = made.instances.values()
     for _ in range(2):  # one good answer among four bad ones is no reason
@@ -248,7 +248,7 @@ def test_an_instance_that_answers_with_server_errors_only_is_left_out_by_default
     assert made.pick(90.5) is not None
 
 
-def test_a_single_instance_is_used_whatever_it_answers() -> None:
+def test_a_single_instance_is_used_despite_errors() -> None:
     made = balancer(*endpoints(1))
     (only,) = made.instances.values()
     for _ in range(20):

@@ -34,9 +34,7 @@ whole_frames = st.one_of(
 
 
 @given(st.lists(whole_frames, max_size=12), st.data())
-def test_frames_come_back_whole_however_they_are_cut(
-    wanted: list[tuple[int, int, bytes]], data: st.DataObject
-) -> None:
+def test_frames_round_trip_however_they_are_split(wanted: list[tuple[int, int, bytes]], data: st.DataObject) -> None:
     wire = b"".join(frames.frame(*each) for each in wanted)
     parser = frames.FrameParser()
     got: list[list[Any]] = []
@@ -77,7 +75,7 @@ def test_any_bytes_leave_a_core_alive_or_end_it_with_an_error(chunks: list[bytes
 
 
 @pytest.mark.parametrize("data", [b"x", b"x" * 20_000])
-def test_a_peer_that_reads_nothing_is_cut_off_by_a_frame_of_data_too(data: bytes) -> None:
+def test_a_data_frame_also_disconnects_a_peer_that_never_reads(data: bytes) -> None:
     core = MuxCore(acceptor=lambda stream: stream.accept())
     core.receive(frames.frame(frames.OPEN, 1, b"web"))
     core.send_control(bytes(OUT_MAX_BYTES))
@@ -86,7 +84,7 @@ def test_a_peer_that_reads_nothing_is_cut_off_by_a_frame_of_data_too(data: bytes
 
 
 @pytest.mark.parametrize("take_crossing", [False, True])
-def test_what_crosses_a_goaway_is_taken_where_no_other_instance_may_be(take_crossing: bool) -> None:
+def test_a_stream_that_races_a_goaway_is_accepted_if_there_may_be_no_other_instance(take_crossing: bool) -> None:
     taken: list[MuxStream] = []
     core = MuxCore(acceptor=taken.append)
     core.go_away(frames.DRAINING, "replaced", take_crossing)
@@ -191,7 +189,7 @@ actions = st.one_of(
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(actions, max_size=60))
-def test_streams_carry_everything_in_order_whatever_happens(steps: list[tuple[str, int, bool, object]]) -> None:
+def test_streams_always_deliver_everything_in_order(steps: list[tuple[str, int, bool, object]]) -> None:
     wire = Wire()
     clients = [wire.open() for _ in range(4)]
     wire.settle()
@@ -237,7 +235,7 @@ def test_streams_carry_everything_in_order_whatever_happens(steps: list[tuple[st
     assert (wire.client.memory.used, wire.server.memory.used) == (0, 0)
 
 
-def test_paused_stream_holds_no_more_than_its_window() -> None:
+def test_a_paused_stream_buffers_no_more_than_its_window() -> None:
     wire = Wire()
     slow, quick = wire.open(), wire.open()
     wire.settle()
@@ -256,7 +254,7 @@ def test_paused_stream_holds_no_more_than_its_window() -> None:
     assert bytes(wire.servers[1].got) == b"still moving"
 
 
-def test_streams_beyond_the_memory_of_the_process_are_dropped_and_its_budget_comes_back() -> None:
+def test_streams_over_the_memory_budget_are_dropped_and_the_budget_is_restored() -> None:
     wire = Wire()
     wire.server.memory.limit = 3 * INITIAL_WINDOW_BYTES
     sides = [wire.open() for _ in range(6)]
@@ -282,7 +280,7 @@ def test_streams_beyond_the_memory_of_the_process_are_dropped_and_its_budget_com
     assert wire.server.memory.growth_left == wire.client.memory.growth_left
 
 
-def test_windows_grow_to_what_the_way_asks_for() -> None:
+def test_windows_grow_to_the_bandwidth_delay_product() -> None:
     assert window_for(0.0001) == window_for(0.0) == NEAR_WINDOW_BYTES
     assert NEAR_WINDOW_BYTES < window_for(0.002) < MAX_WINDOW_BYTES
     assert window_for(0.05) == window_for(float("inf")) == MAX_WINDOW_BYTES
@@ -295,7 +293,7 @@ def test_windows_grow_to_what_the_way_asks_for() -> None:
 
 
 @pytest.mark.parametrize("streams", [1, 2, 3])
-def test_who_waits_alone_sends_in_one_piece_and_others_take_turns(streams: int) -> None:
+def test_a_lone_stream_sends_at_once_and_competing_streams_take_turns(streams: int) -> None:
     wire = Wire()
     sides = [wire.open() for _ in range(streams)]
     wire.settle()

@@ -72,12 +72,12 @@ def by_the_word(value: bytes) -> TraceParent | None:
 
 
 @given(st.one_of(st.binary(max_size=80), nearly, mutated()).filter(lambda value: b"\n" not in value))
-def test_a_value_is_read_as_the_specification_says(value: bytes) -> None:
+def test_parsing_follows_the_specification(value: bytes) -> None:
     assert read_traceparent(value) == by_the_word(value)
 
 
 @given(valid())
-def test_what_is_valid_is_read(made: tuple[bytes, TraceParent]) -> None:
+def test_valid_context_is_parsed(made: tuple[bytes, TraceParent]) -> None:
     value, meaning = made
     assert read_traceparent(value) == meaning
     assert trace_id_of(Headers([(b"traceparent", value)])) == meaning.trace_id
@@ -89,7 +89,7 @@ heads = st.lists(st.tuples(names, values), max_size=8)
 
 
 @given(heads, st.sampled_from([0.0, 0.3, 1.0]))
-def test_what_is_sent_on_is_one_valid_context_or_none(fields: list[tuple[bytes, bytes]], ratio: float) -> None:
+def test_forwarded_context_is_valid_or_absent(fields: list[tuple[bytes, bytes]], ratio: float) -> None:
     trace = Tracer(ratio).begin(Headers(fields))
     parents = [value for name, value in fields if name == b"traceparent"]
     parent = read_traceparent(parents[0]) if len(parents) == 1 else None
@@ -127,7 +127,7 @@ any_values = st.one_of(
 
 
 @given(st.lists(st.tuples(any_names, any_values), max_size=10))
-def test_a_heads_lines_stay_those_of_its_fields(raw: list[tuple[bytes, bytes]]) -> None:
+def test_raw_header_lines_stay_consistent_with_parsed_headers(raw: list[tuple[bytes, bytes]]) -> None:
     try:
         head = read_request_head(b"GET", b"/", "1.1", [(b"Host", b"b"), *raw], keep_alive=True)
     except BadRequest:

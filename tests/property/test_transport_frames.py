@@ -80,7 +80,7 @@ def test_any_split_gives_the_same_frames(sent: list[bytes], where: list[int]) ->
 
 
 @given(frames, st.integers(0, 7), cuts)
-def test_nothing_is_handed_on_behind_a_frame_that_is_refused(sent: list[bytes], which: int, where: list[int]) -> None:
+def test_nothing_is_delivered_after_a_rejected_frame(sent: list[bytes], which: int, where: list[int]) -> None:
     bad = b"\xff" * 41
     at = which % len(sent)
     link = Link(refuse=bad)
@@ -90,7 +90,7 @@ def test_nothing_is_handed_on_behind_a_frame_that_is_refused(sent: list[bytes], 
     assert link.pipe.aborted
 
 
-def test_a_frame_above_the_bound_is_refused_before_it_is_there() -> None:
+def test_an_oversized_frame_is_rejected_before_it_arrives() -> None:
     for data in ((FRAME_BYTES_MAX + 1).to_bytes(4, "big"), stream([b"x" * (FRAME_BYTES_MAX + 1)])):
         link = Link()
         link.receiver.data_received(data)

@@ -250,16 +250,16 @@ KINDS = {name: route.access.kind if route.access is not None else "" for name, r
 """How each endpoint is guarded."""
 
 
-def test_every_endpoint_says_what_it_needs() -> None:
+def test_every_endpoint_declares_its_required_permissions() -> None:
     assert {name for name, kind in KINDS.items() if not kind} == set(), "it is refused to everyone"
 
 
-def test_every_guarded_endpoint_is_tried_here() -> None:
+def test_every_protected_endpoint_is_covered() -> None:
     tried = {row[0] for row in REFUSED} | {row[0] for row in EMPTIED} | HELD | ELSEWHERE
     assert {name for name, kind in KINDS.items() if kind != OPEN.kind} - tried == set()
 
 
-def test_what_is_open_is_known() -> None:
+def test_unauthenticated_endpoints_are_listed() -> None:
     """Whatever is added here is for everyone who reaches the port."""
     assert {name for name, kind in KINDS.items() if kind == OPEN.kind} == {
         "GET /v1/status/leader", "GET /v1/status/peers",
@@ -275,7 +275,7 @@ def test_what_is_open_is_known() -> None:
     }  # fmt: skip
 
 
-def test_every_command_that_an_agent_may_write_has_its_rule() -> None:
+def test_every_command_that_an_agent_may_submit_has_an_acl_rule() -> None:
     """Those of servers have no endpoint that writes them; those of access control are checked by the server."""
     kinds = set(handlers())
     left = {
@@ -298,7 +298,7 @@ OTHER = 'key_prefix "" { policy = "write" } event_prefix "" { policy = "write" }
 
 
 @pytest.mark.parametrize(("name", "path", "body", "rules"), REFUSED, ids=lambda value: str(value)[:60])
-async def test_refused_without_its_rule(node: Node, name: str, path: str, body: Any, rules: str) -> None:
+async def test_denied_without_the_required_rule(node: Node, name: str, path: str, body: Any, rules: str) -> None:
     ids = await furnish(node)
     method, target = name.partition(" ")[0], _path(path, name, ids)
     weak = await token_with(node.backend, "" if any(kind in rules for kind in ("key", "event", "query")) else OTHER)
@@ -319,7 +319,7 @@ async def test_refused_without_its_rule(node: Node, name: str, path: str, body: 
 
 
 @pytest.mark.parametrize(("name", "path", "rules"), EMPTIED, ids=lambda value: str(value)[:60])
-async def test_emptied_without_its_rule(node: Node, name: str, path: str, rules: str) -> None:
+async def test_results_are_empty_without_the_required_rule(node: Node, name: str, path: str, rules: str) -> None:
     ids = await furnish(node)
     target = _path(path, name, ids)
     whole = json.loads((await ask(node, "GET", target, ROOT))[1])

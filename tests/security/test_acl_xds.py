@@ -18,7 +18,7 @@ from tests.support.promises import PATIENCE_S
 grpc = pytest.importorskip("grpc")
 
 
-async def test_an_envoy_stands_on_its_token(tmp_path: Path) -> None:
+async def test_an_envoy_stream_requires_a_valid_token(tmp_path: Path) -> None:
     from node.xds import messages
     from node.xds.server import XdsServer
 

@@ -148,7 +148,7 @@ async def test_an_agent_keeps_its_registrations_and_gets_their_certificates_with
             await agent.sign_leaf(csr, service="web")
 
 
-async def test_queries_that_depend_on_a_token_cannot_be_followed_without_one(tmp_path: Path) -> None:
+async def test_token_dependent_queries_cannot_be_watched_without_a_token(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=1, clients=1, extra=ACL) as made:
         await _with_nodes(made)
         connection = await made.clients["client-1"].link.connection(10)
@@ -158,7 +158,7 @@ async def test_queries_that_depend_on_a_token_cannot_be_followed_without_one(tmp
                     pass
 
 
-async def test_keys_that_a_token_may_not_read_are_left_out(tmp_path: Path) -> None:
+async def test_keys_that_a_token_may_not_read_are_filtered_out(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=3, clients=1, extra=ACL) as made:
         agent, leader = await _with_nodes(made), await made.leader()
         for key in ("a/1", "b/1"):
@@ -173,7 +173,7 @@ async def test_keys_that_a_token_may_not_read_are_left_out(tmp_path: Path) -> No
             assert (await agent.query("kv.list", {"prefix": ""}, mode=mode)).value == []  # type: ignore[arg-type]
 
 
-async def test_a_deleted_token_is_refused_by_the_servers(tmp_path: Path) -> None:
+async def test_servers_reject_a_deleted_token(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=1, clients=1, extra=ACL) as made:
         agent, leader = await _with_nodes(made), await made.leader()
         with using_token("5f0b1c4e-9c1d-4a6e-8f57-0d3a1c2b4e5f"), pytest.raises(Refused, match="ACL not found"):
@@ -181,7 +181,7 @@ async def test_a_deleted_token_is_refused_by_the_servers(tmp_path: Path) -> None
         assert "a" not in leader.replica.machine.store.kv.rows  # type: ignore[attr-defined]
 
 
-async def test_agents_of_older_releases_work_until_the_last_was_upgraded(tmp_path: Path) -> None:
+async def test_older_agents_work_until_the_last_one_is_upgraded(tmp_path: Path) -> None:
     """They send neither tokens nor anything that says so: a call lacks the field, a heartbeat is a mere `true`."""
     async with cluster(tmp_path, servers=3, clients=1, extra=ACL) as made:
         await _with_nodes(made)

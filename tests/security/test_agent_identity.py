@@ -35,7 +35,7 @@ class NotingCa(TestCa):
         return super().sign(csr_pem, service, instance)
 
 
-async def test_a_leaf_is_asked_for_in_the_agents_own_datacenter(tmp_path: Path) -> None:
+async def test_a_leaf_is_requested_in_the_agents_own_datacenter(tmp_path: Path) -> None:
     """The authority signs no other: with the default's name no sidecar of another datacenter ever got a leaf."""
     ca = NotingCa()
     backend = SigningBackend(ca)
@@ -46,9 +46,7 @@ async def test_a_leaf_is_asked_for_in_the_agents_own_datacenter(tmp_path: Path) 
     await backend.close()
 
 
-async def test_a_leaf_that_cannot_be_saved_is_used_all_the_same(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_leaf_that_cannot_be_saved_is_still_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(path: Path, data: bytes) -> None:
         raise OSError(28, "No space left on device")
 
@@ -84,14 +82,14 @@ async def refused(node: Any, sidecar_id: str, body: dict[str, Any]) -> str:
         return str(await answer.text())
 
 
-async def test_a_sidecar_takes_no_other_services_place(tmp_path: Path) -> None:
+async def test_a_sidecar_cannot_replace_another_service(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node)
         assert "echo-client-1 is already the ID of a service" in await refused(node, "echo-client-1", SERVER_SIDECAR)
         assert (await node.get("/v1/agent/service/echo-client-1"))["Service"] == "echo-client"
 
 
-async def test_a_sidecar_names_the_service_that_its_instance_is_of(tmp_path: Path) -> None:
+async def test_a_sidecar_must_name_the_service_of_its_instance(tmp_path: Path) -> None:
     lying = copy.deepcopy(SERVER_SIDECAR)
     lying["Proxy"]["DestinationServiceName"] = "bank"  # type: ignore[index]
     async with serving(tmp_path) as node:

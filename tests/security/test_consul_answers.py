@@ -11,7 +11,7 @@ from tests.support.consul_replay import unexplained
 
 
 @pytest.mark.timeout(600)
-def test_the_answers_are_consuls(tmp_path: Path) -> None:
+def test_responses_match_consul(tmp_path: Path) -> None:
     # An agent would find out that nobody answers for a node that was registered as passing.
     with Node(tmp_path, own='external_checks = "off"\n') as node:
         left = list(unexplained(f"http://127.0.0.1:{node.port}"))

@@ -21,7 +21,7 @@ TOKEN = "11111111-2222-3333-4444-555555555555"
 ROW: dict[str, Any] = {"ID": "web-1-sidecar-proxy", "Proxy": {"DestinationServiceName": "web"}}
 
 
-async def test_an_envoys_admin_endpoint_does_not_show_the_token(tmp_path: Path) -> None:
+async def test_the_envoy_admin_endpoint_does_not_expose_the_token(tmp_path: Path) -> None:
     """It is open to every user of the host."""
     need_envoy()
     shown: list[object] = []

@@ -106,7 +106,7 @@ SMUGGLED = {
 }
 
 
-async def test_nothing_is_smuggled_through_the_translation_of_http2(edge: tuple[Gateway, list[str]]) -> None:
+async def test_http2_translation_allows_no_smuggling(edge: tuple[Gateway, list[str]]) -> None:
     way, seen = edge
     begin = PREFACE + SETTINGS + ACK
     await asyncio.gather(*(answers(way, begin + sent) for sent in SMUGGLED.values()))
@@ -117,7 +117,9 @@ async def test_nothing_is_smuggled_through_the_translation_of_http2(edge: tuple[
     assert seen == ["/x"], "what is a body remains one"
 
 
-async def test_a_client_that_resets_its_requests_is_cut_off_and_others_go_on(edge: tuple[Gateway, list[str]]) -> None:
+async def test_a_client_that_floods_resets_is_disconnected_without_affecting_others(
+    edge: tuple[Gateway, list[str]],
+) -> None:
     way, seen = edge
     (site,) = (one for one in way.member.mesh.members if one.service == "site")
     await way.serve({("http-route", "site"): to_all("site")}, {"site": site})  # its answers may take their time

@@ -310,7 +310,7 @@ BY_CLIENTS = [
 
 @both
 @named(BY_CLIENTS)
-async def test_a_client(direction: str, case: Case) -> None:
+async def test_client_frames_have_the_expected_outcome(direction: str, case: Case) -> None:
     async with staged(direction) as v:
         v.send(case.before)
         v.send(case.sent)

@@ -71,7 +71,7 @@ async def test_rapid_reset(direction: str, how: str) -> None:
 
 @both
 @pytest.mark.parametrize("how", ["a field's name", "no method", "a length and no body", "a body that is too long"])
-async def test_malformed_requests_without_end(direction: str, how: str) -> None:
+async def test_flood_of_malformed_requests(direction: str, how: str) -> None:
     """None of them is asked for; each counts as a stream that is reset."""
     malformed = {"a field's name": ASKED + b"\x00\x01X\x01y", "no method": b"\x84\x86"}
     length = ASKED + Encoder().encode([(b"content-length", b"3")], huffman=False)
@@ -93,7 +93,7 @@ async def test_malformed_requests_without_end(direction: str, how: str) -> None:
 
 
 @both
-async def test_resets_of_those_who_use_most_of_what_they_open_are_no_flood(direction: str) -> None:
+async def test_occasional_resets_are_not_treated_as_a_flood(direction: str) -> None:
     async with attacked(direction) as v:
         for _ in range(v.side.options.resets_max + 100):
             at = v._next
@@ -106,7 +106,7 @@ async def test_resets_of_those_who_use_most_of_what_they_open_are_no_flood(direc
 
 @both
 @pytest.mark.parametrize("piece", [0, 100, 16384])
-async def test_a_header_block_that_does_not_end(direction: str, piece: int) -> None:
+async def test_endless_header_block(direction: str, piece: int) -> None:
     async with attacked(direction) as v:
         v.send(frame(1, 0, v._next, ASKED) + frame(9, 0, v._next, bytes(piece)) * 1000)
         assert v.client.ended
@@ -118,7 +118,7 @@ async def test_a_header_block_that_does_not_end(direction: str, piece: int) -> N
 
 
 @both
-async def test_a_header_list_that_unfolds(direction: str) -> None:
+async def test_header_decompression_bomb(direction: str) -> None:
     """A few bytes that name one large entry of the table again and again."""
     async with attacked(direction) as v:
         large = b"\x40\x01x\x7f\xa1\x1e" + b"v" * 4000
@@ -138,7 +138,7 @@ async def test_a_header_list_that_unfolds(direction: str) -> None:
 
 
 @both
-async def test_a_frame_that_says_to_be_large_is_not_waited_for(direction: str) -> None:
+async def test_an_oversized_frame_is_rejected_before_it_arrives(direction: str) -> None:
     async with attacked(direction) as v:
         v.send(b"\xff\xff\xff\x00\x00\x00\x00\x00\x01")
         assert v.client.codes == [ErrorCodes.FRAME_SIZE_ERROR]
@@ -160,7 +160,7 @@ async def test_pings_and_settings(direction: str, control: bytes) -> None:
 
 
 @both
-async def test_pings_from_beyond(direction: str) -> None:
+async def test_ping_flood_from_an_upstream_peer(direction: str) -> None:
     """An app or an instance that makes us answer and reads nothing."""
     async with attacked(direction) as v:
         v.far.peer.pause_reading()
@@ -184,7 +184,7 @@ async def test_pings_from_beyond(direction: str) -> None:
     ],
     ids=["priority", "unknown", "a window that is gone", "a reset of what is gone", "pong", "settings' ack"],
 )
-async def test_what_asks_for_nothing_is_not_answered_and_not_kept(direction: str, nothing: bytes) -> None:
+async def test_frames_that_need_no_reply_are_neither_answered_nor_buffered(direction: str, nothing: bytes) -> None:
     async with attacked(direction) as v:
         sent, passed = v.client.bytes, v.far.bytes
         v.send(nothing * 20_000)

@@ -37,7 +37,7 @@ async def test_data_in_very_small_pieces(direction: str, size: int) -> None:
 
 
 @both
-async def test_data_beyond_a_window_of_which_nothing_was_given_back(direction: str) -> None:
+async def test_data_beyond_an_exhausted_window(direction: str) -> None:
     async with attacked(direction) as v:
         v.send(v.requests(1, end=False))
         v.far.peer.write(frame(4, 0, 0, struct.pack(">HL", 4, 0)))
@@ -47,7 +47,7 @@ async def test_data_beyond_a_window_of_which_nothing_was_given_back(direction: s
 
 
 @both
-async def test_data_and_headers_of_streams_that_are_gone(direction: str) -> None:
+async def test_data_and_headers_on_closed_streams(direction: str) -> None:
     """A stream is reset once for it; what comes after that is neither answered nor kept (RFC 9113, section 5.1)."""
     async with attacked(direction) as v:
         v.send(frame(0, 0, 1, b"") * 1000)
@@ -61,7 +61,7 @@ async def test_data_and_headers_of_streams_that_are_gone(direction: str) -> None
 
 
 @both
-async def test_requests_that_we_answer_ourselves(direction: str) -> None:
+async def test_flood_of_requests_with_local_replies(direction: str) -> None:
     """Whoever is denied, or gets nobody, asks again and again and reads no answer."""
     async with attacked(direction, DENIED) as v:
         v.connection.receiver.pause_reading()
@@ -74,7 +74,7 @@ async def test_requests_that_we_answer_ourselves(direction: str) -> None:
 
 
 @both
-async def test_a_client_that_takes_nothing_of_what_it_asks_for(direction: str) -> None:
+async def test_a_client_that_never_reads_its_responses(direction: str) -> None:
     """A window of 0 on all streams, each with a long answer."""
     async with attacked(direction) as v:
         budget = v.side.manager.memory = MemoryBudget(1_000_000)
@@ -99,7 +99,7 @@ async def test_a_client_that_takes_nothing_of_what_it_asks_for(direction: str) -
 
 
 @both
-async def test_informational_responses_without_end(direction: str) -> None:
+async def test_flood_of_informational_responses(direction: str) -> None:
     async with attacked(direction) as v:
         v.send(v.requests(1))
         before = v.client.frames[1]
@@ -124,7 +124,7 @@ class Asked(list[Any]):
 @both
 @pytest.mark.parametrize("whose", ["the client", "the far end"])
 @pytest.mark.parametrize("by", ["WINDOW_UPDATE", "SETTINGS"])
-async def test_windows_that_open_by_little_are_looked_at_once_for_all(direction: str, whose: str, by: str) -> None:
+async def test_small_window_updates_are_processed_in_one_pass(direction: str, whose: str, by: str) -> None:
     async with attacked(direction) as v:
         v.send(v.requests(50))
         assert v.under_way == 50

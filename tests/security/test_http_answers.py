@@ -193,7 +193,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Any:
         yield one
 
 
-def test_every_answer_is_as_described(node: Node) -> None:
+def test_every_response_matches_the_schema(node: Node) -> None:
     base = f"http://127.0.0.1:{node.port}"
     with requests.Session() as session:
 
@@ -260,7 +260,7 @@ WRITES_ELSEWHERE = {
 }
 
 
-def test_an_answer_that_is_not_as_described_is_noticed(node: Node) -> None:
+def test_a_response_that_violates_the_schema_is_detected(node: Node) -> None:
     described = Described(requests.get(f"http://127.0.0.1:{node.port}/v1/openapi.json", timeout=TIMEOUT_S).json())
     answer = requests.get(f"http://127.0.0.1:{node.port}/v1/catalog/nodes", timeout=TIMEOUT_S)
     described.judge("GET", "/v1/catalog/nodes", answer)
@@ -281,7 +281,7 @@ TOKEN = {
 }  # fmt: skip
 
 
-def test_access_control_answers_as_described(tmp_path: Path) -> None:
+def test_acl_responses_match_the_schema(tmp_path: Path) -> None:
     with Node(tmp_path, "[cluster]\nacl_enabled = true\n") as node, requests.Session() as session:
         base = f"http://127.0.0.1:{node.port}"
         first = session.put(f"{base}/v1/acl/bootstrap", timeout=TIMEOUT_S)

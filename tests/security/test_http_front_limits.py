@@ -111,7 +111,7 @@ async def test_the_buffer_of_pipelined_requests_is_bounded(tmp_path: Path) -> No
             transport.abort()
 
 
-async def test_connections_are_bounded_by_client_and_in_all(tmp_path: Path) -> None:
+async def test_connections_are_limited_per_client_and_in_total(tmp_path: Path) -> None:
     async with serving(tmp_path, front_options=FrontOptions(connections_max=10)) as node:
         front = node.runner.listener
         await node.http.get(node.url + "/v1/status/leader", headers={"Connection": "close"})

@@ -63,7 +63,7 @@ ROUTES = [
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-async def test_junk_never_ends_in_an_internal_error(tmp_path: Path, seed: int) -> None:
+async def test_invalid_input_never_causes_an_internal_error(tmp_path: Path, seed: int) -> None:
     rng = random.Random(seed)
     async with serving(tmp_path, register_wait_s=0.2) as node:
         for route in ROUTES:
@@ -111,7 +111,7 @@ async def test_numbers_of_thousands_of_digits_are_bad_requests(
         if (kind, target) != ("GRPC", "nohost")  # as in Consul it is taken, and fails
     ],
 )
-async def test_a_check_of_no_address_is_refused_and_not_kept(tmp_path: Path, kind: str, target: str) -> None:
+async def test_a_check_without_an_address_is_rejected_and_not_stored(tmp_path: Path, kind: str, target: str) -> None:
     check = {"Name": "c", kind: target, "Interval": "1s"}
     async with serving(tmp_path) as node:
         for path, body in (

@@ -113,7 +113,7 @@ REFUSED = {
 
 @pytest.mark.parametrize("pieces", [0, 1])
 @pytest.mark.parametrize("name", REFUSED)
-async def test_refused(name: str, pieces: int) -> None:
+async def test_ambiguous_request_is_rejected(name: str, pieces: int) -> None:
     await is_refused(REFUSED[name], pieces)
 
 
@@ -167,7 +167,7 @@ HARMLESS = {
 
 @pytest.mark.parametrize("pieces", [0, 1])
 @pytest.mark.parametrize("name", HARMLESS)
-async def test_harmless_with_one_reading(name: str, pieces: int) -> None:
+async def test_harmless_request_is_forwarded_unambiguously(name: str, pieces: int) -> None:
     await is_harmless(*HARMLESS[name], pieces)
 
 
@@ -186,7 +186,7 @@ async def test_an_app_cannot_split_responses(value: bytes) -> None:
         assert b"Set-Cookie" not in answer
 
 
-async def test_hop_by_hop_fields_cannot_carry_a_header_past_a_permission() -> None:
+async def test_hop_by_hop_headers_cannot_bypass_a_permission() -> None:
     """``Connection: x-role`` takes the field away from app and permission alike."""
     needs_role = policy_of(
         Intention(
@@ -204,7 +204,7 @@ async def test_hop_by_hop_fields_cannot_carry_a_header_past_a_permission() -> No
         assert r.app.seen[0].header("x-role") == ["admin"]
 
 
-async def test_names_that_gateways_take_for_those_of_framing_do_not_reach_an_app() -> None:
+async def test_lookalikes_of_framing_headers_do_not_reach_the_app() -> None:
     """To CGI-like servers ``Transfer_Encoding`` may be ``Transfer-Encoding``: they would read another body."""
     names = ("Transfer_Encoding: chunked", "content_length: 31", "TRANSFER_encoding: identity")
     async with rig(policy=POLICY) as r:

@@ -194,13 +194,13 @@ OURS = SECOND.replace(b"\r\n\r\n", b"\r\nconnection: close\r\n\r\n")
 @pytest.mark.parametrize("method", [b"GET", b"HEAD"])
 @pytest.mark.parametrize("pieces", [0, 1])
 @pytest.mark.parametrize("name", REFUSED)
-async def test_refused(name: str, pieces: int, method: bytes) -> None:
+async def test_ambiguous_response_is_rejected(name: str, pieces: int, method: bytes) -> None:
     assert without_first(await ask_twice(REFUSED[name], pieces, method)) == OURS
 
 
 @pytest.mark.parametrize("pieces", [0, 1])
 @pytest.mark.parametrize("name", CUT)
-async def test_cut(name: str, pieces: int) -> None:
+async def test_broken_response_is_aborted(name: str, pieces: int) -> None:
     answer = await ask_twice(CUT[name], pieces)
     assert answer.endswith(b"<cut>")
     assert b"evil" not in answer
@@ -209,7 +209,7 @@ async def test_cut(name: str, pieces: int) -> None:
 
 
 @pytest.mark.parametrize("name", ONE)
-async def test_one_answer_and_no_more(name: str) -> None:
+async def test_only_one_response_is_forwarded(name: str) -> None:
     """What is at hand behind an answer is dropped with its connection. What comes when the next request was sent on
     can't be told from its answer, by anyone."""
     data, wanted = ONE[name]
@@ -217,14 +217,14 @@ async def test_one_answer_and_no_more(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["CL", "chunked"])
-async def test_an_answer_to_head_has_no_body_whatever_it_says(name: str) -> None:
+async def test_a_response_to_head_never_has_a_body(name: str) -> None:
     framing = b"Content-Length: 44" if name == "CL" else b"Transfer-Encoding: chunked"
     body = EVIL if name == "CL" else b"2c\r\n" + EVIL + b"\r\n0\r\n\r\n"
     answer = await ask_twice(OK + framing + b"\r\n\r\n" + body, 0, b"HEAD")
     assert answer.lower() == (OK + framing + b"\r\n\r\n" + OURS).lower()
 
 
-async def test_a_flood_of_interim_answers_passes_and_is_not_kept() -> None:
+async def test_a_flood_of_informational_responses_is_forwarded_without_buffering() -> None:
     interim = b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n"
     answer = await ask_twice(interim * 20_000 + OK + b"Content-Length: 2\r\n\r\nok", 0)
     assert answer == interim * 20_000 + OK + b"Content-Length: 2\r\n\r\nok" + OURS

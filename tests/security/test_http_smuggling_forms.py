@@ -158,14 +158,14 @@ REFUSED = {
 
 @pytest.mark.parametrize("pieces", [0, 1])
 @pytest.mark.parametrize("name", REFUSED)
-async def test_refused(name: str, pieces: int, caplog: pytest.LogCaptureFixture) -> None:
+async def test_ambiguous_request_is_rejected(name: str, pieces: int, caplog: pytest.LogCaptureFixture) -> None:
     await is_refused(REFUSED[name], pieces)
     assert [each for each in caplog.records if each.levelno >= logging.ERROR] == [], "nothing failed for it"
 
 
 @pytest.mark.parametrize("pieces", [0, 1])
 @pytest.mark.parametrize("size", [b"10000001f", b"ffffffffffffffff", b"7fffffffffffffff"])
-async def test_a_chunk_that_never_ends_is_never_a_request(size: bytes, pieces: int) -> None:
+async def test_an_unterminated_chunk_never_becomes_a_request(size: bytes, pieces: int) -> None:
     """A size of more than 32 bits must not wrap around to one behind which a request begins."""
     async with rig(policy=POLICY) as r:
         with pytest.raises(ConnectionError):
@@ -251,7 +251,7 @@ HARMLESS = {
 
 @pytest.mark.parametrize("pieces", [0, 1])
 @pytest.mark.parametrize("name", HARMLESS)
-async def test_harmless_with_one_reading(name: str, pieces: int) -> None:
+async def test_harmless_request_is_forwarded_unambiguously(name: str, pieces: int) -> None:
     data, wanted = HARMLESS[name]
     for seen in await is_harmless(data, wanted, pieces):
         names = [field.lower() for field, _ in seen.headers]
@@ -265,7 +265,7 @@ async def test_harmless_with_one_reading(name: str, pieces: int) -> None:
             assert (seen.header("authorization"), seen.header("cookie")) == (["b"], ["c"])
 
 
-async def test_a_body_that_was_announced_is_no_request_though_the_app_would_not_have_it() -> None:
+async def test_a_declared_body_is_not_parsed_as_a_request_even_if_the_app_rejects_it() -> None:
     """``Expect``: the app says no at once, and the client sends what may be the body, or the next request."""
 
     async def refuse(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

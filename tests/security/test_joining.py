@@ -55,7 +55,7 @@ async def test_a_host_joins_with_nothing_but_a_token(tmp_path: Path) -> None:
             await client.stop()
 
 
-async def test_a_host_that_replaces_another_waits_until_that_one_counts_as_failed(
+async def test_a_replacement_host_waits_until_the_old_one_is_marked_failed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with cluster(tmp_path, servers=1) as made:
@@ -92,7 +92,7 @@ async def test_an_agent_cannot_make_itself_a_server(tmp_path: Path) -> None:
             await agent.operator("join.token", {"role": "server"})
 
 
-async def test_tokens_of_others_and_old_ones_are_refused(tmp_path: Path) -> None:
+async def test_foreign_and_stale_join_tokens_are_rejected(tmp_path: Path) -> None:
     async with cluster(tmp_path / "a", servers=1) as made, cluster(tmp_path / "b", servers=1) as other:
         server, foreign = await made.leader(), await other.leader()
         token = await token_of(server)

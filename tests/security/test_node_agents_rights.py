@@ -70,7 +70,7 @@ def written(command: object) -> ApplyRequest:
     ],
     ids=lambda value: type(value).__name__ if not isinstance(value, str) else value,
 )
-async def test_agents_may_not_do_what_is_for_servers(method: str, body: object) -> None:
+async def test_agents_cannot_call_server_only_methods(method: str, body: object) -> None:
     with pytest.raises(Refused, match="is for servers only: client-1 has a client certificate") as caught:
         await ask(method, body, AGENT)
     assert caught.value.http_status == 403
@@ -86,13 +86,13 @@ async def test_agents_may_not_do_what_is_for_servers(method: str, body: object) 
         ("operator", OperatorRequest("raft.remove_peer", {"id": "server-9"})),
     ],
 )
-async def test_agents_may_do_what_commands_on_their_hosts_need(method: str, body: object) -> None:
+async def test_agents_can_call_the_methods_that_local_commands_need(method: str, body: object) -> None:
     with pytest.raises(Reached):
         await ask(method, body, AGENT)
 
 
 @pytest.mark.parametrize("verb", sorted(AGENT_VERBS))
-async def test_an_agent_speaks_of_external_nodes_for_itself_alone_and_needs_no_token(verb: str) -> None:
+async def test_an_agent_reports_on_external_nodes_only_as_itself_and_needs_no_token(verb: str) -> None:
     asked: list[dict[str, Any]] = []
 
     class Verbs:

@@ -88,7 +88,7 @@ def test_a_service_leaf_needs_no_registration() -> None:
     assert decide(csr(), instance="", registered=None).instance == ""
 
 
-def test_an_instance_must_be_registered_on_the_asking_node_as_that_service() -> None:
+def test_an_instance_must_be_registered_as_that_service_on_the_requesting_node() -> None:
     assert "not registered on node 'client-1'" in refusal(csr(), registered=None)
     assert "belongs to service 'db'" in refusal(csr(), registered="db")
 
@@ -126,7 +126,7 @@ def test_the_csr_must_name_the_services_uri(uris: list[str]) -> None:
     assert "CSR" in refusal(csr(uris=uris))
 
 
-def test_a_csr_with_further_names_is_refused() -> None:
+def test_a_csr_with_additional_names_is_rejected() -> None:
     assert "exactly one subject alternative name" in refusal(csr(dns="bank.example"))
     assert "has UID" in refusal(csr(uid="web-2"))
     assert "has UID" in refusal(csr(uid="web-2"), instance="", registered=None)
@@ -161,7 +161,7 @@ def test_an_instance_revocation_does_not_touch_the_service_leaf() -> None:
 
 
 @given(st.text(max_size=200))
-def test_any_text_for_a_csr_is_refused_cleanly(text: str) -> None:
+def test_arbitrary_text_as_a_csr_is_rejected_cleanly(text: str) -> None:
     with pytest.raises(LeafRejected):
         parse_csr(text)
 
@@ -186,7 +186,7 @@ def leaf_of(signer: Signer, ttl_s: float = 3600.0) -> x509.Certificate:
     return x509.load_pem_x509_certificate(sign_leaf(plan, signer, now=NOW, ttl_s=ttl_s, serial=0xABCDEF).encode())
 
 
-def test_a_leaf_names_its_service_and_instance_alone() -> None:
+def test_a_leaf_names_only_its_service_and_instance() -> None:
     leaf = leaf_of(make_signer())
     san = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     assert [name.value for name in san] == [WEB]
@@ -232,7 +232,7 @@ def test_a_rotated_root_is_trusted_by_verifiers_that_know_only_the_old_one() -> 
     assert not trusts(make_signer().root.root_cert, leaf, crossed)
 
 
-def test_a_root_has_the_form_of_consuls() -> None:
+def test_a_root_certificate_has_consuls_format() -> None:
     root = make_signer().root
     certificate = x509.load_pem_x509_certificate(root.root_cert.encode())
     san = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -242,14 +242,14 @@ def test_a_root_has_the_form_of_consuls() -> None:
     context.load_verify_locations(cadata=root.root_cert)
 
 
-def test_a_key_that_does_not_fit_its_root_is_refused() -> None:
+def test_a_key_that_does_not_match_its_root_is_rejected() -> None:
     with pytest.raises(SigningError, match="does not belong to it"):
         Signer.load(make_signer().root, key_pem(new_key()))
     with pytest.raises(SigningError, match="cannot be read"):
         Signer.load(make_signer().root, b"noise")
 
 
-def test_sealing_binds_cluster_key_and_root() -> None:
+def test_key_encryption_is_bound_to_the_cluster_key_and_root() -> None:
     cluster_key = os.urandom(32)
     sealed = seal(b"-----BEGIN PRIVATE KEY-----", cluster_key, "aa:bb")
     assert b"PRIVATE" not in sealed

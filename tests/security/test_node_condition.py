@@ -21,7 +21,7 @@ from tests.support.ports import free_ports
 from tests.support.rpc import eventually
 
 
-async def test_an_approaching_expiry_is_shown_everywhere_and_takes_no_service_out(
+async def test_an_approaching_expiry_is_reported_everywhere_and_leaves_services_healthy(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(pki, "NODE_DAYS", 10)
@@ -90,7 +90,7 @@ async def test_an_agent_compares_its_clock_with_the_servers(tmp_path: Path, monk
         assert "the clock of client-1 is 400 s ahead of the servers'" in condition.warnings()["clock"]
 
 
-def test_a_clock_that_is_off_is_named_once() -> None:
+def test_clock_skew_is_reported_once() -> None:
     clock = HostClock("client-1")
     now = time.time()
     clock.compare(now, now + OFFSET_S_MAX - 1, now + OFFSET_S_MAX - 1)

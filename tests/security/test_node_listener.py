@@ -192,7 +192,7 @@ async def test_connections_are_bounded(tmp_path: Path, caplog: pytest.LogCapture
 
 
 @both_loops
-async def test_a_client_that_claims_to_be_a_server_takes_no_agents_place(tmp_path: Path) -> None:
+async def test_a_client_that_claims_to_be_a_server_does_not_displace_an_agent(tmp_path: Path) -> None:
     async with rpc_ends(tmp_path, methods(), limits=Limits(rpc_connections_max=1)) as ends:
         first = await ends.dial()
         context = client_context(ends.files, "client-2", ALPN_RPC)
@@ -203,7 +203,7 @@ async def test_a_client_that_claims_to_be_a_server_takes_no_agents_place(tmp_pat
 
 
 @both_loops
-async def test_silent_connections_do_not_keep_agents_out(
+async def test_idle_connections_do_not_block_agents(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.rpc.listener.IDLE_MAX", 20)
@@ -217,7 +217,7 @@ async def test_silent_connections_do_not_keep_agents_out(
 
 
 @both_loops
-async def test_agents_beyond_the_handshake_queue_are_refused_and_servers_go_first(
+async def test_agents_beyond_the_handshake_queue_are_rejected_and_servers_have_priority(
     tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 0)  # the server is busy: nobody's turn comes
@@ -244,7 +244,7 @@ async def test_agents_beyond_the_handshake_queue_are_refused_and_servers_go_firs
 
 
 @both_loops
-async def test_a_server_is_crowded_only_while_a_handshake_waits(
+async def test_a_server_is_overloaded_only_while_a_handshake_waits(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.rpc.admission.CONCURRENT_MAX", 0)
@@ -260,7 +260,7 @@ async def test_a_server_is_crowded_only_while_a_handshake_waits(
 
 
 @both_loops
-async def test_a_server_is_crowded_after_many_agents_disconnect_at_once(
+async def test_a_server_is_overloaded_after_many_agents_disconnect_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("node.rpc.mass_disconnects.LOSSES_MIN", 3)

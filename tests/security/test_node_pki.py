@@ -136,7 +136,7 @@ def test_a_key_that_others_can_read_is_refused(files: TlsFiles) -> None:
         load_cluster_key(files.cluster_key)
 
 
-def test_missing_and_short_files_say_what_to_do(files: TlsFiles, tmp_path: Path) -> None:
+def test_errors_for_missing_and_truncated_files_suggest_a_fix(files: TlsFiles, tmp_path: Path) -> None:
     with pytest.raises(PkiError, match="lictor tls cert create -node nobody"):
         server_context(files, "nobody")
     with pytest.raises(PkiError, match="copy it from another server"):
@@ -159,7 +159,7 @@ def test_malformed_node_names_are_refused(files: TlsFiles, name: str) -> None:
         pki.issue_node_cert(files.directory, name, "client", "dc1")
 
 
-def test_a_local_clusters_certificates_are_made_once_and_replaced_when_damaged(tmp_path: Path) -> None:
+def test_local_cluster_certificates_are_created_once_and_replaced_when_damaged(tmp_path: Path) -> None:
     text = '[nodes.s1]\nrole = "server"\n[nodes.c1]\nrole = "client"\nhttp_port = 1\ndns_port = 2\n'
     config = parse_config(text, tmp_path / "cluster.toml")
     files = pki.ensure_local_pki(config)
@@ -174,7 +174,7 @@ def test_a_local_clusters_certificates_are_made_once_and_replaced_when_damaged(t
 
 
 @pytest.mark.parametrize("host", ["localhost", "client-1", "mesh.example", "127.0.0.1", "10.0.0.7"])
-def test_https_clients_accept_the_certificate_that_is_made_for_them(files: TlsFiles, host: str) -> None:
+def test_https_clients_accept_the_generated_certificate(files: TlsFiles, host: str) -> None:
     cert, key = pki.issue_https_cert(files.directory, "client-1", ["mesh.example", "10.0.0.7"])
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.load_cert_chain(cert, key)

@@ -23,7 +23,7 @@ from tests.support.promises import PATIENCE_S
 SECRET = "0123456789abcdef0123456789abcdef"
 
 
-async def test_requests_need_a_token_with_the_right(tmp_path: Path) -> None:
+async def test_requests_need_a_token_with_the_required_permission(tmp_path: Path) -> None:
     rpc, http = free_ports(2)
     secret = tmp_path / "token"
     secret.write_text(SECRET + "\n")

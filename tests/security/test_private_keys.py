@@ -39,7 +39,7 @@ def all_bytes(directory: Path) -> bytes:
     return b"".join(path.read_bytes() for path in directory.rglob("*") if path.is_file())
 
 
-async def test_what_an_older_agent_passes_on_never_reaches_the_disk(tmp_path: Path) -> None:
+async def test_a_key_forwarded_by_an_older_agent_never_reaches_the_disk(tmp_path: Path) -> None:
     pair = Pair()
     in_meta = c.SetConfigEntry("service-defaults", "web", {"meta": {"note": pair.key}})
     async with cluster(tmp_path, servers=1, clients=1) as running:
@@ -154,7 +154,7 @@ async def test_an_unchanged_certificate_is_not_validated_again() -> None:
     assert await state.keys.seal(SealKey("site", weak.certificate, weak.key))
 
 
-def test_what_a_gateway_cannot_serve_is_named() -> None:
+def test_certificates_that_a_gateway_cannot_serve_are_reported() -> None:
     pair = Pair()
     assert key_problem(textwrap.indent(pair.certificate, "\t"), "\ufeff" + pair.combined.replace("\n", "\r\n")) == ""
     assert "Certificate cannot be read" in key_problem(pair.certificate + DAMAGED, pair.key)

@@ -64,7 +64,9 @@ def closed_lines(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 
 @with_mesh
-async def test_plain_text_client_is_closed_with_one_line(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_plaintext_client_is_disconnected_and_logged_once(
+    mesh: Mesh, caplog: pytest.LogCaptureFixture
+) -> None:
     _, server, app = await mesh.pair()
     assert await knock(server.ports.public_port, None) == b""
     await until(lambda: sum(failures(server).values()) == 1)
@@ -74,7 +76,7 @@ async def test_plain_text_client_is_closed_with_one_line(mesh: Mesh, caplog: pyt
 
 
 @with_mesh
-async def test_a_probe_of_the_port_is_counted_but_fills_no_log(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_port_probe_is_counted_without_flooding_the_log(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
     _, server, _ = await mesh.pair()
     _, writer = await asyncio.open_connection("127.0.0.1", server.ports.public_port)
@@ -84,7 +86,9 @@ async def test_a_probe_of_the_port_is_counted_but_fills_no_log(mesh: Mesh, caplo
 
 
 @with_mesh
-async def test_garbage_is_closed_with_one_line(mesh: Mesh, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_client_that_sends_garbage_is_disconnected_and_logged_once(
+    mesh: Mesh, caplog: pytest.LogCaptureFixture
+) -> None:
     _, server, _ = await mesh.pair()
     assert await knock(server.ports.public_port, None, b"\x00\xff" * 200) == b""
     await until(lambda: sum(failures(server).values()) == 1)
@@ -150,9 +154,7 @@ async def test_revoked_client_is_closed_in_the_handshake(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_who_can_make_certificates_for_any_name_fills_no_memory_with_names(
-    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_arbitrary_certificate_names_cannot_exhaust_memory(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listeners, "SOURCES_MAX", 2)
     _, server, _ = await mesh.pair()
     names = ("one", "two", "three", "four", "one")
@@ -168,7 +170,7 @@ async def test_who_can_make_certificates_for_any_name_fills_no_memory_with_names
 
 
 @with_mesh
-async def test_whom_no_authority_of_ours_has_named_is_counted_without_a_name(mesh: Mesh) -> None:
+async def test_a_peer_without_a_trusted_certificate_is_counted_anonymously(mesh: Mesh) -> None:
     _, server, _ = await mesh.pair()
     stranger = TestCA("evil").leaf("web", "web-1")
     assert await knock(server.ports.public_port, context(stranger, mesh.ca.root_pem)) == b""
@@ -178,7 +180,7 @@ async def test_whom_no_authority_of_ours_has_named_is_counted_without_a_name(mes
 
 @pytest.mark.parametrize("peer", ["hangs up", "says nothing"])
 @with_mesh
-async def test_a_peer_that_does_not_shake_hands_is_counted_for_its_service(mesh: Mesh, peer: str) -> None:
+async def test_a_failed_handshake_is_counted_against_the_peers_service(mesh: Mesh, peer: str) -> None:
     async def no_peer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if peer == "says nothing":
             await reader.read()
@@ -204,7 +206,7 @@ async def test_tls_1_2_is_refused(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_good_foreign_client_reaches_the_app_and_is_cut_with_its_intention(mesh: Mesh) -> None:
+async def test_a_third_party_client_reaches_the_app_until_its_intention_is_removed(mesh: Mesh) -> None:
     _, server, _ = await mesh.pair()
     tls = context(mesh.ca.leaf("web", "web-1"), mesh.ca.root_pem)
     reader, writer = await asyncio.open_connection("127.0.0.1", server.ports.public_port, ssl=tls, server_hostname="")
@@ -223,7 +225,7 @@ async def test_good_foreign_client_reaches_the_app_and_is_cut_with_its_intention
 
 
 @with_mesh
-async def test_foreign_client_without_intention_is_closed(mesh: Mesh) -> None:
+async def test_a_third_party_client_without_an_intention_is_disconnected(mesh: Mesh) -> None:
     _, server, app = await mesh.pair()
     tls = context(mesh.ca.leaf("other", "other-1"), mesh.ca.root_pem)
     assert await knock(server.ports.public_port, tls) == b""
@@ -232,7 +234,7 @@ async def test_foreign_client_without_intention_is_closed(mesh: Mesh) -> None:
 
 @pytest.mark.parametrize("wrong", ["service", "instance", "ca", "revoked"])
 @with_mesh
-async def test_dialing_side_demands_the_instance_it_wanted(mesh: Mesh, wrong: str) -> None:
+async def test_the_dialing_side_verifies_the_instance_identity(mesh: Mesh, wrong: str) -> None:
     """An impostor at the endpoint's address, with a certificate that is good for something else, gets no byte."""
     seen = bytearray()
 
@@ -262,7 +264,7 @@ async def test_dialing_side_demands_the_instance_it_wanted(mesh: Mesh, wrong: st
 
 
 @with_mesh
-async def test_root_that_left_the_bundle_ends_its_sessions(mesh: Mesh) -> None:
+async def test_removing_a_root_from_the_bundle_closes_its_sessions(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     reader, writer = await client.talk()
     new = TestCA("new root")
@@ -317,9 +319,7 @@ async def test_cross_signed_rotation_drops_nothing(mesh: Mesh) -> None:
     ids=["noise", "long", "unopened", "even", "reopen", "accept", "overrun", "credit", "end-twice"],
 )
 @with_mesh
-async def test_peer_that_breaks_the_protocol_loses_its_session_and_nobody_else_does(
-    mesh: Mesh, attack: bytes
-) -> None:
+async def test_a_protocol_violation_closes_only_that_peers_session(mesh: Mesh, attack: bytes) -> None:
     client, server, _ = await mesh.pair()
     reader, writer = await client.talk()
     tls = context(mesh.ca.leaf("web", "web-2"), mesh.ca.root_pem, alpn=(ALPN,))

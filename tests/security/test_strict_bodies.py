@@ -214,7 +214,7 @@ def test_every_endpoint_with_a_body_is_covered() -> None:
 
 
 @pytest.mark.parametrize("endpoint", BODIES)
-async def test_a_fault_in_a_body_is_refused(tmp_path: Path, endpoint: str) -> None:
+async def test_an_invalid_body_is_rejected(tmp_path: Path, endpoint: str) -> None:
     method, _, path = endpoint.partition(" ")
     async with guarded(tmp_path) as node:
 

@@ -68,7 +68,7 @@ async def ask(port: int, *metadata: tuple[str, str]) -> Any:
             call.cancel()
 
 
-async def test_no_secret_is_served_without_a_good_token(tmp_path: Path) -> None:
+async def test_no_secret_is_served_without_a_valid_token(tmp_path: Path) -> None:
     async with node(tmp_path) as port:
         for metadata in (
             (),

@@ -46,7 +46,7 @@ def test_an_error_on_another_instance_than_the_killed_one_is_not_excused() -> No
     assert "soak-l4-2" in referee.verdict()[0]
 
 
-def test_a_stopped_sidecar_excuses_what_was_kept_open_and_no_call() -> None:
+def test_a_stopped_sidecar_excuses_long_lived_connections_but_not_calls() -> None:
     referee = Referee()
     referee.stops = [Stop("l4", "soak-l4-1", 100.0, ended=105.0)]
     referee.note(attempt(ERROR, 104.0, 104.9), since=103.0)
@@ -59,7 +59,7 @@ def test_a_stopped_sidecar_excuses_what_was_kept_open_and_no_call() -> None:
     assert len(referee.verdict()) == 3
 
 
-def test_a_clock_jumps_under_a_process(tmp_path: Path) -> None:
+def test_a_process_clock_can_be_shifted(tmp_path: Path) -> None:
     need("faketime")
     clock = Clock(tmp_path / "clock")
     clock.jump(300.0)
@@ -70,7 +70,7 @@ def test_a_clock_jumps_under_a_process(tmp_path: Path) -> None:
     assert 200 < float(told) - time.time() < 400
 
 
-def test_a_withdrawn_source_that_arrives_is_a_fault_and_its_errors_are_not() -> None:
+def test_a_revoked_source_must_not_arrive_and_its_errors_are_expected() -> None:
     now = time.monotonic()
     referee = Referee(within_s=1.0)
     referee.withdrawals = [Withdrawal("flap", "l4", asked=now - 5, acknowledged=now - 4)]
@@ -91,7 +91,7 @@ def test_a_withdrawn_source_that_arrives_is_a_fault_and_its_errors_are_not() -> 
     assert len(referee.verdict()) == 1
 
 
-def test_a_wrong_answer_is_never_excused() -> None:
+def test_a_wrong_response_is_never_excused() -> None:
     referee = Referee()
     referee.kills = [("l4", "soak-l4-1", 100.0)]
     referee.note(attempt(WRONG, 99.9, 100.1))
@@ -99,12 +99,12 @@ def test_a_wrong_answer_is_never_excused() -> None:
 
 
 @pytest.mark.parametrize(("per_second", "found"), [(0.0, 0.0), (1.0, 2 / 3), (-0.1, -0.25), (0.025, 1 / 21)])
-def test_growth_is_from_the_middle_to_the_end(per_second: float, found: float) -> None:
+def test_growth_is_measured_from_the_middle_to_the_end(per_second: float, found: float) -> None:
     samples = [(1000.0 + t, 100 + per_second * t) for t in range(401)]
     assert growth(samples) == pytest.approx(found, rel=0.01)
 
 
-def test_the_course_of_a_figure_has_its_ends() -> None:
+def test_a_metrics_summary_includes_its_first_and_last_values() -> None:
     samples = [(float(at), at * 2.0) for at in range(100)]
     course = course_of(samples)
     assert (course[0], course[-1], len(course)) == (0.0, 198.0, 10)
@@ -112,12 +112,12 @@ def test_the_course_of_a_figure_has_its_ends() -> None:
     assert course_of(samples[:1]) == [0.0] * 10
 
 
-def test_growth_sees_through_noise_and_not_what_was_before() -> None:
+def test_growth_ignores_noise_and_earlier_samples() -> None:
     samples = [(float(t), (50 + t / 4 if t < 200 else 100) + (t % 7)) for t in range(400)]
     assert abs(growth(samples)) < 0.01
 
 
-def test_a_kind_of_call_that_never_went_well_proves_nothing() -> None:
+def test_a_kind_of_call_that_never_succeeded_proves_nothing() -> None:
     referee = Referee()
     referee.withdrawals = [Withdrawal("flap", "l4", asked=0.0)]
     referee.note(attempt(DENIED, 1.0, 1.1, source="flap"))
@@ -126,7 +126,7 @@ def test_a_kind_of_call_that_never_went_well_proves_nothing() -> None:
     assert referee.unproven() == []
 
 
-def test_what_was_kept_open_may_have_ended_since_it_was_last_well() -> None:
+def test_a_long_lived_connection_may_have_closed_any_time_since_its_last_success() -> None:
     referee = Referee(within_s=1.0)
     referee.withdrawals = [Withdrawal("flap", "l4", asked=100.0, acknowledged=100.1, lifting=101.0, lifted=101.1)]
     referee.note(attempt(ERROR, 103.0, 103.1, source="flap"), since=99.9)
@@ -135,7 +135,7 @@ def test_what_was_kept_open_may_have_ended_since_it_was_last_well() -> None:
     assert len(referee.verdict()) == 1
 
 
-def test_errors_that_began_after_a_kill_are_told_apart() -> None:
+def test_errors_that_began_after_a_kill_are_distinguished() -> None:
     referee = Referee()
     referee.kills = [("l4", "soak-l4-1", 100.0)]
     referee.note(attempt(ERROR, 99.0, 100.01))
@@ -144,14 +144,14 @@ def test_errors_that_began_after_a_kill_are_told_apart() -> None:
     assert "1 of them began after it, the latest 250 ms" in referee.around_kills()
 
 
-def test_what_is_held_beyond_a_few_more_than_before_is_left_behind() -> None:
+def test_resources_well_above_the_baseline_count_as_leaked() -> None:
     before = Held(live_calls=15, descriptors=40, tasks=30)
     assert not Held(0, 44, 34).exceeds(before, 4)
     for held in (Held(1, 40, 30), Held(0, 45, 30), Held(0, 40, 35)):
         assert held.exceeds(before, 4)
 
 
-async def test_what_a_sidecar_says_after_it_is_ready_is_waited_for(tmp_path: Path) -> None:
+async def test_sidecar_output_after_readiness_is_awaited(tmp_path: Path) -> None:
     log = tmp_path / "soak-web-1" / "sidecar.log"
     log.parent.mkdir()
     log.write_text("Sidecar of soak-web (soak-web-1) is ready, pid 7\n  upstream  l4 -> localhost:21")
@@ -166,7 +166,7 @@ async def test_what_a_sidecar_says_after_it_is_ready_is_waited_for(tmp_path: Pat
         await run.said("web", "never said", timeout_s=0.05)
 
 
-def test_each_requests_bytes_are_its_own() -> None:
+def test_each_request_has_a_unique_payload() -> None:
     assert pattern("a", 100_000) != pattern("b", 100_000)
     assert len(pattern("a", 100_001)) == 100_001
 

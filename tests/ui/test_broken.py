@@ -45,7 +45,7 @@ async def status(shown: Stage, capsys: pytest.CaptureFixture[str]) -> list[str]:
     return capsys.readouterr().out.splitlines()[2:]
 
 
-async def test_a_mesh_that_is_well_is_calm(shown: Stage, page: Page, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_a_healthy_mesh_shows_no_problems(shown: Stage, page: Page, capsys: pytest.CaptureFixture[str]) -> None:
     counts, *rest = await status(shown, capsys)
     assert f"3 servers, 2 client agents, {SERVICES} services" in counts
     assert rest == ["All is well."]
@@ -54,7 +54,7 @@ async def test_a_mesh_that_is_well_is_calm(shown: Stage, page: Page, capsys: pyt
     await expect(page.get_by_role("region", name="Needs attention")).to_be_hidden()
 
 
-async def test_there_are_twenty_ways() -> None:
+async def test_there_are_twenty_failure_scenarios() -> None:
     assert len({way.name for way in WAYS}) == 20
 
 

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 DEFAULTS = {"Kind": "service-defaults", "Name": "web", "Protocol": "http"}
 
 
-async def test_an_entry_is_made_from_its_template(empty: Node, page: Page) -> None:
+async def test_an_entry_is_created_from_its_template(empty: Node, page: Page) -> None:
     await empty.put("/v1/config", DEFAULTS)
     await page.goto("/ui/configuration")
     await expect(page.get_by_role("row", name=re.compile("^web"))).to_contain_text("Service defaults")
@@ -53,7 +53,7 @@ async def test_entries_are_filtered_by_kind_in_a_narrow_window(empty: Node, page
     )
 
 
-async def test_faults_stand_beside_the_text(empty: Node, page: Page) -> None:
+async def test_validation_errors_appear_beside_the_text(empty: Node, page: Page) -> None:
     await empty.put("/v1/config", DEFAULTS)
     await page.goto("/ui/configuration?kind=service-defaults&name=web")
     text, verdict = page.get_by_label("Entry", exact=True), page.get_by_role("region", name="Validation")
@@ -72,7 +72,7 @@ async def test_faults_stand_beside_the_text(empty: Node, page: Page) -> None:
     assert (await empty.get("/v1/config/service-defaults/web"))["Protocol"] == "http"
 
 
-async def test_an_entry_is_changed_unless_somebody_else_has(empty: Node, page: Page) -> None:
+async def test_an_entry_is_saved_unless_it_was_modified_concurrently(empty: Node, page: Page) -> None:
     await empty.put("/v1/config", DEFAULTS)
     await page.goto("/ui/configuration?kind=service-defaults&name=web")
     text = page.get_by_label("Entry", exact=True)

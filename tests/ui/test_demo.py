@@ -26,7 +26,7 @@ async def run(*command: str) -> str:
     return done.stdout
 
 
-async def test_the_kept_demo_shows_who_is_refused_and_allows_it(browser: Browser, tmp_path: Path) -> None:
+async def test_the_demo_shows_a_denied_caller_and_lets_the_user_allow_it(browser: Browser, tmp_path: Path) -> None:
     printed = await run(*LICTOR, "demo", "-keep", "-dir", str(tmp_path / "demo"))
     try:
         address = printed.splitlines()[-1].strip()

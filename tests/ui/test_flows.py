@@ -19,7 +19,7 @@ from tests.ui.site import backend_of, check, instance, register, servers
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
-async def test_a_refused_call_is_seen_explained_and_allowed(shop: Node, page: Page) -> None:
+async def test_a_denied_call_is_shown_explained_and_allowed(shop: Node, page: Page) -> None:
     await page.goto("/")
     needs = page.get_by_role("region", name="Needs attention")
     await expect(needs).to_contain_text("reports→ledger")
@@ -66,7 +66,7 @@ async def test_allow_keeps_the_jwt_that_other_callers_need(empty: Node, page: Pa
     assert (made["Action"], made["Description"], made["JWT"]["Providers"][0]["Name"]) == ("allow", "not yet", "login")
 
 
-async def test_what_only_audit_mode_lets_pass_is_shown(empty: Node, page: Page) -> None:
+async def test_calls_allowed_only_by_audit_mode_are_shown(empty: Node, page: Page) -> None:
     shown = meshes.traffic([meshes.audited("web", "api", 2.0), meshes.pair("web", "db", 1.0)])
     backend_of(empty).traffic = shown
     await page.goto("/ui/mesh")
@@ -77,7 +77,7 @@ async def test_what_only_audit_mode_lets_pass_is_shown(empty: Node, page: Page) 
     await expect(needs).to_be_hidden()
 
 
-async def test_all_that_needs_attention_can_be_shown(empty: Node, page: Page) -> None:
+async def test_all_problems_can_be_listed(empty: Node, page: Page) -> None:
     backend_of(empty).traffic = meshes.traffic([meshes.refused(f"web-{n}", "api", 1.0) for n in range(5)])
     await page.goto("/ui/mesh")
     needs = page.get_by_role("region", name="Needs attention")
@@ -86,7 +86,7 @@ async def test_all_that_needs_attention_can_be_shown(empty: Node, page: Page) ->
     await expect(needs.get_by_role("listitem")).to_have_count(5)
 
 
-async def test_the_mesh_leads_to_a_pair_and_to_a_services_neighbours(shop: Node, page: Page) -> None:
+async def test_the_mesh_graph_links_to_a_pair_and_to_a_services_neighbours(shop: Node, page: Page) -> None:
     await page.goto("/ui/mesh")
     details = page.get_by_role("complementary", name="Details")
     await page.get_by_role("button", name=re.compile("^payments, warning")).click()
@@ -130,7 +130,7 @@ async def test_a_service_shows_its_instances_routes_and_callers(shop: Node, page
     await expect(panel).to_have_count(0)
 
 
-async def test_a_change_shows_by_itself(shop: Node, page: Page) -> None:
+async def test_changes_appear_automatically(shop: Node, page: Page) -> None:
     await page.goto("/ui/services/stock")
     await expect(page.get_by_text("1 of 1 instance healthy")).to_be_visible()
     failing = check("HTTP on /healthz", "connection refused", "critical", "stock-1")
@@ -148,7 +148,7 @@ async def test_a_node_shows_what_runs_on_it(shop: Node, page: Page) -> None:
     await expect(row).to_contain_text("Failing")
 
 
-async def test_the_cluster_shows_its_servers_and_tells_what_happens(shop: Node, page: Page) -> None:
+async def test_the_cluster_page_shows_servers_and_events(shop: Node, page: Page) -> None:
     await page.goto("/ui/cluster")
     await expect(page.get_by_text("server-2 is the leader in term 4.")).to_be_visible()
     await expect(page.locator(".card", has_text="server-3")).to_contain_text("2 entries")
@@ -160,7 +160,7 @@ async def test_the_cluster_shows_its_servers_and_tells_what_happens(shop: Node, 
     await expect(events).to_contain_text("Event deploy")
 
 
-async def test_an_intention_is_made_after_a_look_at_what_it_does(shop: Node, page: Page) -> None:
+async def test_an_intention_is_created_after_previewing_its_effect(shop: Node, page: Page) -> None:
     await page.goto("/ui/intentions")
     await page.get_by_role("button", name="New intention").click()
     panel = page.get_by_role("dialog", name="New intention")
@@ -176,7 +176,7 @@ async def test_an_intention_is_made_after_a_look_at_what_it_does(shop: Node, pag
     assert made["Action"] == "deny"
 
 
-async def test_names_with_markup_stay_text(empty: Node, page: Page) -> None:
+async def test_markup_in_names_is_escaped(empty: Node, page: Page) -> None:
     markup = "<img src=x onerror=alert(1)>"
     rows = [
         instance("web", 1, Tags=[markup], Meta={"note": markup}, Checks=[check(markup, markup, "critical", "web-1")])
@@ -196,7 +196,7 @@ async def test_names_with_markup_stay_text(empty: Node, page: Page) -> None:
     assert seen == []
 
 
-async def test_the_keyboard_finds_and_opens(shop: Node, page: Page) -> None:
+async def test_keyboard_search_and_navigation(shop: Node, page: Page) -> None:
     await page.goto("/ui/services")
     await expect(page.get_by_role("link", name="stock-db")).to_be_visible()
     await page.keyboard.press("/")
@@ -209,7 +209,7 @@ async def test_the_keyboard_finds_and_opens(shop: Node, page: Page) -> None:
     await expect(page.get_by_role("heading", name="stock-db")).to_be_focused()
 
 
-async def test_a_lost_connection_is_told_and_comes_back(shop: Node, page: Page) -> None:
+async def test_a_lost_connection_is_reported_and_recovers(shop: Node, page: Page) -> None:
     await page.goto("/ui/services")
     await expect(page.get_by_role("link", name="cart")).to_be_visible()
     await page.context.set_offline(True)
@@ -231,7 +231,7 @@ async def test_a_node_without_an_agent_shows_who_checks_it(shop: Node, page: Pag
     await expect(checks.filter(has_text="Orders answer").get_by_role("link")).to_have_text(shop.agent.options.node)
 
 
-async def test_what_is_not_there_is_said(shop: Node, page: Page) -> None:
+async def test_missing_resources_are_reported(shop: Node, page: Page) -> None:
     await page.goto("/ui/services/none")
     await expect(page.get_by_role("heading", name="No instance is registered")).to_be_visible()
     await page.goto("/ui/nodes/none")
@@ -240,7 +240,7 @@ async def test_what_is_not_there_is_said(shop: Node, page: Page) -> None:
     await expect(page.get_by_text("There is no page at this address.")).to_be_visible()
 
 
-async def test_a_token_is_asked_for_once_and_kept_for_the_tab(browser: Browser, tmp_path: Path) -> None:
+async def test_a_token_is_requested_once_and_kept_for_the_tab(browser: Browser, tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         context = await browser.new_context(base_url=node.url)
         context.set_default_timeout(PATIENCE_S * 1000)
@@ -262,7 +262,7 @@ async def test_a_token_is_asked_for_once_and_kept_for_the_tab(browser: Browser, 
 
 
 @pytest.mark.parametrize("width", [1360, 390])
-async def test_long_names_stay_in_their_place(empty: Node, page: Page, width: int) -> None:
+async def test_long_names_do_not_overflow(empty: Node, page: Page, width: int) -> None:
     name = "customer_relationship_management-notification-dispatcher-eu-central-1-production"
     await register(empty, [instance(name, 1)])
     backend_of(empty).traffic = meshes.traffic(
@@ -285,7 +285,7 @@ async def test_long_names_stay_in_their_place(empty: Node, page: Page, width: in
         assert box["height"] < 60
 
 
-async def test_a_token_that_was_deleted_meanwhile_is_asked_for_anew(browser: Browser, tmp_path: Path) -> None:
+async def test_a_deleted_token_prompts_for_a_new_one(browser: Browser, tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         assert isinstance(node.backend, SigningBackend)
         secret = await token_with(
@@ -310,7 +310,7 @@ async def test_a_token_that_was_deleted_meanwhile_is_asked_for_anew(browser: Bro
         await context.close()
 
 
-async def test_an_agent_that_is_stopped_and_holds_its_connections_is_told(shop: Node, page: Page) -> None:
+async def test_a_paused_agent_with_open_connections_is_reported(shop: Node, page: Page) -> None:
     await page.clock.install()
     await page.goto("/ui/services")
     await expect(page.get_by_role("link", name="cart")).to_be_visible()
@@ -347,7 +347,7 @@ async def test_the_keyboard_opens_and_closes_details_in_the_mesh(shop: Node, pag
     await expect(cart).to_be_focused()
 
 
-async def test_a_service_tells_who_outside_reaches_it_and_why_not(shop: Node, page: Page) -> None:
+async def test_a_service_shows_its_ingress_paths_and_why_they_fail(shop: Node, page: Page) -> None:
     gateway = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8080}]}
     rules = [{"Services": [{"Name": "checkout"}]}]
     route = {"Kind": "http-route", "Name": "pay", "Parents": [{"Name": "edge"}], "Hostnames": ["pay.example"]}
@@ -359,7 +359,7 @@ async def test_a_service_tells_who_outside_reaches_it_and_why_not(shop: Node, pa
     await expect(way).to_contain_text("the gateway edge is not running")
 
 
-async def test_a_service_outside_shows_where_it_is_and_its_certificate(shop: Node, page: Page) -> None:
+async def test_an_external_service_shows_its_address_and_certificate(shop: Node, page: Page) -> None:
     seen = {
         "Service": "bank", "Places": ["api.bank.example:443"], "TLS": True, "CertificateNames": ["api.bank.example"],
         "CertificateExpires": "2030-01-01T00:00:00Z", "Trouble": "",

@@ -16,7 +16,7 @@ from tests.ui.site import backend_of, check, instance, register
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
-async def test_without_a_quorum_the_page_says_who_is_down_and_what_it_last_knew(shop: Node, page: Page) -> None:
+async def test_without_a_quorum_the_ui_shows_failed_servers_and_the_last_known_state(shop: Node, page: Page) -> None:
     backend_of(shop).lost = "2 of 3 servers are down: server-2, server-3"
     await page.goto("/ui/services")
     told = page.get_by_role("alert").filter(has_text="2 of 3 servers are down: server-2, server-3")
@@ -29,7 +29,7 @@ async def test_without_a_quorum_the_page_says_who_is_down_and_what_it_last_knew(
     await expect(told).to_be_hidden()
 
 
-async def test_a_quorum_that_is_lost_later_is_told(shop: Node, page: Page) -> None:
+async def test_a_later_loss_of_quorum_is_reported(shop: Node, page: Page) -> None:
     await page.goto("/ui/mesh")
     await expect(page.get_by_role("button", name="Fit")).to_be_visible()
     told = page.get_by_role("alert").filter(has_text="2 of 3 servers are down")
@@ -39,7 +39,7 @@ async def test_a_quorum_that_is_lost_later_is_told(shop: Node, page: Page) -> No
 
 
 @pytest.mark.parametrize("view", ["mesh", "services", "nodes", "intentions"])
-async def test_without_a_token_the_page_says_that_it_needs_one(browser: Browser, tmp_path: Path, view: str) -> None:
+async def test_the_ui_reports_that_a_token_is_required(browser: Browser, tmp_path: Path, view: str) -> None:
     async with guarded(tmp_path) as node:
         context = await browser.new_context(base_url=node.url)
         context.set_default_timeout(PATIENCE_S * 1000)
@@ -54,7 +54,7 @@ async def test_without_a_token_the_page_says_that_it_needs_one(browser: Browser,
         await context.close()
 
 
-async def test_a_new_cluster_says_how_to_begin(empty: Node, page: Page) -> None:
+async def test_a_new_cluster_shows_how_to_get_started(empty: Node, page: Page) -> None:
     await page.goto("/ui/mesh")
     await expect(page.get_by_role("heading", name="No services yet")).to_be_visible()
     await expect(page.get_by_role("link", name="All is well")).to_be_visible()
@@ -64,7 +64,7 @@ async def test_a_new_cluster_says_how_to_begin(empty: Node, page: Page) -> None:
     await expect(page.locator("#main").get_by_role("link", name="web")).to_be_visible()
 
 
-async def test_one_card_for_one_cause_with_its_cure_until_it_is_gone(empty: Node, page: Page) -> None:
+async def test_each_cause_has_one_card_with_its_fix_until_resolved(empty: Node, page: Page) -> None:
     def db(status: str) -> list[dict[str, object]]:
         checks = [check("tcp", "connect 127.0.0.1:5432: connection refused", status, "db-1")]
         return [instance("db", 1, Checks=checks)]
@@ -90,7 +90,7 @@ async def test_one_card_for_one_cause_with_its_cure_until_it_is_gone(empty: Node
     await expect(needs).to_be_hidden()
 
 
-async def test_a_service_whose_calls_fail_is_failing_whatever_its_checks_say(empty: Node, page: Page) -> None:
+async def test_a_service_with_failing_calls_is_shown_as_failing_despite_its_checks(empty: Node, page: Page) -> None:
     await register(empty, [instance("api", 1), instance("web", 2)])
     backend_of(empty).traffic = meshes.traffic([meshes.pair("web", "api", 10.0, 9.0, errors=9.0)])
     await page.goto("/ui/mesh")
@@ -102,7 +102,7 @@ async def test_a_service_whose_calls_fail_is_failing_whatever_its_checks_say(emp
     await expect(row).to_contain_text("Healthy")
 
 
-async def test_a_refusal_is_gone_with_the_intention_that_allows_it(empty: Node, page: Page) -> None:
+async def test_a_denial_disappears_once_an_intention_allows_it(empty: Node, page: Page) -> None:
     backend_of(empty).traffic = meshes.traffic([meshes.refused("web", "api", 0.0)])
     await page.goto("/ui/mesh")
     needs = page.get_by_role("region", name="Needs attention")

@@ -13,7 +13,7 @@ from tests.ui.test_keys import lock_holder, put
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
-async def test_a_session_shows_what_it_holds_and_is_ended(empty: Node, page: Page) -> None:
+async def test_a_session_shows_its_locks_and_can_be_destroyed(empty: Node, page: Page) -> None:
     await page.goto("/ui/sessions")
     await expect(page.get_by_role("heading", name="No sessions")).to_be_visible()
     for name in ("idle", "cron <b>leader</b>"):
