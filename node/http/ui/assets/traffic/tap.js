@@ -24,7 +24,7 @@ export function liveTap(page, service) {
   const calls = h("div", { class: "calls", hidden: true, tabindex: 0, role: "region", "aria-label": "Tapped calls" }, h("table", {}, head, body));
   const controls = h(
     "div",
-    { class: "controls", onkeydown: (event) => event.key === "Enter" && event.target !== button && !running && start() },
+    { class: "tap-filters", onkeydown: (event) => event.key === "Enter" && event.target !== button && !running && start() },
     FILTERS.map(([, label], n) => h("label", {}, label, inputs[n])),
     button,
   );
