@@ -344,7 +344,7 @@ def test_gateways_need_only_the_permission_for_their_own_name(cluster: Guarded, 
     assert "lacks permission 'service:write'" in refused
 
 
-def test_the_agent_token_is_not_used_for_requests_without_a_token(cluster: Guarded) -> None:
+def test_the_agents_default_token_is_used_for_requests_without_a_token(cluster: Guarded) -> None:
     rules = 'node_prefix "" { policy = "read" }'
     cluster.lictor("acl", "policy", "create", "-name", "nodes", "-rules", rules)
     token = json.loads(cluster.lictor("acl", "token", "create", "-policy-name", "nodes", "-json"))["SecretID"]
