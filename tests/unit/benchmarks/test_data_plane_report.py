@@ -17,7 +17,7 @@ FIGURES = {
 DOCUMENT = "# Figures\n\n<!-- l4 begins -->\nold\n<!-- l4 ends -->\n\nmore\n"
 
 
-def test_the_table_has_medians_and_what_ours_are_of_others() -> None:
+def test_the_table_has_medians_and_ratios_to_other_proxies() -> None:
     assert table(FIGURES) == (
         "|  | requests/s | CPU-s per 10k requests |\n| --- | --- | --- |\n"
         "| direct | 100,000 |  |\n| HAProxy pair | 20,000 | 0.4 |\n| Lictor pair | 30,000 | 0.2 |\n"
@@ -46,7 +46,7 @@ def test_bars_are_as_long_as_their_medians() -> None:
     assert "CPU-s per 10k requests (less is better)" in texts
 
 
-def test_what_stood_there_is_replaced_and_nothing_else(tmp_path: Path) -> None:
+def test_only_the_marked_section_is_replaced(tmp_path: Path) -> None:
     file = tmp_path / "performance.md"
     file.write_text(DOCUMENT)
     for _ in range(2):
@@ -61,7 +61,7 @@ def test_what_stood_there_is_replaced_and_nothing_else(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("document", ["", "<!-- l4 ends -->\n<!-- l4 begins -->\n", DOCUMENT + DOCUMENT])
-def test_a_document_without_the_place_stays_as_it_is(tmp_path: Path, document: str) -> None:
+def test_a_document_without_markers_is_unchanged(tmp_path: Path, document: str) -> None:
     with pytest.raises(ValueError, match="l4 begins"):
         placed(document, "l4", "new")
     file = tmp_path / "performance.md"

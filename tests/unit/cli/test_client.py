@@ -34,7 +34,7 @@ def test_gives_up_after_the_bounded_time() -> None:
     assert len(fake.requests) > 1
 
 
-def test_an_agent_that_goes_away_during_a_snapshot_is_no_bug() -> None:
+def test_losing_the_agent_during_a_snapshot_is_not_an_internal_error() -> None:
     with agent(lambda n, _: None) as fake:
         api = Api(fake.address)
         with pytest.raises(CliError, match="the response was cut short"):
@@ -43,7 +43,7 @@ def test_an_agent_that_goes_away_during_a_snapshot_is_no_bug() -> None:
             api.put_file("/v1/snapshot", io.BytesIO(b"state"))
 
 
-def test_a_write_is_repeated_under_one_request_id() -> None:
+def test_a_write_is_retried_with_the_same_request_id() -> None:
     with agent(lambda n, _: None if n < 3 else (200, b"true")) as fake:
         assert Api(fake.address).put("/v1/kv/a", b"x").json() is True
     assert len(fake.requests) == 3
@@ -59,13 +59,13 @@ def test_two_writes_have_two_request_ids() -> None:
     assert fake.requests[0][2] != fake.requests[1][2]
 
 
-def test_a_write_that_was_sent_and_not_answered_is_unknown_not_failed() -> None:
+def test_an_unanswered_write_is_reported_as_unknown_not_failed() -> None:
     with agent(lambda n, _: None) as fake:
         with pytest.raises(OutcomeUnknown):
             Api(fake.address, wait_s=1.0).put("/v1/kv/a", b"x")
 
 
-def test_what_twice_would_undo_is_sent_once() -> None:
+def test_a_non_idempotent_request_is_sent_once() -> None:
     with agent(lambda n, _: None if n == 1 else (200, b"true")) as fake:
         with pytest.raises(OutcomeUnknown):
             Api(fake.address).write("POST", "/v1/operator/raft/transfer-leader", once=True)
@@ -76,14 +76,14 @@ def test_what_twice_would_undo_is_sent_once() -> None:
     assert len(fake.requests) == 2, "what was not begun is sent again"
 
 
-def test_an_unknown_outcome_stays_unknown_when_the_leader_is_gone_after() -> None:
+def test_an_unknown_outcome_stays_unknown_if_the_leader_is_lost_later() -> None:
     script = lambda n, _: None if n == 1 else (500, b"No cluster leader")  # noqa: E731
     with agent(script) as fake:
         with pytest.raises(OutcomeUnknown):
             Api(fake.address, wait_s=1.0).put("/v1/kv/a", b"x")
 
 
-def test_an_agent_that_lives_but_gets_no_answer_means_no_leader() -> None:
+def test_a_live_agent_without_a_server_response_means_no_leader() -> None:
     def script(n: int, path: str) -> Reply:
         if path != "/v1/agent/version":  # a client agent without servers waits with all that it asks them for
             time.sleep(1.5)
@@ -115,7 +115,7 @@ def test_a_write_whose_agent_vanished_after_it_was_sent_is_unknown() -> None:
         thread.join()
 
 
-def test_a_busy_agent_is_asked_again() -> None:
+def test_a_request_to_a_busy_agent_is_retried() -> None:
     with agent(lambda n, _: (429, b"too busy") if n == 1 else (200, b"1")) as fake:
         assert Api(fake.address).get("/v1/x").json() == 1
 
@@ -128,7 +128,7 @@ def test_a_refusal_is_final() -> None:
     assert len(fake.requests) == 1
 
 
-def test_not_found_may_be_an_answer() -> None:
+def test_not_found_can_be_a_valid_result() -> None:
     with agent(lambda n, _: (404, b"no")) as fake:
         assert Api(fake.address).get("/v1/kv/x", allow_404=True).status == 404
         with pytest.raises(Rejected):
@@ -141,7 +141,7 @@ def _closed_port() -> int:
         return int(probe.getsockname()[1])
 
 
-def test_no_agent_says_what_to_start() -> None:
+def test_a_missing_agent_error_says_what_to_start() -> None:
     with pytest.raises(NoAgent, match="lictor cluster up"):
         Api(f"127.0.0.1:{_closed_port()}").get("/v1/x")
 

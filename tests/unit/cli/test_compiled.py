@@ -28,7 +28,7 @@ def _file(path: Path, at_s: float) -> None:
     os.utime(path, (at_s, at_s))
 
 
-def test_a_checkout_without_compiled_modules_has_nothing_to_say(checkout: Path) -> None:
+def test_a_checkout_without_compiled_modules_gives_no_warning(checkout: Path) -> None:
     _file(checkout / "proxy" / "poller.py", 200)
     assert warning(checkout) is None
 
@@ -41,7 +41,7 @@ def test_modules_as_new_as_their_sources_are_not_stale(checkout: Path) -> None:
     assert stale(checkout) == []
 
 
-def test_a_source_that_was_edited_later_is_named_with_the_command(checkout: Path) -> None:
+def test_an_edited_source_is_reported_with_the_rebuild_command(checkout: Path) -> None:
     for module in ("poller", "mux/core"):
         _file(checkout / "proxy" / f"{module}.py", 200)
         _file(checkout / "proxy" / f"{module}{SUFFIX}", 100)
@@ -57,7 +57,7 @@ def test_a_module_whose_source_is_gone_is_stale(checkout: Path) -> None:
     assert stale(checkout) == ["proxy/gone.py"]
 
 
-def test_an_installed_package_is_not_looked_at(checkout: Path) -> None:
+def test_an_installed_package_is_not_checked(checkout: Path) -> None:
     (checkout / "setup.py").unlink()
     _file(checkout / "proxy" / f"gone{SUFFIX}", 100)
     assert warning(checkout) is None

@@ -58,7 +58,7 @@ def test_addresses(text: str, https: bool, url: str) -> None:
 @pytest.mark.parametrize(
     "text", ["", "ftp://a", "http://", "unix://", "a:b", "a:0", "http://me:secret@a:1", "a:1?x=1", "a:1#x", "a b:x"]
 )
-def test_what_is_no_address_is_refused(text: str) -> None:
+def test_an_invalid_address_is_rejected(text: str) -> None:
     with pytest.raises(UsageError, match="invalid agent address"):
         AgentAddress.parse(text)
 
@@ -84,7 +84,7 @@ def test_a_token_that_cannot_be_sent_is_refused_and_not_repeated(
     assert not any(part in printed.err for part in ("abc", "def", "geheimnis"))
 
 
-def test_a_line_break_after_a_token_does_no_harm(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_a_trailing_newline_in_a_token_is_ignored(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("CONSUL_HTTP_TOKEN", "abc\n")
     assert Api.of(Args({}, [], [])).token == "abc"
     (tmp_path / "token").write_bytes(b"\xef\xbb\xbfabc\r\n")
@@ -203,7 +203,7 @@ def test_a_unix_socket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         assert seen[0][0] == "/v1/catalog/datacenters"
 
 
-def test_an_agent_that_speaks_no_tls_is_named(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_agent_without_tls_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     server = Server(("127.0.0.1", 0), _Handler)
     server.handle_error = lambda request, client_address: None  # type: ignore[method-assign]
     with _serving(server) as seen:

@@ -20,7 +20,7 @@ entry = partial(read_object, what="an entry")
 
 
 @pytest.mark.parametrize("encoding", ENCODINGS)
-def test_each_file_reads_like_a_clean_one(encoding: str, tmp_path: Path) -> None:
+def test_each_file_parses_like_a_clean_one(encoding: str, tmp_path: Path) -> None:
     def file(text: str) -> str:
         path = tmp_path / "file"
         path.write_bytes(text.replace("\n", "\r\n").encode(encoding))

@@ -126,7 +126,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("text", SAME.values(), ids=SAME)
-def test_a_service_reads_like_a_clean_one(text: str, said: Any, tmp_path: Path) -> None:
+def test_a_service_parses_like_a_clean_one(text: str, said: Any, tmp_path: Path) -> None:
     (file := tmp_path / "web.json").write_text(text)
     wanted = loads(json.dumps(json.loads(CLEAN)["service"]).encode(), ServiceDefinition)
     ways = {"agent": by_agent, "register": said(by_register), "body": by_body}
@@ -238,7 +238,7 @@ def test_an_entry_is_refused_for_one_reason(text: str, words: str, said: Any, tm
         (["kv", "import", "@FILE"], "is empty"),
     ],
 )
-def test_nothing_beside_a_file_is_dropped(typed: list[str], words: str, tmp_path: Path, capsys: Any) -> None:
+def test_nothing_given_alongside_a_file_is_dropped(typed: list[str], words: str, tmp_path: Path, capsys: Any) -> None:
     (file := tmp_path / "file.hcl").write_text("")
     assert main([one.replace("FILE", str(file)) for one in typed]) == 2
     assert words in capsys.readouterr().err

@@ -33,7 +33,7 @@ def test_an_unknown_shell_is_named(capsys: pytest.CaptureFixture[str]) -> None:
     assert "bash, zsh, fish" in capsys.readouterr().err
 
 
-def test_the_pages_address_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_web_ui_address_is_printed(capsys: pytest.CaptureFixture[str]) -> None:
     with agent(lambda number, path: (200, b'"127.0.0.1:8300"')) as fake:
         assert main(["ui", "-print", "-http-addr", fake.address]) == 0
         assert capsys.readouterr().out == f"http://{fake.address}/ui/\n"
@@ -41,7 +41,7 @@ def test_the_pages_address_is_printed(capsys: pytest.CaptureFixture[str]) -> Non
 
 
 @pytest.mark.parametrize("status", [200, 404])
-def test_another_web_server_is_no_agent(status: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_another_web_server_is_not_mistaken_for_an_agent(status: int, capsys: pytest.CaptureFixture[str]) -> None:
     page = (status, b"<!doctype html><title>Welcome</title>", {"Content-Type": "text/html; charset=utf-8"})
     with agent(lambda number, path: page) as fake:
         assert main(["members", "-http-addr", fake.address]) == 3

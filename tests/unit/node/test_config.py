@@ -64,13 +64,13 @@ def test_every_key_of_the_sample_has_a_comment() -> None:
     assert [line for line in sections if "=" in line and not line.startswith("#") and "#" not in line] == []
 
 
-def test_paths_count_from_the_file() -> None:
+def test_paths_are_relative_to_the_file() -> None:
     config = parse(SERVER)
     assert config.node("s1").data_dir == Path("/etc/lictor/lictor-data/s1")
     assert config.tls_dir == Path("/etc/lictor/lictor-data/tls")
 
 
-def test_all_faults_are_reported_at_once_with_their_keys() -> None:
+def test_all_errors_are_reported_together_with_their_keys() -> None:
     text = problems(
         '[cluster]\ndatacentre = "x"\nlog_level = "loud"\n[raft]\nheartbeat = 60\n'
         '[nodes.s1]\nrole = "boss"\nhttp_port = 99999\nmeta = { a = 1 }\n'
@@ -120,7 +120,7 @@ def test_all_faults_are_reported_at_once_with_their_keys() -> None:
         ),
     ],
 )
-def test_a_fault_names_its_key_and_the_fix(text: str, expected: str) -> None:
+def test_an_error_names_its_key_and_the_fix(text: str, expected: str) -> None:
     assert expected in problems(text)
 
 
@@ -160,7 +160,7 @@ def test_a_missing_file_says_what_to_do(tmp_path: Path) -> None:
         load_config(tmp_path / "none.toml")
 
 
-def test_an_empty_text_says_nothing_and_blanks_around_one_mean_nothing() -> None:
+def test_an_empty_string_is_unset_and_surrounding_whitespace_is_ignored() -> None:
     named = '[cluster]\ndatacenter = ""\ndns_domain = " mesh "\ndata_dir = ""\n' + SERVER
     config = parse_config(named, Path("/srv/cluster.toml"))
     assert (config.datacenter, config.dns_domain, config.data_dir) == ("dc1", "mesh", Path("/srv/lictor-data"))

@@ -21,7 +21,7 @@ async def configured(node: Node, *files: dict[str, Any]) -> ConfiguredAgent:
     return made
 
 
-async def test_a_check_comes_with_the_service_that_a_program_registers_later(
+async def test_a_check_is_added_when_its_service_is_registered_later(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -42,7 +42,7 @@ async def test_a_check_comes_with_the_service_that_a_program_registers_later(
         assert "depth" not in checks  # withdrawn by hand
 
 
-async def test_a_check_of_a_service_in_the_same_files_is_there_at_once(tmp_path: Path) -> None:
+async def test_a_check_for_a_service_in_the_same_files_is_added_immediately(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         agent = await configured(node, {"check": DEPTH}, {"service": {"name": "worker", "port": 81}})
         assert "depth" in node.agent.local.checks

@@ -142,7 +142,7 @@ async def test_an_agent_writes_nothing_but_results_of_its_own_checks(server: Ser
             await server.external.remove(RemoveInstance("db", check_id, by=by))
 
 
-async def test_loopback_is_asked_only_where_the_agent_allows_it(server: Server) -> None:
+async def test_loopback_is_checked_only_if_the_agent_allows_it(server: Server) -> None:
     await server.join("one", "checks", "on")
     async with app() as port:
         await server.register("db", tcp(port))
@@ -155,7 +155,7 @@ async def test_loopback_is_asked_only_where_the_agent_allows_it(server: Server) 
 
 
 @pytest.mark.parametrize("settings", ["local", "on"])
-async def test_a_dead_instance_is_deregistered_if_its_check_says_so_and_could_be_asked(
+async def test_a_dead_instance_is_deregistered_if_its_check_requests_it_and_could_run(
     server: Server, monkeypatch: pytest.MonkeyPatch, settings: str
 ) -> None:
     monkeypatch.setattr(external, "REAP_AFTER_MIN_S", 0.5)
@@ -175,7 +175,7 @@ async def test_a_dead_instance_is_deregistered_if_its_check_says_so_and_could_be
     assert ("db", "db-1") in services.rows, "nobody asked whether it is well"
 
 
-async def test_agents_make_no_checks_while_consul_esm_is_healthy(server: Server) -> None:
+async def test_agents_run_no_checks_while_consul_esm_is_healthy(server: Server) -> None:
     await server.join("one")
     monitor = ServiceInstance("one", "esm:1", "monitor", meta={"external-source": "consul-esm"})
     alive = Check("one", "esm:1:agent-ttl", status=PASSING, service_id="esm:1")
@@ -188,7 +188,7 @@ async def test_agents_make_no_checks_while_consul_esm_is_healthy(server: Server)
 
 
 @pytest.mark.skipif(not may_ping(), reason="this process may not send ICMP: net.ipv4.ping_group_range")
-async def test_nodes_that_are_to_be_probed_are_pinged(server: Server) -> None:
+async def test_nodes_marked_for_probing_are_pinged(server: Server) -> None:
     await server.join("one")
     await server.register("db", meta=OUTSIDE | {"external-probe": "true"})
     await eventually(lambda: server.beat() and ("db", NODE_HEALTH) in server.machine.store.checks.rows)
@@ -197,7 +197,7 @@ async def test_nodes_that_are_to_be_probed_are_pinged(server: Server) -> None:
 
 
 @pytest.mark.skipif(not may_ping(), reason="this process may not send ICMP: net.ipv4.ping_group_range")
-async def test_a_host_that_has_never_answered_a_ping_is_not_called_dead(server: Server) -> None:
+async def test_a_host_that_has_never_answered_a_ping_is_not_marked_dead(server: Server) -> None:
     """Here its address is one that the agent may not ask."""
     await server.join("one", "checks,ping", "on")
     await server.register("db", meta=OUTSIDE | {"external-probe": "true"})
@@ -209,7 +209,7 @@ async def test_a_host_that_has_never_answered_a_ping_is_not_called_dead(server: 
     assert (await server.checks())[NODE_HEALTH].status == ""
 
 
-async def test_it_is_said_why_nobody_makes_a_check(server: Server) -> None:
+async def test_the_reason_that_no_agent_runs_a_check_is_reported(server: Server) -> None:
     await server.register("db", tcp(1), meta={"external-node": "True", "external-probe": "true"})
     assert "external_checks off" in (await server.checks())["tcp"].why
     await server.join("one", "checks", "on")

@@ -12,12 +12,12 @@ TEXT = '{"name": "Zürich", "list": [1, 2.50, 1e3], "a<b": null}'
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-32"])
-def test_it_reads_the_same_in_every_unicode_encoding(encoding: str) -> None:
+def test_json_parses_the_same_in_every_unicode_encoding(encoding: str) -> None:
     for text in (TEXT, json.dumps(json.loads(TEXT)).replace("<", "\\u003c")):
         assert decode_json(text.encode(encoding)) == (json.loads(TEXT), False)
 
 
-def test_it_tells_whether_a_text_has_blanks_around_it() -> None:
+def test_surrounding_whitespace_in_strings_is_detected() -> None:
     assert [decode_json(text)[1] for text in (b'{"a": "b c"}', b'{"a": " b"}', b'["b "]', rb'["b\n"]')] == [
         False, True, True, True,
     ]  # fmt: skip
@@ -39,7 +39,7 @@ def test_it_tells_whether_a_text_has_blanks_around_it() -> None:
         ('{"a": NaN}', "NaN is not a number"),
     ],
 )
-def test_a_fault_is_named_with_its_place(text: str, said: str) -> None:
+def test_an_error_reports_its_position(text: str, said: str) -> None:
     for read in (parse_json, lambda text: decode_json(text.encode())):
         with pytest.raises(BadText) as error:
             read(text)

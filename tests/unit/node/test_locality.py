@@ -34,7 +34,7 @@ def test_distances(here: Location, there: Location, expected: int) -> None:
     assert distance(here, there) == expected == distance(there, here)
 
 
-def test_a_services_own_locality_goes_before_its_nodes() -> None:
+def test_a_services_locality_overrides_its_nodes() -> None:
     meta = {"zone": "z1", "region": "r1"}
     assert location_of("n", meta) == Location("n", "z1", "r1")
     assert location_of("n", meta, {"Zone": "z2", "Region": "r2"}) == Location("n", "z2", "r2")
@@ -60,7 +60,7 @@ def names(rows: list[Any]) -> list[str]:
     return [row["Node"]["Node"] if isinstance(row["Node"], dict) else row["Node"] for row in rows]
 
 
-async def test_near_orders_by_what_is_known_of_a_place(tmp_path: Path) -> None:
+async def test_near_sorts_by_known_locality(tmp_path: Path) -> None:
     async with serving(tmp_path, node="n1", zone="a", meta={"region": "r"}) as node:
         await fill(node)
         from_agent = ["n-a2", "n-d", "n-b", "n-c", "n-e"]
@@ -76,7 +76,7 @@ async def test_near_orders_by_what_is_known_of_a_place(tmp_path: Path) -> None:
         assert names(await node.get("/v1/health/checks/web?near=n-c"))[0] == "n-c"
 
 
-async def test_an_answer_near_a_node_follows_that_node(tmp_path: Path) -> None:
+async def test_a_response_sorted_near_a_node_tracks_that_node(tmp_path: Path) -> None:
     async with serving(tmp_path, node="n1") as node:
         await fill(node)
         path = "/v1/health/service/web?stale&near=n-c"
@@ -112,7 +112,7 @@ class _Directory:
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-async def test_dns_names_the_near_first_and_the_others_in_any_order(kind: str) -> None:
+async def test_dns_lists_near_instances_first_and_the_rest_in_any_order(kind: str) -> None:
     zone = Zone(_Directory(), "dc1", ["consul"])  # type: ignore[arg-type]
     orders = set()
     for _ in range(20):

@@ -40,7 +40,7 @@ def test_a_full_file_is_renamed_and_the_oldest_are_removed(tmp_path: Path) -> No
     assert rotated(tmp_path / "logs") == ["3333", "4444"]
 
 
-def test_a_file_that_was_deleted_is_made_anew_and_rotated_as_before(tmp_path: Path) -> None:
+def test_a_deleted_file_is_recreated_and_still_rotated(tmp_path: Path) -> None:
     path = tmp_path / "lictor.log"
     file = RotatedFile(LogFile(str(path), rotate_bytes=4))
     add(file, "1111")
@@ -51,7 +51,7 @@ def test_a_file_that_was_deleted_is_made_anew_and_rotated_as_before(tmp_path: Pa
     assert (path.read_text(), rotated(tmp_path)) == ("3333", ["2222"])
 
 
-def test_a_file_that_cannot_be_renamed_grows_on(
+def test_a_file_that_cannot_be_renamed_keeps_growing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     def refuse(*ignored: object) -> None:
@@ -68,7 +68,7 @@ def test_a_file_that_cannot_be_renamed_grows_on(
     assert said.getMessage() == f"{path} cannot be rotated and will keep growing: Permission denied"
 
 
-def test_what_is_no_file_on_a_disk_is_not_rotated(tmp_path: Path) -> None:
+def test_special_files_are_not_rotated(tmp_path: Path) -> None:
     path = tmp_path / "lictor.log"
     path.symlink_to("/dev/null")
     file = RotatedFile(LogFile(str(path), rotate_bytes=1, rotate_after_s=1e-9))
@@ -78,13 +78,13 @@ def test_what_is_no_file_on_a_disk_is_not_rotated(tmp_path: Path) -> None:
     assert [each.name for each in tmp_path.iterdir()] == ["lictor.log"]
 
 
-def test_a_folder_that_cannot_be_made_is_named_at_the_start(tmp_path: Path, root: logging.Logger) -> None:
+def test_a_directory_that_cannot_be_created_is_reported_at_startup(tmp_path: Path, root: logging.Logger) -> None:
     (tmp_path / "file").touch()
     with pytest.raises(NodeError, match=r"the log cannot be written to .*/file/lictor\.log: "):
         add_log_files(LogFile(f"{tmp_path}/file/lictor.log"))
 
 
-def test_syslog_may_come_later_and_be_started_anew(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_syslog_may_start_late_or_restart(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     path = str(tmp_path / "log")
     handler = SyslogHandler(16, path)
 

@@ -35,14 +35,14 @@ def made_up_table() -> Iterator[None]:
         yield
 
 
-def test_it_is_listed() -> None:
+def test_a_new_table_is_listed() -> None:
     log = Log()
     assert "peers" in [table.name for table in log.machine.store.tables()]
     with pytest.raises(BadQuery, match=r"known: .*peers\.list"):
         run_query(log.machine.store, "nope")
 
 
-def test_it_is_checked() -> None:
+def test_a_new_table_is_validated() -> None:
     log = Log()
     assert log.refused(SetPeer(Peer("")))[0] == "invalid"
     assert log.do(SetPeer(Peer("eu", "10.0.0.1"), cas_index=7)) is False
@@ -50,7 +50,7 @@ def test_it_is_checked() -> None:
     assert needed_by_encoded(msgspec.msgpack.encode(DeletePeer("eu"))) == RequiredLevel(1, "DeletePeer")
 
 
-async def test_it_is_guarded_and_shown() -> None:
+async def test_a_new_table_is_protected_by_acls_and_shown() -> None:
     backend = LocalBackend()
     (await backend.apply(SetPeer(Peer("eu")))).unwrap()
     assert await required_permissions(SetPeer(Peer("eu")), lambda query, params: pytest.fail(query)) == (
@@ -71,7 +71,7 @@ async def test_it_is_guarded_and_shown() -> None:
     assert [(row["Name"], row["ModifyIndex"]) for row in found.value] == [("eu", found.index)]
 
 
-async def test_it_is_exported(
+async def test_a_new_table_is_exported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     backend = LocalBackend()
@@ -87,7 +87,7 @@ async def test_it_is_exported(
     assert [row["Name"] for row in (await other.query("peers.list")).value] == ["eu"]
 
 
-def test_servers_without_it_agree_on_the_state_while_it_is_empty() -> None:
+def test_servers_without_the_table_agree_on_the_state_while_it_is_empty() -> None:
     log = Log()
     log.do(SetPeer(Peer("eu")))
     log.do(DeletePeer("eu"))
@@ -95,7 +95,7 @@ def test_servers_without_it_agree_on_the_state_while_it_is_empty() -> None:
         assert not any(b"peers" in chunk and b"eu" in chunk for chunk in chunks)
 
 
-def test_random_commands_write_it_and_equal_logs_give_equal_bytes() -> None:
+def test_random_commands_write_the_table_and_equal_logs_give_equal_bytes() -> None:
     law = laws.test_equal_logs_give_equal_bytes_with_snapshots_in_between.hypothesis.inner_test
     written: set[type[c.Command]] = set()
 

@@ -25,7 +25,7 @@ from raftstate.raft.membership import Member
 from raftstate.replica.types import RaftStatus
 
 
-def test_one_process_at_a_time_has_a_data_directory(tmp_path: Path) -> None:
+def test_a_data_directory_is_locked_by_one_process_at_a_time(tmp_path: Path) -> None:
     first, second = DataDir(tmp_path / "n"), DataDir(tmp_path / "n")
     first.open()
     assert (tmp_path / "n").stat().st_mode & 0o777 == 0o700
@@ -37,13 +37,13 @@ def test_one_process_at_a_time_has_a_data_directory(tmp_path: Path) -> None:
     second.close()
 
 
-def test_a_data_directory_that_cannot_be_made_is_a_clear_error(tmp_path: Path) -> None:
+def test_a_data_directory_that_cannot_be_created_is_a_clear_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     with pytest.raises(DataDirBusy, match="choose another"):
         DataDir(tmp_path / "file" / "n").open()
 
 
-def test_a_data_directory_on_a_full_disk_is_refused_with_what_to_do(tmp_path: Path) -> None:
+def test_a_data_directory_on_a_full_disk_is_rejected_with_advice(tmp_path: Path) -> None:
     directory = DataDir(tmp_path / "n")
     soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     resource.setrlimit(resource.RLIMIT_FSIZE, (0, hard))
@@ -105,7 +105,7 @@ def test_autopilot_counts_how_many_may_fail() -> None:
     assert [server["Healthy"] for server in lagging["Servers"]] == [True, True, False]
 
 
-def test_a_server_that_does_not_answer_the_leader_is_not_well() -> None:
+def test_a_server_that_does_not_respond_to_the_leader_is_unhealthy() -> None:
     """Its heartbeats are missed after seconds only; who waits for health after a kill must not go on at once."""
     well = {"s2": 0, "s3": 0}
 
@@ -128,7 +128,7 @@ def test_a_server_that_does_not_answer_the_leader_is_not_well() -> None:
     ]
 
 
-def test_a_dead_server_goes_only_when_enough_stay() -> None:
+def test_a_dead_server_is_removed_only_if_enough_remain() -> None:
     assert removable(status(*THREE), {"s3": 1e9}, after_s=60) is None, "a cluster of three keeps its places"
     assert removable(status(*FIVE), {"s5": 59.0}, after_s=60) is None
     assert removable(status(*FIVE), {"s5": 61.0}, after_s=60) == "s5"
@@ -144,7 +144,7 @@ def test_a_dead_server_goes_only_when_enough_stay() -> None:
     assert removable(status(*FIVE, lag=behind), {"s5": 61.0}, after_s=60) is None, "no majority would follow the log"
 
 
-def test_operators_say_how_dead_servers_are_cleaned_up() -> None:
+def test_dead_server_cleanup_is_configurable() -> None:
     off = AutopilotConfig(cleanup_dead_servers=False)
     assert removable(status(*FIVE), {"s5": 61.0}, after_s=60, config=off) is None
     two = AutopilotConfig(min_quorum=2)
@@ -169,7 +169,7 @@ def test_errors_keep_their_kind_on_the_wire() -> None:
     assert "brand-new" in str(from_wire("brand-new", "", "", 500))
 
 
-async def test_a_port_that_cannot_be_had_is_answered_with_what_to_do() -> None:
+async def test_an_unavailable_port_is_reported_with_advice() -> None:
     loop = asyncio.get_running_loop()
     with socket.create_server(("127.0.0.1", 0)) as held:
         with pytest.raises(OSError, match="in use") as taken:

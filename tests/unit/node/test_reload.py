@@ -30,7 +30,7 @@ def test_an_unchanged_file_changes_nothing() -> None:
     )
 
 
-def test_a_client_takes_over_its_address_zone_and_metadata_and_the_servers_addresses() -> None:
+def test_a_client_reloads_its_address_zone_metadata_and_server_addresses() -> None:
     read = configuration(
         cluster='log_level = "debug"',
         server='advertise_address = "192.0.2.9"',
@@ -51,13 +51,13 @@ def test_a_client_takes_over_its_address_zone_and_metadata_and_the_servers_addre
     assert reloaded(after, read, "c")[1] == NOTHING
 
 
-def test_settings_of_dns_are_taken_over() -> None:
+def test_dns_settings_are_reloaded() -> None:
     after, changes = reloaded(configuration(), configuration(more="[dns]\nonly_passing = true"), "s")
     assert after.dns.only_passing
     assert changes == Changes(("dns.only_passing",), ())
 
 
-def test_what_needs_a_restart_stays_as_it_runs_and_is_named_each_time() -> None:
+def test_settings_that_need_a_restart_are_unchanged_and_reported_each_time() -> None:
     running = configuration()
     read = configuration(
         cluster='leaf_ttl = "24h"', client="http_port = 8580\ndns_port = 0", more='[raft]\nheartbeat = "70ms"'

@@ -18,7 +18,7 @@ def test_a_partition_drops_both_directions_and_heals() -> None:
     assert not faults.blocks("a")
 
 
-def test_a_one_way_partition_drops_only_what_arrives() -> None:
+def test_a_one_way_partition_drops_only_inbound_messages() -> None:
     faults = FaultFilter(enabled=True)
     faults.block(["a"], one_way=True)
     assert faults.blocks("a")
@@ -27,7 +27,7 @@ def test_a_one_way_partition_drops_only_what_arrives() -> None:
     assert faults.blocks("a", "out"), "a partition after a one-way one is whole again"
 
 
-def test_faults_are_refused_where_they_are_off() -> None:
+def test_faults_are_rejected_when_fault_injection_is_off() -> None:
     faults = FaultFilter(enabled=False)
     with pytest.raises(Refused, match="fault_injection"):
         faults.block(["a"])

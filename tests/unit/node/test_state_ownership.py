@@ -49,7 +49,7 @@ def node_id(directory: Path, name: str) -> str:
     return (directory / name / "agent" / "node-id").read_text()
 
 
-def test_the_only_state_is_the_nodes_whatever_its_name(tmp_path: Path) -> None:
+def test_a_single_state_directory_is_adopted_whatever_its_name(tmp_path: Path) -> None:
     state(tmp_path, "old")
     (tmp_path / "new").mkdir()
     (tmp_path / "new" / "lock").touch()  # a start that failed
@@ -60,7 +60,7 @@ def test_the_only_state_is_the_nodes_whatever_its_name(tmp_path: Path) -> None:
     assert certified_name(tmp_path / "newer") == "old", "a server keeps its id in raft"
 
 
-def test_of_several_states_none_is_guessed(tmp_path: Path) -> None:
+def test_no_state_is_guessed_when_there_are_several(tmp_path: Path) -> None:
     for name in ("one", "two"):
         state(tmp_path, name)
     with pytest.raises(WrongState, match="holds the state of one, two, but not of three"):
@@ -70,7 +70,7 @@ def test_of_several_states_none_is_guessed(tmp_path: Path) -> None:
     assert node_id(tmp_path, "three") == "one"
 
 
-def test_neither_a_running_nodes_state_nor_that_of_the_other_role_is_taken(tmp_path: Path) -> None:
+def test_state_of_a_running_node_or_another_role_is_not_adopted(tmp_path: Path) -> None:
     held = DataDir(state(tmp_path, "old"))
     held.open()
     adopt_state(tmp_path, "web", server=False)
@@ -80,7 +80,7 @@ def test_neither_a_running_nodes_state_nor_that_of_the_other_role_is_taken(tmp_p
     assert node_id(tmp_path, "old") == "old"
 
 
-def test_what_lies_in_the_way_stays(tmp_path: Path) -> None:
+def test_conflicting_files_are_left_in_place(tmp_path: Path) -> None:
     state(tmp_path, "old")
     (tmp_path / "new").mkdir()
     (tmp_path / "new" / "notes").touch()
@@ -90,13 +90,15 @@ def test_what_lies_in_the_way_stays(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("held", ["serf", "raft/raft.db", "raft/wal"])
-def test_no_server_begins_on_data_of_consuls(tmp_path: Path, held: str) -> None:
+def test_a_server_does_not_start_on_consul_data(tmp_path: Path, held: str) -> None:
     (tmp_path / held).mkdir(parents=True)
     with pytest.raises(WrongState, match="holds Consul data"):
         reject_foreign_data(tmp_path, "s1")
 
 
-def test_no_server_begins_beside_nodes_of_a_cluster_file(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_server_does_not_start_beside_nodes_from_a_cluster_file(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     (tmp_path / "pictures").mkdir()
     reject_foreign_data(tmp_path, "s2")
     assert "which also contains: pictures" in caplog.text
@@ -112,7 +114,7 @@ def read(directory: Path, name: str) -> ClusterConfig:
 
 
 @pytest.mark.parametrize("section", ["s2.example", "web"])
-def test_a_node_that_the_file_calls_otherwise_is_the_one_whose_state_is_here(tmp_path: Path, section: str) -> None:
+def test_a_node_renamed_in_the_file_adopts_the_local_state(tmp_path: Path, section: str) -> None:
     state(tmp_path / "data", section, server=section != "web")
     for name in ("new", "newer", "newer"):  # renamed twice, then started again
         config = read(tmp_path, name)
@@ -124,13 +126,13 @@ def test_a_node_that_the_file_calls_otherwise_is_the_one_whose_state_is_here(tmp
         assert load_config(config.path, config.renamed) == config  # as a reload reads it
 
 
-def test_a_name_is_not_guessed_where_the_state_of_several_nodes_lies(tmp_path: Path) -> None:
+def test_no_name_is_guessed_when_several_nodes_have_state_here(tmp_path: Path) -> None:
     for name in ("s1", "web"):
         state(tmp_path / "data", name)
     assert not read(tmp_path, "new").renamed
 
 
-def test_a_cluster_on_one_host_keeps_its_nodes_apart(tmp_path: Path) -> None:
+def test_a_single_host_cluster_keeps_its_nodes_separate(tmp_path: Path) -> None:
     for name in ("s1", "web"):
         state(tmp_path / "data", name, server=name == "s1")
     config = read(tmp_path, "s2.example")

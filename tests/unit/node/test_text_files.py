@@ -21,7 +21,7 @@ def test_a_file_reads_the_same_in_every_unicode_encoding(encoding: str, line_end
     assert read_text(path) == TEXT
 
 
-def test_an_empty_file_is_an_empty_text() -> None:
+def test_an_empty_file_is_an_empty_string() -> None:
     assert decode_text(b"") == decode_text(b"\xef\xbb\xbf") == ""
 
 

@@ -15,19 +15,19 @@ def history(
     return History(1, duration_s, operations, list(faults), [])
 
 
-def test_what_came_after_the_last_try_is_no_gap() -> None:
+def test_time_after_the_last_attempt_is_not_a_gap() -> None:
     one = history(1.0, 2.0, tried_s=5.0, duration_s=60.0)
     assert write_gaps(one)[0].length_s == 3.0
 
 
-def test_a_last_try_that_got_no_answer_is_part_of_the_gap() -> None:
+def test_an_unanswered_last_attempt_is_part_of_the_gap() -> None:
     """Clients that wait for one answer to the end try nothing more, and reads without an answer are not recorded."""
     one = history(1.0, 2.0, tried_s=5.0, duration_s=60.0)
     one.tried_s = 13.0
     assert write_gaps(one)[0].length_s == 11.0
 
 
-def test_longest_gap_comes_first_and_the_runs_ends_count() -> None:
+def test_the_longest_gap_is_first_and_gaps_at_the_start_and_end_count() -> None:
     gaps = write_gaps(history(1.0, 2.0, 6.0, 19.0))
     assert [(gap.begin_s, gap.end_s) for gap in gaps[:2]] == [(6.0, 19.0), (2.0, 6.0)]
     assert write_gaps(history())[0].length_s == 20.0
@@ -40,7 +40,7 @@ def test_reads_and_writes_of_unknown_outcome_end_no_gap() -> None:
     assert write_gaps(one)[0].length_s == 18.0
 
 
-def test_gap_is_laid_to_the_faults_in_force_during_it() -> None:
+def test_a_gap_is_attributed_to_the_faults_active_during_it() -> None:
     before, during = Fault("kill", ("a",), 0.0, 2.0), Fault("kill-all", ("a", "b", "c"), 4.5, 8.0)
     gap = write_gaps(history(5.0, 12.0, faults=(before, during)))[1]
     assert (gap.begin_s, gap.faults) == (5.0, (during,))
@@ -48,7 +48,7 @@ def test_gap_is_laid_to_the_faults_in_force_during_it() -> None:
     assert "kill-all a, b, c 4.5-8.0 s" in describe(gap)
 
 
-def test_what_the_cluster_took_by_itself_is_the_longest_part_without_a_fault() -> None:
+def test_recovery_time_is_the_longest_part_of_a_gap_without_a_fault() -> None:
     faults = (Fault("kill-all", ("a",), 1.0, 4.0), Fault("pause", ("a",), 5.0, 6.0), Fault("kill", ("b",), 5.5, 7.0))
     gap = write_gaps(history(1.0, 10.0, 19.5, faults=faults))[1]
     assert (gap.begin_s, gap.end_s) == (1.0, 10.0)

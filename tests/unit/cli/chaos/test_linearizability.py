@@ -72,12 +72,12 @@ def test_known_bad_history_is_refused_and_shown(name: str) -> None:
     assert verdict.stuck
 
 
-def test_keys_are_independent_and_stale_reads_left_out() -> None:
+def test_keys_are_independent_and_stale_reads_are_excluded() -> None:
     history = [op(WRITE, 0, 1, "a"), op(READ, 2, 3, None, mode="stale")]
     assert all(verdict.linearizable for verdict in check(history))
 
 
-def test_session_violations_find_invented_values_and_older_answers() -> None:
+def test_session_violations_include_invented_values_and_older_responses() -> None:
     history = [
         op(WRITE, 0, 1, "a"),
         op(READ, 2, 3, "x", mode="stale", node="n", index=7),

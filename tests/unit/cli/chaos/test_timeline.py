@@ -43,7 +43,7 @@ def test_faults_hide_no_leader() -> None:
         assert all(top >= y + h or top + height <= y for _, y, _, h, _ in bands)
 
 
-def test_the_legend_names_what_came() -> None:
+def test_the_legend_lists_the_faults_that_occurred() -> None:
     svg = draw(_history([Fault("one-way", ("server-1",), 1.0, 2.0), Fault("flood", ("server-2",), 3.0, 4.0)]), NODES)
     assert "inbound blocked" in svg
     assert "other fault" in svg

@@ -110,7 +110,7 @@ def test_two_threads_may_reap_the_same_child() -> None:
     assert child.pid not in _children
 
 
-def test_what_somebody_else_has_killed_is_reaped_before_the_next_one_starts(tmp_path: Path) -> None:
+def test_a_process_killed_externally_is_reaped_before_the_next_one_starts(tmp_path: Path) -> None:
     program = (sys.executable, "-c", "import time; time.sleep(60)")
     killed, lives = (spawn((), tmp_path / "log", tmp_path / f"{n}.pid", program) for n in range(2))
     try:
@@ -151,7 +151,7 @@ def test_the_first_client_has_the_standard_ports() -> None:
 
 
 @pytest.mark.parametrize("plan", [Plan(1, 0), Plan(3, 2), Plan(7, 50), Plan(5, 3, 10000)])
-def test_every_plan_is_a_file_that_loads(plan: Plan, tmp_path: Path) -> None:
+def test_every_plan_produces_a_loadable_file(plan: Plan, tmp_path: Path) -> None:
     layout = Layout(tmp_path / "c")
     write_plan(layout, plan)
     config = load_config(layout.config)
@@ -177,7 +177,7 @@ def _held_port() -> socket.socket:
     return sock
 
 
-def test_a_taken_port_is_named_with_its_owner(tmp_path: Path) -> None:
+def test_a_port_in_use_is_reported_with_its_owner(tmp_path: Path) -> None:
     with closing(_held_port()) as held:
         port = held.getsockname()[1]
         assert not is_free("127.0.0.1", port)
@@ -190,9 +190,7 @@ def test_a_taken_port_is_named_with_its_owner(tmp_path: Path) -> None:
     assert "pid" in str(error.value)
 
 
-def test_who_starts_a_cluster_on_taken_ports_is_told_which_are_free(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_port_conflict_at_startup_suggests_free_ports(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     offset = free_offset(1, 0)
     with closing(socket.create_server((HOST, Plan(1, 0, offset).ports()["server-1"]["http_port"]))):
         typed = ["cluster", "up", "-servers", "1", "-clients", "0", "-dir", str(tmp_path / "c")]
@@ -203,7 +201,7 @@ def test_who_starts_a_cluster_on_taken_ports_is_told_which_are_free(
     assert not (tmp_path / "c").exists(), "so that the next attempt takes the ports"
 
 
-def test_nodes_are_found_by_unique_beginnings(tmp_path: Path) -> None:
+def test_nodes_are_found_by_unique_prefix(tmp_path: Path) -> None:
     layout = Layout(tmp_path)
     write_plan(layout, Plan(3, 1, 20000))
     supervisor = Supervisor(layout)
@@ -220,7 +218,9 @@ def test_nodes_are_found_by_unique_beginnings(tmp_path: Path) -> None:
     assert [one.state for one in supervisor.status()] == [DEAD] * 4
 
 
-def test_up_refuses_another_shape_and_down_removes(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_up_rejects_a_different_topology_and_down_removes_the_cluster(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     layout = Layout(tmp_path / "d")
     write_plan(layout, Plan(3, 1, 20000))
     where = ["-dir", str(layout.directory)]
@@ -235,7 +235,7 @@ def test_up_refuses_another_shape_and_down_removes(tmp_path: Path, capsys: pytes
     assert "lictor cluster up" in capsys.readouterr().err
 
 
-def test_status_says_how_dead_and_paused_nodes_go_on(
+def test_status_explains_how_to_resume_dead_and_paused_nodes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     layout = Layout(tmp_path)
@@ -248,7 +248,7 @@ def test_status_says_how_dead_and_paused_nodes_go_on(
     assert f"lictor cluster resume server-2 -dir {tmp_path}" in printed
 
 
-def test_a_partition_is_shown_until_it_is_healed_and_nobody_waits_behind_it(
+def test_a_partition_is_shown_until_healed_and_does_not_block_commands(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     layout = Layout(tmp_path)
@@ -270,7 +270,7 @@ def test_a_partition_is_shown_until_it_is_healed_and_nobody_waits_behind_it(
     assert waits == [False, True], "a node that is cut off finds no leader"
 
 
-def test_who_asks_the_wrong_address_is_led_to_the_cluster_here(
+def test_a_wrong_address_gets_a_hint_about_the_local_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -286,7 +286,7 @@ def test_who_asks_the_wrong_address_is_led_to_the_cluster_here(
     )
 
 
-def test_up_may_be_typed_again_as_it_was(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeating_the_same_up_command_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     layout = Layout(tmp_path / "d")
     write_plan(layout, Plan(3, 1, 20000))
     monkeypatch.setattr(Supervisor, "start", lambda self, names: [])
@@ -301,21 +301,21 @@ def test_a_broken_file_is_one_error(tmp_path: Path, capsys: pytest.CaptureFixtur
     assert "role" in capsys.readouterr().err
 
 
-def test_the_end_of_a_log(tmp_path: Path) -> None:
+def test_log_tail(tmp_path: Path) -> None:
     path = tmp_path / "n.log"
     assert log_end(path, 3) == "(no log yet)"
     path.write_text("".join(f"line {n}\n" for n in range(20000)))
     assert log_end(path, 2) == "line 19998\nline 19999"
 
 
-def test_remove_leaves_what_is_not_ours(tmp_path: Path) -> None:
+def test_remove_keeps_unrelated_files(tmp_path: Path) -> None:
     layout = Layout(tmp_path / "gone")
     write_plan(layout, Plan(1, 0, 20000))
     remove(layout)
     assert not layout.directory.exists()
 
 
-def test_a_range_of_ports_is_free_if_that_of_the_agents_grpc_is() -> None:
+def test_a_port_range_is_free_only_if_its_grpc_port_is() -> None:
     offset = free_offset(1, 1)
     with socket.create_server(("127.0.0.1", Plan(1, 1, offset).ports()["client-1"]["http_port"] + 2)):
         assert free_offset(1, 1) != offset

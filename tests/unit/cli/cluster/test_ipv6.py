@@ -11,7 +11,7 @@ from cli.cluster.supervisor import Supervisor
 from node.config_file import parse_config
 
 
-def test_a_cluster_on_ipv6_listens_on_it_alone_and_is_reached_there(tmp_path: Path) -> None:
+def test_an_ipv6_cluster_listens_only_on_ipv6_and_is_reachable(tmp_path: Path) -> None:
     write_plan(Layout(tmp_path), Plan(1, 1, ipv6=True))
     supervisor = Supervisor(Layout(tmp_path))
     for node in supervisor.config.nodes.values():

@@ -30,7 +30,7 @@ def args(**values: Any) -> Args:
         ({}, {"CONSUL_HTTP_TOKEN": "env", "CONSUL_HTTP_TOKEN_FILE": "FILE"}, "env"),
     ],
 )
-def test_what_was_typed_goes_before_the_environment(
+def test_flags_override_the_environment(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, typed: dict[str, str], environment: dict[str, str], expected: str
 ) -> None:
     file = tmp_path / "token"
@@ -44,7 +44,7 @@ def test_what_was_typed_goes_before_the_environment(
     assert Api.of(args(**given)).token == expected
 
 
-def test_a_token_and_a_file_contradict_each_other_and_a_missing_file_is_named(tmp_path: Path) -> None:
+def test_token_and_token_file_conflict_and_a_missing_file_is_reported(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="mutually exclusive"):
         Api.of(args(token="a", token_file="b"))
     with pytest.raises(CliError, match="nowhere"):
@@ -105,7 +105,7 @@ def test_templated_policies_come_from_a_file(tmp_path: Path, text: str) -> None:
             links(args(templated_policy_file=str(file)))
 
 
-def test_an_update_replaces_what_is_given_adds_what_is_appended_and_keeps_the_rest() -> None:
+def test_an_update_replaces_or_appends_given_fields_and_keeps_the_rest() -> None:
     old = {"Policies": [{"ID": "1", "Name": "a"}], "Roles": [{"ID": "2", "Name": "r"}]}
     changed = changed_links(args(policy_name=["b"], append_role_name=["s"], append_service_identity=["web"]), old)
     assert changed == {
@@ -126,7 +126,7 @@ def test_rules_come_as_text_or_from_a_file(tmp_path: Path) -> None:
         resolve_text_argument(f"@{tmp_path}/nowhere")
 
 
-def test_the_beginning_of_an_id_must_fit_one_token_only() -> None:
+def test_an_id_prefix_must_match_exactly_one_token() -> None:
     assert resolve_id_prefix(["abc"], "token", "a") == "abc"
     with pytest.raises(CliError, match="2 ids begin with 'a': use a longer prefix"):
         resolve_id_prefix(["ab", "ac"], "token", "a")

@@ -94,7 +94,7 @@ def test_an_empty_list_is_empty(capsys: pytest.CaptureFixture[str]) -> None:
     assert printed("/v1/acl/roles", [], capsys, "role", "list") == ""
 
 
-def test_deletions_say_what_scripts_look_for(capsys: pytest.CaptureFixture[str]) -> None:
+def test_deletions_print_the_text_that_scripts_expect(capsys: pytest.CaptureFixture[str]) -> None:
     id = "5af1d2c6-0d8c-4c9a-9df9-0c8e5b8d6d1e"
     said = printed(f"/v1/acl/token/{id}", True, capsys, "token", "delete", "-id", id)
     assert said == f'Token "{id}" deleted successfully\n'

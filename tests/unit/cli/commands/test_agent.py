@@ -17,7 +17,7 @@ def typed(*argv: str) -> Args:
     return parse(Command("", run, FLAGS), "agent", argv)
 
 
-def test_flags_count_before_files_but_their_lists_stand_first(tmp_path: Path) -> None:
+def test_flags_override_files_and_their_list_items_come_first(tmp_path: Path) -> None:
     (tmp_path / "a.hcl").write_text('datacenter = "file"\nretry_join = ["10.0.0.2"]\nports { http = 1 }\n')
     (tmp_path / "b.json").write_text('{"ports": {"dns": 2}}')
     (tmp_path / "notes.txt").write_text("not read")
@@ -32,7 +32,7 @@ def test_flags_count_before_files_but_their_lists_stand_first(tmp_path: Path) ->
     }
 
 
-def test_directories_are_read_in_the_order_of_names(tmp_path: Path) -> None:
+def test_directories_are_read_in_name_order(tmp_path: Path) -> None:
     for name in ("b.json", "a.hcl", "notes.txt"):
         (tmp_path / name).write_text("")
     assert [file.name for file in files_in(tmp_path, SUFFIXES)] == ["a.hcl", "b.json"]
@@ -49,14 +49,12 @@ def test_directories_are_read_in_the_order_of_names(tmp_path: Path) -> None:
         (["-dev", "-client", "nowhere"], "client_addr: 'nowhere' is not an IP address"),
     ],
 )
-def test_what_does_not_go_together_is_said(argv: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_conflicting_options_are_reported(argv: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["agent", *argv]) != 0
     assert said in capsys.readouterr().err
 
 
-def test_a_file_that_is_not_there_or_cannot_be_read_is_named(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_missing_or_unreadable_file_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     secret, loop = tmp_path / "conf" / "acl.hcl", tmp_path / "conf" / "loop.json"
     secret.parent.mkdir()
     secret.symlink_to("/not/mounted/yet/acl.hcl")
@@ -73,7 +71,9 @@ def test_a_file_that_is_not_there_or_cannot_be_read_is_named(
     assert f"cannot read {loop}: Too many levels" in capsys.readouterr().err
 
 
-def test_a_file_of_another_ending_is_told_by_its_content(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_extension_is_detected_from_the_content(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     agent, cluster = tmp_path / "agent.conf", tmp_path / "cluster.conf"
     agent.write_text('datacenter = "far"\nlog_level = "lowd"\n')
     cluster.write_text('[nodes.a]\nrole = "server"\n')
@@ -83,7 +83,7 @@ def test_a_file_of_another_ending_is_told_by_its_content(tmp_path: Path, capsys:
     assert "nodes.b: not in this file" in capsys.readouterr().err
 
 
-def test_what_stands_beside_the_configuration_is_named(tmp_path: Path) -> None:
+def test_other_files_in_the_configuration_directory_are_reported(tmp_path: Path) -> None:
     for name in ("a.json", "b.json.off", "README"):
         (tmp_path / name).write_text("{}")
     assert [file.name for file in ignored_files(typed("-config-dir", str(tmp_path)))] == ["README", "b.json.off"]

@@ -26,12 +26,12 @@ from node.errors import NodeError
         ({"join": ["a:1", "b:1"], "token-file": "t", "node": "n"}, "-join must be one server's HOST:PORT"),
     ],
 )
-def test_flags_that_do_not_fit_are_refused(tmp_path: Path, given: dict[str, Any], text: str) -> None:
+def test_conflicting_flags_are_rejected(tmp_path: Path, given: dict[str, Any], text: str) -> None:
     with pytest.raises(UsageError, match=text):
         run(Args({"data-dir": str(tmp_path)} | given if "join" in given and "config" not in given else given, [], []))
 
 
-def test_a_host_without_token_and_shared_secret_is_told_of_both_ways_to_join(tmp_path: Path) -> None:
+def test_a_host_without_a_token_or_secret_gets_both_join_options(tmp_path: Path) -> None:
     with pytest.raises(NodeError, match=r"encrypt: is missing.*lictor keygen.*-token-file FILE"):
         run(Args({"join": ["10.0.0.1:8300"], "node": "n", "data-dir": str(tmp_path)}, [], []))
 

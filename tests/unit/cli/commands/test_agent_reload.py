@@ -12,7 +12,7 @@ from cli.commands.agent_reload import ChangeDetector, auto_reload, fingerprint, 
 from tests.support.promises import PATIENCE_S
 
 
-def test_a_change_is_read_once_when_it_is_whole(tmp_path: Path) -> None:
+def test_a_change_is_read_once_after_it_is_complete(tmp_path: Path) -> None:
     file = tmp_path / "a.hcl"
     file.write_text("")
     changes = ChangeDetector(fingerprint([file]))
@@ -30,7 +30,7 @@ def test_a_change_is_read_once_when_it_is_whole(tmp_path: Path) -> None:
     assert changes.due(fingerprint([file]))
 
 
-def test_a_process_that_would_end_by_it_gets_no_signal() -> None:
+def test_no_signal_is_sent_to_a_process_that_it_would_kill() -> None:
     before = signal.signal(signal.SIGHUP, signal.SIG_DFL)
     try:
         assert not signal_reload()

@@ -23,7 +23,7 @@ def of(*watches: Any) -> Any:
     return translate(merge([DEV, {"watches": list(watches), "acl": {"tokens": {"default": "abc"}}}]), HOST, dev=True)
 
 
-def test_a_watch_is_what_the_command_watches() -> None:
+def test_a_configured_watch_matches_the_watch_command() -> None:
     service, key = parse_watches(of(
         {"type": "service", "service": "web", "tag": "v1", "passingonly": True, "args": ["/bin/update", "-x"]},
         {"Type": "key", "key": "a/b", "handler": "cat >> log", "token": "own"},
@@ -33,7 +33,7 @@ def test_a_watch_is_what_the_command_watches() -> None:
     assert (key.command, key.token, key.single) == (("/bin/sh", "-c", "cat >> log"), "own", True)
 
 
-def test_every_wrong_watch_is_named() -> None:
+def test_every_invalid_watch_is_reported() -> None:
     with pytest.raises(ConfigErrors) as caught:
         parse_watches(of(
             {"type": "key", "args": ["x"]},

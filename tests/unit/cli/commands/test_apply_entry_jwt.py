@@ -57,7 +57,7 @@ async def test_sources_added_after_an_applied_entry_need_its_jwt(cluster: Cluste
     assert await cluster.providers() == dict.fromkeys(("", "app", "web", "cart"), "people") | {"batch": "robots"}
 
 
-async def test_an_export_carries_it(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_an_export_includes_the_jwt_requirement(cluster: Cluster, capsys: pytest.CaptureFixture[str]) -> None:
     await cluster.node.put("/v1/config", {**ENTRY, "Sources": SOURCES, "JWT": PEOPLE})
     before = await cluster.providers()
     assert await cluster.run("export", "-format", "json") == 0
@@ -67,7 +67,7 @@ async def test_an_export_carries_it(cluster: Cluster, capsys: pytest.CaptureFixt
     assert await cluster.providers() == before
 
 
-async def test_a_file_changes_and_removes_it(cluster: Cluster) -> None:
+async def test_a_file_can_change_and_remove_the_jwt_requirement(cluster: Cluster) -> None:
     await cluster.apply({**ENTRY, "Sources": SOURCES[:1], "JWT": PEOPLE})
     await cluster.apply({**ENTRY, "JWT": ROBOTS})
     assert await cluster.providers() == {"": "robots", "app": "robots"}
@@ -85,7 +85,7 @@ async def test_pruning_deletes_a_provider_together_with_its_users(cluster: Clust
 
 
 @pytest.mark.parametrize("source", ["edge", "*"])
-async def test_exposing_a_service_leaves_its_permissions_in_force(cluster: Cluster, source: str) -> None:
+async def test_exposing_a_service_preserves_its_permissions(cluster: Cluster, source: str) -> None:
     permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}]
     await cluster.node.put("/v1/config", {**ENTRY, "Sources": [{"Name": source, "Permissions": permissions}]})
     before = await cluster.node.get("/v1/connect/intentions")
@@ -94,7 +94,7 @@ async def test_exposing_a_service_leaves_its_permissions_in_force(cluster: Clust
     assert await cluster.node.get("/v1/connect/intentions") == before
 
 
-async def test_removing_it_prints_only_the_removed_fields(
+async def test_removing_the_jwt_requirement_prints_only_the_removed_fields(
     cluster: Cluster, capsys: pytest.CaptureFixture[str]
 ) -> None:
     await cluster.apply({**ENTRY, "Sources": SOURCES[:1], "JWT": PEOPLE})

@@ -53,7 +53,7 @@ kv:
 """
 
 
-def test_the_key_of_a_certificate_is_no_difference_and_is_not_printed() -> None:
+def test_a_certificates_key_is_excluded_from_the_diff_and_not_printed() -> None:
     def row(certificate: str, **more: str) -> Row:
         return Row("inline-certificate", "site", {"Certificate": certificate, **more})
 
@@ -65,7 +65,7 @@ def test_the_key_of_a_certificate_is_no_difference_and_is_not_printed() -> None:
         assert "MHcC" not in "".join(diff_lines(one))
 
 
-def test_the_status_that_servers_show_is_no_difference() -> None:
+def test_server_reported_status_is_excluded_from_the_diff() -> None:
     shown = {"Kind": "api-gateway", "Name": "edge", "ModifyIndex": 7, "Status": {"Conditions": []}}
     assert entry_from_api({**shown, "Listeners": []}).fields == {"Listeners": []}
 
@@ -76,7 +76,7 @@ def _rows(text: str, suffix: str, directory: Path) -> list[Row]:
     return [row for document in read_documents(str(file)) for row in parse_rows(document, str(file)).rows]
 
 
-def test_the_formats_mean_the_same_and_survive_being_written(tmp_path: Path) -> None:
+def test_formats_are_equivalent_and_round_trip(tmp_path: Path) -> None:
     rows = _rows(HCL, ".hcl", tmp_path)
     assert len(rows) == 7
     assert _rows(YAML, ".yaml", tmp_path) == rows
@@ -89,7 +89,7 @@ def test_a_file_may_have_the_name_of_another_format(tmp_path: Path) -> None:
     assert read_documents(str(tmp_path / "mesh.yaml")) == [{"KV": {"Key": "a", "Value": "1"}}]
 
 
-def test_a_redirected_export_has_the_format_of_the_files_name(tmp_path: Path) -> None:
+def test_a_redirected_export_uses_the_format_of_the_file_extension(tmp_path: Path) -> None:
     with (
         agent(lambda number, path: (200, b'[{"Key":"a","Value":"MQ==","Flags":0,"ModifyIndex":1}]')) as fake,
         (tmp_path / "mesh.yaml").open("w") as file,
@@ -99,7 +99,7 @@ def test_a_redirected_export_has_the_format_of_the_files_name(tmp_path: Path) ->
     assert (tmp_path / "mesh.yaml").read_text().startswith("KV:\n")
 
 
-def test_texts_that_look_like_something_else_stay_texts(tmp_path: Path) -> None:
+def test_strings_that_look_like_other_types_stay_strings(tmp_path: Path) -> None:
     texts = [
         "no",
         "1e3",
@@ -138,7 +138,7 @@ def test_texts_that_look_like_something_else_stay_texts(tmp_path: Path) -> None:
         ("kv: {a: {value: x, flag: 1}}", ".yaml", "flag"),
     ],
 )
-def test_what_cannot_be_meant_is_refused_by_name(text: str, suffix: str, words: str, tmp_path: Path) -> None:
+def test_invalid_content_is_rejected_by_name(text: str, suffix: str, words: str, tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=words):
         _rows(text, suffix, tmp_path)
 
@@ -147,7 +147,7 @@ def _held(kind: str, name: str, fields: dict[str, Any], index: int = 7) -> Row:
     return Row(kind, name, fields, f"id-{name}", index)
 
 
-def test_the_plan_has_what_is_different_and_nothing_else() -> None:
+def test_the_plan_contains_only_differences() -> None:
     wanted = parse_rows(
         {
             "Intentions": [
@@ -178,7 +178,7 @@ def test_the_plan_has_what_is_different_and_nothing_else() -> None:
     assert pruned == ["- intention old => db", "- key app/old"], "of the files' kinds, and keys of their folders"
 
 
-def test_an_entry_of_service_intentions_names_all_of_its_service() -> None:
+def test_a_service_intentions_entry_covers_all_intentions_of_its_service() -> None:
     entry = {"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "web", "Action": "allow"}]}
     held = [_held("intention", f"old => {name}", {"Action": "allow"}) for name in ("db", "api")]
     changes = plan(parse_rows(entry, "db.hcl"), held)
@@ -195,7 +195,7 @@ def _intention(name: str, action: str) -> Row:
     return Row("intention", name, {"Action": action})
 
 
-def test_few_changes_are_one_write() -> None:
+def test_a_few_changes_are_applied_in_one_write() -> None:
     changes = [Change(None, _intention(f"a{number} => b", "allow")) for number in range(100)]
     assert split_batches(changes) == [changes]
     assert split_batches([]) == []

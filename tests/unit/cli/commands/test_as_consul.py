@@ -30,7 +30,7 @@ def row(key: str) -> dict[str, Any]:
 
 
 @pytest.mark.usefixtures("as_consul")
-def test_every_error_exits_as_consuls(capsys: pytest.CaptureFixture[str]) -> None:
+def test_errors_use_consuls_exit_code(capsys: pytest.CaptureFixture[str]) -> None:
     nobody = ("-http-addr", "127.0.0.1:1", "-wait", "1ms")
     assert main(["kv", "get"]) == 1, "a usage error"
     assert main(["kv"]) == 1
@@ -41,7 +41,7 @@ def test_every_error_exits_as_consuls(capsys: pytest.CaptureFixture[str]) -> Non
     assert "Traceback" not in capsys.readouterr().err
 
 
-def test_keys_are_listed_up_to_the_separator_under_consuls_name_only(
+def test_keys_are_listed_up_to_the_separator_only_when_invoked_as_consul(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert "separator" not in run(["a/b/c"], "kv", "get", "-keys", "a/")[1][-1][1]
@@ -54,7 +54,7 @@ def test_keys_are_listed_up_to_the_separator_under_consuls_name_only(
     assert capsys.readouterr().out == ""
 
 
-def test_locks_and_missing_keys_are_said_in_the_words_that_scripts_look_for(
+def test_lock_and_missing_key_messages_match_what_scripts_expect(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     for flag, said in (("acquire", "Success! Lock acquired on: k\n"), ("release", "Success! Lock released on: k\n")):
@@ -64,19 +64,19 @@ def test_locks_and_missing_keys_are_said_in_the_words_that_scripts_look_for(
     assert "No key exists at: k" in capsys.readouterr().err
 
 
-def test_a_session_counts_only_for_a_lock_that_is_taken_or_released(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_session_is_used_only_to_acquire_or_release_a_lock(capsys: pytest.CaptureFixture[str]) -> None:
     assert run(True, "kv", "put", "-session", "s", "k", "v")[0] == 0
     assert "Warning: lictor kv put: -session has no effect without -acquire" in capsys.readouterr().err
 
 
-def test_details_of_keys_have_a_blank_line_between_them_only(capsys: pytest.CaptureFixture[str]) -> None:
+def test_key_details_have_blank_lines_only_between_keys(capsys: pytest.CaptureFixture[str]) -> None:
     assert run([row("a"), row("b")], "kv", "get", "-recurse", "-detailed", "")[0] == 0
     lines = capsys.readouterr().out.splitlines()
     assert [place for place, line in enumerate(lines) if not line] == [7]
     assert lines[-1] == "Value            1"
 
 
-def test_values_of_several_keys_go_into_a_pipe_as_they_are(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
+def test_values_of_several_keys_are_piped_unchanged(capfdbinary: pytest.CaptureFixture[bytes]) -> None:
     rows = [row("a") | {"Value": base64.b64encode(b"x\r\n\x01\xff").decode()}, row("b") | {"Value": None}]
     assert run(rows, "kv", "get", "-recurse", "")[0] == 0
     assert capfdbinary.readouterr().out == b"a:x\r\n\x01\xff\nb:\n"
@@ -92,7 +92,7 @@ def test_all_keys_are_deleted_by_recurse_without_a_prefix(capsys: pytest.Capture
     assert "expects KEY" in capsys.readouterr().err
 
 
-def test_a_checked_intention_is_one_word_on_stdout(capsys: pytest.CaptureFixture[str]) -> None:
+def test_intention_check_prints_one_word_on_stdout(capsys: pytest.CaptureFixture[str]) -> None:
     for allowed, word in ((True, "Allowed\n"), (False, "Denied\n")):
         found = {"Allowed": allowed, "Reason": "no intention matches"}
         assert run(found, "intention", "check", "web", "db")[0] == (0 if allowed else 1)

@@ -13,7 +13,7 @@ from cli.main import main
 from tests.support.http_api import Node, serving
 
 
-def test_the_flags_say_the_same_everywhere() -> None:
+def test_the_flags_are_described_the_same_everywhere() -> None:
     said = {
         tuple(
             (flag.name, flag.help.replace("entry", "thing").replace("key", "thing"))
@@ -31,7 +31,9 @@ def test_the_flags_say_the_same_everywhere() -> None:
     assert len(next(iter(said))) == 2
 
 
-async def test_both_write_and_delete_by_index_only(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_both_commands_write_and_delete_only_at_the_given_index(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     file = tmp_path / "entry.json"
     file.write_text(json.dumps({"Kind": "service-defaults", "Name": "web", "Protocol": "http"}))
     async with serving(tmp_path) as node:

@@ -55,9 +55,7 @@ LISTS: dict[str, tuple[str, Any]] = {
 
 
 @pytest.mark.parametrize("typed", LISTS)
-def test_a_list_that_access_control_empties_is_an_error_and_no_empty_table(
-    typed: str, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_list_emptied_by_acls_is_an_error(typed: str, capsys: pytest.CaptureFixture[str]) -> None:
     path, nothing = LISTS[typed]
     with agent(answers({path: nothing}, FILTERED)) as fake:
         assert run(fake, *typed.split()) == 1
@@ -82,7 +80,7 @@ def test_a_list_that_access_control_empties_is_an_error_and_no_empty_table(
         ("intentions match web", "/v1/connect/intentions/match", {"web": []}, "No intention names 'web'"),
     ],
 )
-def test_an_empty_answer_says_what_there_is_none_of(
+def test_an_empty_result_says_what_is_missing(
     typed: str, path: str, nothing: Any, said: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with agent(answers({path: nothing, "/v1/agent/checks": {}})) as fake:
@@ -115,7 +113,7 @@ def test_all_configuration_entries_are_listed_without_a_kind(capsys: pytest.Capt
         assert json.loads(capsys.readouterr().out) == [router]
 
 
-def test_the_state_of_the_servers_has_their_names(capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_server_state_includes_server_names(capsys: pytest.CaptureFixture[str]) -> None:
     server = {"ID": "78c3", "Name": "server-1", "Address": "10.0.0.1:8300", "Status": "leader", "Healthy": True}
     row = server | {"NodeStatus": "alive", "StableSince": "2026-01-01T00:00:00Z"}
     state = {"Healthy": True, "FailureTolerance": 0, "Leader": "78c3", "Voters": ["78c3"], "Servers": {"78c3": row}}
@@ -126,7 +124,7 @@ def test_the_state_of_the_servers_has_their_names(capsys: pytest.CaptureFixture[
     assert "Voters:            server-1" in out
 
 
-def test_who_revokes_an_unknown_identity_is_told(capsys: pytest.CaptureFixture[str]) -> None:
+def test_revoking_an_unknown_identity_is_reported(capsys: pytest.CaptureFixture[str]) -> None:
     with agent(lambda n, path: (200, b"true", {"X-Lictor-Unregistered": "true"} if n == 1 else {})) as fake:
         assert run(fake, "identity", "revoke", "-service-id", "wbe-1") == 0
         assert "no instance is registered as 'wbe-1'" in capsys.readouterr().err
@@ -134,7 +132,7 @@ def test_who_revokes_an_unknown_identity_is_told(capsys: pytest.CaptureFixture[s
         assert capsys.readouterr().err == ""
 
 
-def test_a_server_that_cannot_leave_raft_is_said_to_stay_a_member(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_server_that_cannot_leave_raft_is_reported_as_still_a_member(capsys: pytest.CaptureFixture[str]) -> None:
     with agent(answers({"/v1/agent/leave": None}, {"X-Lictor-Still-Member": "no leader"})) as fake:
         assert run(fake, "leave") == 0
         said = capsys.readouterr().err
@@ -145,7 +143,7 @@ def test_a_server_that_cannot_leave_raft_is_said_to_stay_a_member(capsys: pytest
         assert capsys.readouterr().err == ""
 
 
-def test_an_id_typed_as_a_file_is_answered_with_the_flag(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_id_given_as_a_file_suggests_the_flag(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["services", "deregister", "web-1"]) == 2
     assert "lictor services deregister -id web-1" in capsys.readouterr().err
 
@@ -159,13 +157,13 @@ def test_a_join_token_comes_with_the_command_that_uses_it(capsys: pytest.Capture
     assert "lictor agent -join 10.0.0.1:8300 -token-file FILE" in printed.err
 
 
-def test_access_control_that_is_off_says_how_to_turn_it_on(capsys: pytest.CaptureFixture[str]) -> None:
+def test_disabled_acls_come_with_instructions_to_enable_them(capsys: pytest.CaptureFixture[str]) -> None:
     with agent(lambda n, path: (401, b"ACL support disabled")) as fake:
         assert run(fake, "acl", "token", "list") == 1
     assert "acl_enabled = true" in capsys.readouterr().err
 
 
-def test_a_list_of_which_a_part_is_hidden_says_so(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_partly_filtered_list_says_so(capsys: pytest.CaptureFixture[str]) -> None:
     node = {"Node": "n1", "ID": "0123456789", "Address": "10.0.0.1", "Datacenter": "dc1"}
     with agent(answers({"/v1/catalog/nodes": [node]}, FILTERED)) as fake:
         assert run(fake, "catalog", "nodes", "-token", "abc") == 0
@@ -174,7 +172,7 @@ def test_a_list_of_which_a_part_is_hidden_says_so(capsys: pytest.CaptureFixture[
     assert "the token is not allowed to read some of the results" in printed.err
 
 
-def test_check_output_cannot_steer_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_output_cannot_inject_terminal_escapes(capsys: pytest.CaptureFixture[str]) -> None:
     check = {
         "Node": "n\x1b[1m",
         "CheckID": "c",
@@ -229,7 +227,7 @@ def test_catalog_flags_become_parameters() -> None:
         assert asked(fake, 1) == ("GET", "/v1/catalog/service/web", [("stale", "")])
 
 
-def test_a_value_that_looks_like_a_flag_stands_after_two_dashes() -> None:
+def test_a_value_that_looks_like_a_flag_can_follow_two_dashes() -> None:
     with agent(answers({"/v1/kv/java": True})) as fake:
         assert run(fake, "kv", "put", "java", "--", "-Xmx512m") == 0
         assert fake.bodies == [b"-Xmx512m"]
@@ -297,7 +295,7 @@ def test_join_confirms_members_and_refuses_others(capsys: pytest.CaptureFixture[
         assert "127.0.0.9" in capsys.readouterr().err
 
 
-def test_a_watch_prints_once_without_a_program_and_runs_one_at_each_change(
+def test_a_watch_prints_once_or_runs_a_program_on_each_change(
     capfd: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     def script(n: int, path: str) -> Reply:
@@ -320,7 +318,7 @@ def test_a_watch_prints_once_without_a_program_and_runs_one_at_each_change(
         assert ("index", "5") in asked(fake, 2)[2]
 
 
-def test_an_instance_of_the_agent_is_watched_by_its_hash(capfd: pytest.CaptureFixture[str]) -> None:
+def test_a_local_instance_is_watched_by_its_hash(capfd: pytest.CaptureFixture[str]) -> None:
     def script(n: int, path: str) -> Reply:
         port = min(n, 2)
         return 200, json.dumps({"Port": port}).encode(), {"X-Consul-ContentHash": f"h{port}"}
@@ -421,7 +419,7 @@ def test_secrets_in_texts_are_hidden(text: str) -> None:
     assert "hush" not in json.dumps(redacted({"a": [text]}))
 
 
-def test_validate_names_each_problem_of_each_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_validate_reports_each_problem_in_each_file(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     good = {
         "cluster.toml": '[nodes.s]\nrole = "server"\n',
         "web.hcl": 'service { name = "web" port = 80 }',
@@ -468,7 +466,7 @@ def test_a_terminal_that_is_not_utf8_gets_escapes(monkeypatch: pytest.MonkeyPatc
     assert buffer.getvalue() == b"s\\xfcd\n"
 
 
-def test_an_instance_is_as_well_as_its_sidecar(capsys: pytest.CaptureFixture[str]) -> None:
+def test_instance_health_includes_its_sidecar(capsys: pytest.CaptureFixture[str]) -> None:
     def row(id: str, **proxy: str) -> dict[str, Any]:
         return {"ID": id, "Service": "db", "Address": "", "Port": 5432, "Proxy": proxy}
 
@@ -494,7 +492,7 @@ TROUBLE = {
 }  # fmt: skip
 
 
-def test_the_status_says_what_is_wrong_worst_first(capsys: pytest.CaptureFixture[str]) -> None:
+def test_status_lists_problems_by_severity(capsys: pytest.CaptureFixture[str]) -> None:
     found = {"Servers": 3, "Agents": 1, "Services": 2, "Sidecars": 0, "Troubles": [TROUBLE]}
     paths = {
         "/v1/status/leader": "10.0.0.1:8300",
@@ -513,7 +511,7 @@ def test_the_status_says_what_is_wrong_worst_first(capsys: pytest.CaptureFixture
         assert capsys.readouterr().out.splitlines()[3:] == ["All is well."]
 
 
-def test_a_service_is_shown_with_its_calls_and_its_trouble(capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_service_is_shown_with_its_calls_and_problems(capsys: pytest.CaptureFixture[str]) -> None:
     row = {"ID": "db-1", "Service": "db", "Address": "", "Port": 5432}
     instance = {"Node": {"Node": "n1", "Address": "10.0.0.1"}, "Service": row, "Checks": []}
     pairs = [meshes.pair("web", "db", 10.0, errors=9.0), meshes.pair("db", "log", 2.0), meshes.pair("a", "b", 1.0)]

@@ -27,26 +27,26 @@ def coordinate(node: str, **of: float) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_what_has_no_meaning_here_says_so_in_one_line(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unsupported_commands_explain_why_in_one_line(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     for more in ([], ["-help"], ["-list"]):
         assert main([*name.split(), *more]) == 1
         printed = capsys.readouterr()
         assert printed.err == f"Error: lictor {name} is not supported: {COMMANDS[name]}\n"
 
 
-def test_no_command_is_both_there_and_not() -> None:
+def test_no_command_is_both_supported_and_unsupported() -> None:
     there = {name for word in FAMILIES for name in load(word)} | set(FAMILIES)
     assert not there & COMMANDS.keys()
 
 
-def test_flags_of_consul_say_why_they_are_not_there(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unsupported_consul_flags_explain_why(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["members", "-segment", "alpha"]) == 2
     assert "-segment is not supported: there are no network segments" in capsys.readouterr().err
     assert main(["acl", "auth-method", "create", "-type", "kubernetes", "-kubernetes-host", "h"]) == 2
     assert "-kubernetes-host is not supported: use -type jwt" in capsys.readouterr().err
 
 
-def test_members_have_consuls_columns_under_its_name(
+def test_members_uses_consuls_columns_when_invoked_as_consul(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     tags = {"role": "consul", "dc": "dc1", "build": "1.20.0:lictor", "vsn": "2"}
@@ -71,7 +71,7 @@ def test_intentions_and_entries_come_from_files(tmp_path: Path, capsys: pytest.C
         assert fake.requests[asked][:2] == ("DELETE", "/v1/config/service-defaults/web")
 
 
-def test_json_is_asked_for_in_consuls_way_too(capsys: pytest.CaptureFixture[str]) -> None:
+def test_consuls_flag_for_json_output_works_too(capsys: pytest.CaptureFixture[str]) -> None:
     script = {"/v1/acl/policies": []}
     with agent(lambda n, path: (200, json.dumps(script[path]).encode(), {})) as fake:
         for form in (["-format=json"], ["-format", "json"]):
@@ -92,7 +92,7 @@ def test_rtt_is_the_distance_of_stored_coordinates(capsys: pytest.CaptureFixture
         assert main(["rtt", "a", "d", "-http-addr", fake.address]) == 1
 
 
-def test_an_adjustment_that_would_make_a_time_negative_does_not_count() -> None:
+def test_an_adjustment_that_would_make_the_rtt_negative_is_ignored() -> None:
     one = {"Vec": VEC, "Height": 0.001, "Adjustment": -0.5}
     assert distance_s(one, one) == pytest.approx(0.002)
 

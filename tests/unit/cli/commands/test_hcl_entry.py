@@ -72,13 +72,13 @@ UpstreamConfig {
 
 
 @pytest.mark.parametrize("text", [ROUTER, SPLITTER, RESOLVER, DEFAULTS])
-def test_entries_of_consuls_kinds_are_read(text: str) -> None:
+def test_consul_entry_kinds_are_parsed(text: str) -> None:
     entry = hcl_to_dict(text)
     kind, name = entry.pop("Kind", "") or entry.pop("kind"), entry.pop("Name", "") or entry.pop("name")
     check_new_entry(kind, name, entry)
 
 
-def test_the_parts_are_where_they_belong() -> None:
+def test_nested_blocks_map_to_the_right_fields() -> None:
     first, second = hcl_to_dict(ROUTER)["Routes"]
     assert first["Match"] == {
         "HTTP": {
@@ -108,7 +108,7 @@ def test_the_parts_are_where_they_belong() -> None:
         ("A { B { C = [1, x] } }", "A.B.C[1]"),
     ],
 )
-def test_what_cannot_be_read_is_named(text: str, says: str) -> None:
+def test_parse_errors_are_reported(text: str, says: str) -> None:
     with pytest.raises(BadSyntax) as refused:
         hcl_to_dict(text)
     assert says in str(refused.value)
@@ -131,7 +131,7 @@ def hcl(value: Any) -> str:
 
 
 @given(st.dictionaries(names, values, max_size=5))
-def test_what_is_written_is_read(entry: dict[str, Any]) -> None:
+def test_written_hcl_round_trips(entry: dict[str, Any]) -> None:
     assert hcl_to_dict("\n".join(f"{key} = {hcl(value)}" for key, value in entry.items())) == entry
 
 

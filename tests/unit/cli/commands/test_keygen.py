@@ -10,7 +10,7 @@ from cli.main import main
 from node.join_port.secret import SharedSecret
 
 
-def test_each_key_is_new_and_a_secret_that_hosts_can_share(capsys: pytest.CaptureFixture[str]) -> None:
+def test_each_key_is_unique_and_valid_as_a_shared_secret(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["keygen"]) == main(["keygen"]) == 0
     first, second = capsys.readouterr().out.split()
     assert first != second

@@ -20,7 +20,7 @@ async def locked(node: Node, *words: str) -> tuple[int, str]:
     return process.returncode, said
 
 
-async def test_a_key_of_another_use_outlives_a_refused_lock(tmp_path: Path) -> None:
+async def test_a_rejected_lock_leaves_an_unrelated_key_unchanged(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         assert await node.put("/v1/kv/mine/.lock", "somebody's value") == "true"
         for flags in ((), ("-n", "2")):
@@ -29,7 +29,7 @@ async def test_a_key_of_another_use_outlives_a_refused_lock(tmp_path: Path) -> N
         assert await node.get("/v1/kv/mine/?keys") == ["mine/.lock"]
 
 
-async def test_a_semaphore_outlives_those_who_take_it_for_something_else(tmp_path: Path) -> None:
+async def test_a_semaphore_survives_incompatible_clients(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         session = json.loads(await node.put("/v1/session/create", {"TTL": "20s"}))["ID"]
         state = {"Limit": 2, "Holders": {session: True}}

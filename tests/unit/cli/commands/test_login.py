@@ -33,7 +33,7 @@ async def lictor(node: Node, *words: str, token: str = ROOT) -> int:
     return await asyncio.to_thread(run, [*words, *given])
 
 
-async def test_a_login_by_token_writes_a_file_that_logout_needs(
+async def test_token_login_writes_the_file_that_logout_needs(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     signer, sink, bearer = Signer(), tmp_path / "new" / "token", tmp_path / "ci.jwt"
@@ -94,7 +94,7 @@ def opens(idp: Provider, *, refused: bool = False) -> Any:
     return visit
 
 
-async def test_a_login_by_browser(
+async def test_browser_login(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unused_tcp_port: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     listen = f"127.0.0.1:{unused_tcp_port}"

@@ -34,7 +34,7 @@ def _archived(saved: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("pack", [bytes, gzip.compress, _archived])
-def test_a_whole_file_is_shown(pack: type[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_valid_snapshot_is_described(pack: type[bytes], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "s"
     file.write_bytes(pack(_snapshot()))
     assert main(["snapshot", "inspect", str(file)]) == 0
@@ -44,7 +44,7 @@ def test_a_whole_file_is_shown(pack: type[bytes], tmp_path: Path, capsys: pytest
     assert "2023-11-14T22:13:20+00:00" in shown
 
 
-def test_the_cluster_that_a_file_is_of_is_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_snapshots_cluster_is_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     machine = StateMachine()
     command = c.SetCAConfig(config={}, trust_domain="one.example")
     assert machine.apply(1, encode_envelope(Envelope("r", "2026-01-01T00:00:00Z", command))).refusal is None
@@ -57,7 +57,7 @@ def test_the_cluster_that_a_file_is_of_is_shown(tmp_path: Path, capsys: pytest.C
     assert json.loads(capsys.readouterr().out)["TrustDomain"] == "one.example"
 
 
-def test_called_as_consul_it_describes_a_file_as_consul_does(
+def test_inspect_matches_consuls_output_when_invoked_as_consul(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     machine = StateMachine()

@@ -39,7 +39,7 @@ def test_the_files_are_where_scripts_expect_them(tmp_path: Path) -> None:
     assert 364 <= (made.not_valid_after_utc - made.not_valid_before_utc).days <= 366
 
 
-def test_what_is_missing_or_there_already_is_said(capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_and_existing_files_are_reported(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["tls", "cert", "create", "-client"]) == 1
     assert "consul tls ca create" in capsys.readouterr().err
     assert main(["tls", "cert", "create"]) == 1

@@ -35,7 +35,7 @@ TRAFFIC = {
 }
 
 
-def test_services_add_up_their_callers_and_the_busiest_stands_first() -> None:
+def test_services_sum_their_callers_and_the_busiest_is_first() -> None:
     view = build_view(TRAFFIC, "server-1")
     assert [service["Service"] for service in view.services] == ["db", "api", "[red]web"]
     assert cells(view.services[1]) == ("api", "1/2", 2, "3.0", "0.5", "0.0", "2.0", "9.0", 2)
@@ -43,12 +43,12 @@ def test_services_add_up_their_callers_and_the_busiest_stands_first() -> None:
     assert [denial_line(each) for each in view.denied] == ["10:20:30  No intention covers it. Denied 7 times."]
 
 
-def test_what_audit_mode_lets_through_is_told_apart() -> None:
+def test_calls_allowed_by_audit_mode_are_shown_separately() -> None:
     audited = pair("web", "db", 1.0, Audited=1, LastAudited="2026-01-01T10:20:30.000Z", Refusals=3)
     assert denial_line(audited) == ("10:20:30  No intention covers it. Allowed only by audit mode 1 time.")
 
 
-def test_the_picture_fits_the_terminal_and_takes_no_markup_from_names() -> None:
+def test_the_display_fits_the_terminal_and_escapes_markup_in_names() -> None:
     view = build_view(TRAFFIC, "server-1")
     console = Console(width=100, height=10, record=True, file=io.StringIO())
     console.print(render(view, 10))

@@ -65,7 +65,7 @@ def run(fake: FakeAgent, *words: str) -> int:
     return main(["upgrade", "-http-addr", fake.address, *words])
 
 
-def test_servers_come_first_and_the_leader_last_of_them() -> None:
+def test_servers_are_upgraded_first_with_the_leader_last_among_them() -> None:
     members = [Member(name, "", role, "", name == "server-1") for name, role in NODES.items()]
     assert [one.name for one in upgrade_order(members)] == ["server-2", "server-3", "server-1", "web"]
 
@@ -94,7 +94,7 @@ def test_versions_are_reported_and_a_mix_at_the_end_is_a_warning(
     assert "mixed versions: 0.1.0-0.3.0 on web; 0.4.0 on server-1" in err
 
 
-def test_it_stops_at_a_node_that_fails_and_goes_on_there(
+def test_an_upgrade_stops_at_a_failed_node_and_resumes_there(
     fake: FakeAgent, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     command = 'echo "$NODE" >>done; test "$NODE" != server-3 || test -e mended'
@@ -107,7 +107,7 @@ def test_it_stops_at_a_node_that_fails_and_goes_on_there(
     assert (tmp_path / "done").read_text().split() == ["server-2", "server-3", "server-3", "server-1", "web"]
 
 
-def test_nothing_is_touched_while_a_node_is_silent(
+def test_nothing_is_upgraded_while_a_node_is_unreachable(
     cluster: Cluster, fake: FakeAgent, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     cluster.silent = {"web"}
@@ -116,7 +116,7 @@ def test_nothing_is_touched_while_a_node_is_silent(
     assert not list(tmp_path.glob("done.*"))
 
 
-def test_a_check_that_fails_only_since_the_upgrade_stops_it(
+def test_a_newly_failing_check_stops_the_upgrade(
     cluster: Cluster, fake: FakeAgent, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster.critical = {"old": "server-2"}

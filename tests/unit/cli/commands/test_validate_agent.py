@@ -17,7 +17,7 @@ performance { raft_multiplier = 1 }
 """
 
 
-def test_a_folder_is_one_configuration_as_for_the_agent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_directory_is_validated_as_one_configuration(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "agent.hcl").write_text(AGENT)
     (tmp_path / "check.json").write_text('{"check": {"name": "disk", "ttl": "10s"}}')
     (tmp_path / "web.hcl").write_text('service { name = "web" port = 80 }')
@@ -27,7 +27,7 @@ def test_a_folder_is_one_configuration_as_for_the_agent(tmp_path: Path, capsys: 
     assert printed.endswith("Configuration is valid!\n")
 
 
-def test_entries_for_a_new_cluster_are_the_agents_and_are_looked_at(
+def test_bootstrap_entries_in_an_agent_configuration_are_validated(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (tmp_path / "agent.hcl").write_text('server = true bootstrap = true data_dir = "/var/lib/lictor"')
@@ -41,13 +41,13 @@ def test_entries_for_a_new_cluster_are_the_agents_and_are_looked_at(
     assert "config_entries.bootstrap[0]: ingress-gateway 'edge': TLS.TLSMinVersion" in capsys.readouterr().err
 
 
-def test_a_misspelt_key_alone_in_a_file_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_file_with_only_a_misspelled_key_is_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "agent.hcl").write_text('datacentr = "dc1"')
     assert main(["validate", str(tmp_path)]) == 1
     assert "datacentr: unknown key; did you mean 'datacenter'?" in capsys.readouterr().err
 
 
-def test_it_says_what_is_refused_and_what_is_not_needed(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_rejected_and_unnecessary_settings_are_reported(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "agent.hcl").write_text(AGENT)
     (tmp_path / "more.json").write_text('{"read_replica": true, "primary_gateways": ["a"], "dns_confg": {}}')
     assert main(["validate", "-quiet", str(tmp_path)]) == 1
@@ -58,14 +58,14 @@ def test_it_says_what_is_refused_and_what_is_not_needed(tmp_path: Path, capsys: 
     assert "Warning: read_replica has no effect: every server becomes a voter" in printed.out
 
 
-def test_a_format_is_for_files_of_any_name(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_format_flag_applies_to_any_file_name(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tmp_path / "agent.conf").write_text(AGENT)
     assert main(["validate", "-config-format", "hcl", str(tmp_path)]) == 0
     assert main(["validate", "-config-format", "yaml", str(tmp_path)]) == 2
     assert "must be hcl or json" in capsys.readouterr().err
 
 
-def test_certificates_that_can_be_read_here_are_looked_at(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_locally_readable_certificates_are_validated(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     tls = 'ports { https = 8501 }\ntls { https { cert_file = "CERT" key_file = "CERT" } }\n'
     (tmp_path / "agent.hcl").write_text(AGENT + tls.replace("CERT", f"{tmp_path}/no.pem"))
     assert main(["validate", "-quiet", str(tmp_path / "agent.hcl")]) == 0, "they may be on another host"

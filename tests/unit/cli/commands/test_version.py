@@ -13,7 +13,7 @@ from node.installation import commit
 from node.version import CONSUL_VERSION, LICTOR_VERSION
 
 
-def test_called_as_consul_it_prints_the_version_that_programs_look_for(
+def test_invoked_as_consul_it_prints_the_version_that_programs_expect(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(sys, "argv", ["/usr/local/bin/consul"])
@@ -25,7 +25,7 @@ def test_called_as_consul_it_prints_the_version_that_programs_look_for(
     assert json.loads(capsys.readouterr().out)["Version"] == CONSUL_VERSION
 
 
-def test_under_its_own_name_it_prints_its_own_version(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invoked_as_lictor_it_prints_its_own_version(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["-version"]) == 0
     assert capsys.readouterr().out.startswith(f"Lictor v{LICTOR_VERSION}\nRevision: {commit() or 'unknown'}\n")
     assert main(["version", "-format=json"]) == 0

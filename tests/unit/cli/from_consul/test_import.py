@@ -94,7 +94,9 @@ async def _import(capsys: pytest.CaptureFixture[str], old: str, new: Node, *flag
     return code, printed.out or printed.err
 
 
-async def test_an_imported_cluster_answers_as_the_old_one(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_an_imported_cluster_responds_like_the_old_one(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
         await _fill(old)
         token = ("-from-token", ROOT)
@@ -134,14 +136,14 @@ async def test_prune_deletes_what_the_old_cluster_does_not_have_but_no_tokens(
         assert (await ask(new, "GET", f"/v1/acl/token/{ACCESSOR}", ROOT))[0] == 200
 
 
-def test_an_external_node_does_not_take_the_place_of_an_agent() -> None:
+def test_an_external_node_does_not_replace_an_agent() -> None:
     there = Content([Row(NODE, "web", {"Address": "192.0.2.7"}), Row(NODE, "printer", {"Address": "192.0.2.8"})])
     changes, skipped = compare(there, Content(kinds={NODE}, agents={"web"}), prune=False)
     assert [change.row.name for change in changes] == ["printer"]
     assert [(one.kind, one.name, one.failed) for one in skipped] == [(NODE, "web", False)]
 
 
-def test_results_of_checks_that_agents_make_here_are_not_carried_over_again() -> None:
+def test_results_of_locally_run_checks_are_not_imported_again() -> None:
     """Else the old cluster's status and that of the agents would replace each other for ever."""
 
     def node(status: str, by_hand: str, **more: Any) -> Content:
@@ -158,7 +160,7 @@ def test_results_of_checks_that_agents_make_here_are_not_carried_over_again() ->
     assert (checks["by-hand"]["Status"], checks["asked"]["Status"]) == ("warning", "critical")
 
 
-async def test_a_follower_carries_changes_and_deletions_over(tmp_path: Path) -> None:
+async def test_follow_mode_imports_changes_and_deletions(tmp_path: Path) -> None:
     async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
         await _fill(old)
         await ask(new, "PUT", "/v1/kv/own", ROOT, data="stays")
@@ -178,7 +180,7 @@ async def test_a_follower_carries_changes_and_deletions_over(tmp_path: Path) -> 
         assert json.loads((await ask(new, "GET", "/v1/kv/?keys", ROOT))[1]) == ["app/limit", "own"]
 
 
-async def test_a_token_that_may_not_read_all_is_told_and_fails(
+async def test_a_token_that_cannot_read_everything_fails_with_an_explanation(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with guarded(tmp_path / "old") as old, guarded(tmp_path / "new") as new:
@@ -247,7 +249,7 @@ async def _newer_consul() -> AsyncIterator[str]:
         await runner.cleanup()
 
 
-async def test_what_lictor_has_no_place_for_is_named_with_the_reason(
+async def test_unsupported_data_is_reported_with_the_reason(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with _newer_consul() as old, guarded(tmp_path) as new:

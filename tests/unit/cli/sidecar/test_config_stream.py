@@ -67,7 +67,7 @@ async def _take(stream: UpdateStream, count: int) -> list[SidecarUpdate]:
     return found
 
 
-async def test_lines_are_read_whatever_their_chunks() -> None:
+async def test_lines_are_parsed_regardless_of_chunking() -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         assert request.match_info["id"] == "web-1/x"
         assert int(request.headers[PID_HEADER]) > 0
@@ -111,7 +111,7 @@ async def test_a_lost_agent_is_dialled_again() -> None:
     assert said[-1].startswith("reconnected to the agent")
 
 
-async def test_garbage_is_not_obeyed_and_not_fatal() -> None:
+async def test_garbage_is_ignored_and_not_fatal() -> None:
     dialled = 0
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -128,7 +128,7 @@ async def test_garbage_is_not_obeyed_and_not_fatal() -> None:
         assert (await _take(stream, 1))[0].version == 7
 
 
-async def test_a_second_sidecar_is_refused_with_the_agents_text() -> None:
+async def test_a_second_sidecar_is_rejected_with_the_agents_message() -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         return web.Response(status=409, text="web-1 has a sidecar already: pid 42, since 10:00:00")
 
@@ -140,7 +140,7 @@ async def test_a_second_sidecar_is_refused_with_the_agents_text() -> None:
         await stream.close()
 
 
-async def test_an_election_is_waited_for_a_bounded_time() -> None:
+async def test_waiting_for_an_election_is_bounded() -> None:
     dialled = 0
 
     async def handler(request: web.Request) -> web.StreamResponse:
@@ -156,14 +156,14 @@ async def test_an_election_is_waited_for_a_bounded_time() -> None:
     assert dialled > 1
 
 
-async def test_no_agent_at_first_is_an_error(unused_tcp_port: int) -> None:
+async def test_an_unreachable_agent_at_startup_is_an_error(unused_tcp_port: int) -> None:
     stream = _stream(f"127.0.0.1:{unused_tcp_port}")
     with pytest.raises(NoAgent, match="lictor cluster up"):
         await stream.open(1)
     await stream.close()
 
 
-async def test_an_agent_that_opens_the_stream_anew_is_reminded_of_what_calls_were_led_to() -> None:
+async def test_a_reopened_stream_sends_the_agent_its_former_targets() -> None:
     def upstreams(*ids: str, deregistered: tuple[str, ...] = ()) -> bytes:
         def rows(names: tuple[str, ...]) -> list[dict[str, object]]:
             return [

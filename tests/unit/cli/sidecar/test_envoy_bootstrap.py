@@ -16,7 +16,7 @@ def made(config: dict[str, Any], metrics: MetricsEndpoint | None = None) -> dict
     return bootstrap(ROW, ("127.0.0.1", 8502), Admin(port=19000), "", config, metrics or MetricsEndpoint())
 
 
-def test_statistics_go_where_proxy_defaults_say(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_statistics_sinks_come_from_proxy_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOST_IP", "10.0.0.7")
     config = {
         "envoy_statsd_url": "udp://$HOST_IP:8125",
@@ -44,7 +44,7 @@ def test_extra_clusters_listeners_and_tracing_are_added() -> None:
     assert found["tracing"] == {"http": {"name": "envoy.tracers.zipkin"}}
 
 
-def test_the_prometheus_page_leads_to_envoys_metrics_or_to_a_backend() -> None:
+def test_the_prometheus_endpoint_routes_to_envoys_metrics_or_a_backend() -> None:
     config = {"envoy_prometheus_bind_addr": "0.0.0.0:9102"}
 
     def route(metrics: MetricsEndpoint | None) -> tuple[str, str, str]:
@@ -57,7 +57,7 @@ def test_the_prometheus_page_leads_to_envoys_metrics_or_to_a_backend() -> None:
     assert route(MetricsEndpoint("/scrape", 20100)) == ("/scrape", "prometheus_backend", "/scrape")
 
 
-def test_dogstatsd_is_reached_by_a_socket_of_the_host() -> None:
+def test_dogstatsd_is_reached_through_a_unix_socket() -> None:
     (sink,) = made({"envoy_dogstatsd_url": "unix:///var/run/dsd.sock"})["stats_sinks"]
     assert sink["typed_config"]["address"] == {"pipe": {"path": "/var/run/dsd.sock"}}
 
@@ -77,7 +77,7 @@ def test_invalid_settings_are_named(config: dict[str, Any], named: str) -> None:
     assert named in str(error.value)
 
 
-def test_an_agent_with_a_name_is_looked_up_by_envoy() -> None:
+def test_an_agent_hostname_is_resolved_by_envoy() -> None:
     found = bootstrap(ROW, ("localhost", 8502), Admin(), "")
     (cluster,) = found["static_resources"]["clusters"]
     assert (cluster["type"], cluster["dns_lookup_family"]) == ("LOGICAL_DNS", "ALL")

@@ -24,7 +24,7 @@ def first(monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
 
 
 @pytest.mark.parametrize("look", [1, 2])
-def test_two_that_look_at_the_same_time_never_choose_the_same(
+def test_concurrent_searches_never_choose_the_same_port(
     first: int, look: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real, binds, rivals = socket.socket, list[int](), list[socket.socket]()
@@ -48,7 +48,7 @@ def test_two_that_look_at_the_same_time_never_choose_the_same(
     assert chosen not in taken
 
 
-def test_nobody_but_envoy_gets_it(first: int) -> None:
+def test_the_port_is_reserved_for_envoy(first: int) -> None:
     port = envoy.free_port("127.0.0.1", first)
     with socket.socket() as stranger:
         stranger.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
@@ -65,7 +65,7 @@ def test_nobody_but_envoy_gets_it(first: int) -> None:
         assert envoy.free_port("127.0.0.1", port) > port
 
 
-def test_what_listens_is_not_chosen(first: int) -> None:
+def test_a_port_in_use_is_not_chosen(first: int) -> None:
     with socket.socket() as taken:
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         taken.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
@@ -74,6 +74,6 @@ def test_what_listens_is_not_chosen(first: int) -> None:
         assert envoy.free_port("127.0.0.1", first) > first
 
 
-def test_none_left_is_one_error(first: int) -> None:
+def test_running_out_of_ports_is_one_error(first: int) -> None:
     with pytest.raises(CliError, match=r"no port is free on 203\.0\.113\.1 from"):
         envoy.free_port("203.0.113.1", first)

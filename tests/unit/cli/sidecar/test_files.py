@@ -32,7 +32,7 @@ def test_upstreams(text: str, specs: list[UpstreamSpec]) -> None:
 
 
 @pytest.mark.parametrize("text", ["a:b", "a:0", "a:70000", "=x", "a=:1", ":80", "a b", "a=b=c", "a:1:2", "-a"])
-def test_bad_upstreams_name_themselves(text: str) -> None:
+def test_errors_name_the_invalid_upstream(text: str) -> None:
     with pytest.raises(UsageError) as error:
         parse_upstreams(text)
     assert repr(text) in str(error.value)
@@ -42,7 +42,7 @@ def test_variable_names() -> None:
     assert UpstreamSpec("user-db.v2").variable == "USER_DB_V2"
 
 
-def test_a_service_with_letters_beyond_ascii_can_be_an_upstream() -> None:
+def test_a_service_with_a_non_ascii_name_can_be_an_upstream() -> None:
     (spec,) = parse_upstreams("платежи:8080")
     assert environment({spec.name: "localhost:21000"})["ПЛАТЕЖИ_ADDR"] == "localhost:21000"
     lines = shell_exports(environment({spec.name: "localhost:21000", "db": "localhost:21001"}))
@@ -50,7 +50,7 @@ def test_a_service_with_letters_beyond_ascii_can_be_an_upstream() -> None:
     assert lines[2] == "export DB_ADDR=localhost:21001"
 
 
-def test_merge_refuses_contradictions_and_joins_the_same() -> None:
+def test_merge_rejects_conflicts_and_combines_duplicates() -> None:
     flag, file = UpstreamSpec("backend", port=8080), UpstreamSpec("backend", port=8080, bind_port=21005)
     assert merge((flag,), (file,)) == (file,)
     with pytest.raises(UsageError, match="BACKEND_ADDR"):
@@ -60,7 +60,7 @@ def test_merge_refuses_contradictions_and_joins_the_same() -> None:
 
 
 @given(st.text(max_size=30))
-def test_any_text_is_specs_or_a_usage_error(text: str) -> None:
+def test_any_text_gives_specs_or_a_usage_error(text: str) -> None:
     try:
         specs = parse_upstreams(text)
     except UsageError:
@@ -68,7 +68,7 @@ def test_any_text_is_specs_or_a_usage_error(text: str) -> None:
     assert parse_upstreams(",".join(map(str, specs))) == specs
 
 
-def test_merge_keeps_what_the_file_says_beside_the_flag() -> None:
+def test_merge_keeps_file_settings_alongside_the_flag() -> None:
     flag, file = UpstreamSpec("backend"), UpstreamSpec("backend", config={"locality": "zone"})
     assert merge((flag,), (file,)) == merge((file,), (flag,)) == (file,)
 
@@ -81,7 +81,7 @@ def test_the_walkthroughs_file() -> None:
     assert parse_proxy_file(_file({"name": "echo-server", "port": 8080}), "p") == (ProxyService("echo-server", 8080),)
 
 
-def test_an_upstream_says_how_it_is_called() -> None:
+def test_an_upstream_can_have_connection_settings() -> None:
     config = {"locality": "node", "slow_start_ms": 5000, "limits": {"max_connections": 10}}
     text = _file({"name": "web", "port": 80, "upstreams": [{"name": "db", "config": config}]})
     (service,) = parse_proxy_file(text, "p")
@@ -102,7 +102,7 @@ def test_an_upstream_says_how_it_is_called() -> None:
         ({"limits": 3}, "config: limits: it must be an object"),
     ],
 )
-def test_how_an_upstream_is_called_is_checked(config: Any, told: str) -> None:
+def test_upstream_settings_are_validated(config: Any, told: str) -> None:
     with pytest.raises(UsageError) as error:
         parse_proxy_file(_file({"name": "web", "port": 80, "upstreams": [{"name": "db", "config": config}]}), "p")
     assert str(error.value).startswith(f"p: services[0].upstreams[0].{told}")
@@ -121,7 +121,7 @@ def test_the_longer_form() -> None:
     assert service.workers == 2
 
 
-def test_addresses_say_where_the_sidecar_listens_and_where_it_is_reached() -> None:
+def test_listen_and_advertised_addresses() -> None:
     addresses = {"app_address": "::1", "public_address": "10.0.0.5", "bind_address": "172.17.0.2", "bind_port": 20100}
     upstream = {"name": "db", "bind_address": "::1"}
     (service,) = parse_proxy_file(_file({"name": "web", "port": 80, **addresses, "upstreams": [upstream]}), "p")
@@ -152,7 +152,7 @@ def test_addresses_say_where_the_sidecar_listens_and_where_it_is_reached() -> No
         ("{", "is not JSON"),
     ],
 )
-def test_errors_name_the_keys_path(text: str, part: str) -> None:
+def test_errors_name_the_key_path(text: str, part: str) -> None:
     with pytest.raises(UsageError) as error:
         parse_proxy_file(text, "proxy.json")
     assert part in str(error.value)
@@ -176,7 +176,7 @@ _LEAVES = st.none() | st.booleans() | st.integers() | st.text(max_size=5)
 
 
 @given(st.recursive(_LEAVES, lambda inner: st.lists(inner, max_size=3) | st.dictionaries(_KEYS, inner)))
-def test_any_json_is_services_or_a_usage_error(value: Any) -> None:
+def test_any_json_gives_services_or_a_usage_error(value: Any) -> None:
     try:
         services = parse_proxy_file(json.dumps(value), "p")
     except UsageError:

@@ -25,7 +25,7 @@ GATEWAY = ["connect", "envoy", "-gateway"]
         (["api"], "needs -register"),
     ],
 )
-def test_flags_without_a_use_are_named(typed: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_unused_flags_are_reported(typed: list[str], said: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main([*GATEWAY, *typed]) == 2
     assert said in capsys.readouterr().err
 

@@ -26,13 +26,13 @@ BIND = {"bind_address": "10.0.0.9"}
         ({}, "", "", "127.0.0.1"),
     ],
 )
-def test_a_sidecar_listens_where_others_reach_it(
+def test_a_sidecar_listens_on_its_advertised_address(
     config: dict[str, object], registered: str, node: str, expected: str
 ) -> None:
     assert listen_address(config, registered, node) == expected
 
 
-def test_what_is_registered_stays_where_the_sidecar_listens_elsewhere() -> None:
+def test_the_registered_address_is_kept_when_the_sidecar_binds_elsewhere() -> None:
     config = {"bind_address": "172.17.0.2", "bind_port": 20100}
     assert public_address(config, "10.0.0.5", 443, "10.0.0.1") == PublicAddress("172.17.0.2", 20100, "10.0.0.5", 443)
     assert public_address({}, "", 0, "10.0.0.1") == PublicAddress("0.0.0.0", 0, "", 0)

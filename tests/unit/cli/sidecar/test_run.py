@@ -150,7 +150,7 @@ async def test_the_child_gets_the_variables_after_the_sidecar_is_ready(
     assert agent.deregistered == ["web-1-sidecar-proxy"]
 
 
-async def test_a_gateway_says_at_which_ports_it_listens(capfd: pytest.CaptureFixture[str]) -> None:
+async def test_a_gateway_prints_its_listening_ports(capfd: pytest.CaptureFixture[str]) -> None:
     plan = dataclasses.replace(_plan("true"), gateway="api-gateway")
     async with scripted() as agent:
         await Runner(plan, Api(agent.address)).run()
@@ -165,7 +165,7 @@ async def test_a_gateway_says_at_which_ports_it_listens(capfd: pytest.CaptureFix
     assert f"listener plain: http on port {port}, 0 instances behind it" in printed
 
 
-def test_a_protocol_that_nobody_named_is_left_to_service_defaults() -> None:
+def test_an_unspecified_protocol_is_left_to_service_defaults() -> None:
     ports = BoundPorts(20000)
     assert SidecarPlan("web", "web-1", 80).definition(ports)["Proxy"]["Config"] == {}
     assert SidecarPlan("web", "web-1", 80, protocol="http").definition(ports)["Proxy"]["Config"] == {
@@ -186,7 +186,7 @@ async def test_signals_go_to_the_child(tmp_path: Path) -> None:
     assert agent.deregistered == ["web-1-sidecar-proxy"]
 
 
-async def test_other_instances_are_used_before_the_app_gets_the_signal_to_end(tmp_path: Path) -> None:
+async def test_traffic_moves_to_other_instances_before_the_app_is_signalled(tmp_path: Path) -> None:
     """Else requests that callers send at that moment meet an app that closes its connections."""
     started, signalled = tmp_path / "started", tmp_path / "signalled"
     program = f"trap 'touch {signalled}; exit 0' TERM; touch {started}; while :; do sleep 0.01; done"
@@ -224,7 +224,7 @@ async def test_a_second_signal_reaches_the_app_at_once(tmp_path: Path, monkeypat
             assert await running == 128 + signal.SIGTERM
 
 
-async def test_a_signal_that_comes_while_the_child_is_born_reaches_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_signal_during_child_startup_reaches_the_child(monkeypatch: pytest.MonkeyPatch) -> None:
     create = asyncio.create_subprocess_exec
 
     async def slow(*command: str, **more: Any) -> asyncio.subprocess.Process:
@@ -250,7 +250,7 @@ async def test_a_signal_ends_a_sidecar_without_a_child() -> None:
     assert agent.deregistered == ["web-1-sidecar-proxy"]
 
 
-async def test_a_sidecar_of_workers_is_ready_when_all_are_and_leaves_none_behind(
+async def test_a_multi_worker_sidecar_waits_for_all_workers_and_leaves_none_behind(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     async with scripted() as agent:
@@ -268,7 +268,7 @@ async def test_a_sidecar_of_workers_is_ready_when_all_are_and_leaves_none_behind
     assert agent.deregistered == ["web-1-sidecar-proxy"]
 
 
-async def test_an_instance_that_was_registered_for_its_app_goes_with_it() -> None:
+async def test_an_instance_registered_for_an_app_is_deregistered_when_it_exits() -> None:
     async with scripted() as agent:
         plan = dataclasses.replace(_plan("true"), deregister_app=True)
         async with asyncio.timeout(PATIENCE_S):
@@ -284,14 +284,14 @@ async def test_a_second_sidecar_leaves_the_first_ones_registration_alone() -> No
     assert agent.deregistered == []
 
 
-async def test_a_program_that_is_not_there_is_one_error_and_the_sidecar_leaves() -> None:
+async def test_a_missing_program_is_one_error_and_the_sidecar_exits() -> None:
     async with scripted() as agent:
         with pytest.raises(CliError, match="cannot run /nowhere/app"):
             await Runner(_plan("/nowhere/app"), Api(agent.address)).run()
     assert agent.deregistered == ["web-1-sidecar-proxy"]
 
 
-async def test_a_taken_port_is_one_error_before_anything_is_registered() -> None:
+async def test_a_port_in_use_is_one_error_before_anything_is_registered() -> None:
     async with scripted() as agent:
         taken = int(agent.address.rpartition(":")[2])
         plan = SidecarPlan("web", "web-1", 0, public=PublicAddress(port=taken))
@@ -300,7 +300,7 @@ async def test_a_taken_port_is_one_error_before_anything_is_registered() -> None
     assert agent.definition == {}
 
 
-def test_the_registration_says_what_is_listened_on() -> None:
+def test_the_registration_has_the_actual_listen_addresses() -> None:
     public = public_address({}, "10.0.0.5", 0, "10.0.0.1")
     upstreams = parse_upstreams("backend:8080,db=postgres,cache")
     plan = SidecarPlan("web", "web-1", 80, "http", public, upstreams=upstreams)
@@ -315,7 +315,7 @@ def test_the_registration_says_what_is_listened_on() -> None:
     assert found == [("backend", "", 8080, 21000), ("db", "postgres", 0, 21001), ("cache", "cache", 0, 21002)]
 
 
-def test_an_upstream_on_the_apps_own_port_keeps_out_of_the_clients_way() -> None:
+def test_an_upstream_on_the_apps_own_port_does_not_conflict_with_clients() -> None:
     plan = SidecarPlan("web", "web-1", 8080, upstreams=parse_upstreams("backend:8080,api=api:8080,other:9090"))
     ports = {name: port for name, _, port in plan.options().upstreams}
     assert ports["backend"] >= FIRST_SELF_UPSTREAM_PORT

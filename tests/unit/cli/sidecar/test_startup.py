@@ -46,7 +46,7 @@ def test_a_token_that_cannot_be_verified_yet_is_waited_for(reply: fake_agent.Rep
         RetryingApi(agent.address, retry_for_s=0.2).get("/v1/agent/services")
 
 
-def test_a_wrong_token_is_not() -> None:
+def test_an_invalid_token_is_not_waited_for() -> None:
     with fake_agent.agent(lambda *_: (403, b"ACL not found")) as agent, pytest.raises(Rejected):
         RetryingApi(agent.address).get("/v1/agent/services")
 
@@ -56,7 +56,7 @@ def test_an_older_agent_has_nothing_to_add() -> None:
         assert fetch_startup(Api(agent.address), "web", "web") == Startup()
 
 
-def test_automatic_ports_leave_those_of_others_and_return_to_their_own() -> None:
+def test_automatic_ports_avoid_other_sidecars_and_are_reused() -> None:
     first, own = free_ports(2)
 
     def port(choice: PortChoice, kind: str = UPSTREAM) -> int:
@@ -105,7 +105,7 @@ async def test_a_registration_by_somebody_else_is_kept(
         assert "removed from the sidecar's registration: api" in capfd.readouterr().err
 
 
-async def test_a_gateway_keeps_its_address_and_leaves_registered_ports(
+async def test_a_gateway_keeps_its_address_and_avoids_registered_ports(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with serving(tmp_path) as node:

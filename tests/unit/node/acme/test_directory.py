@@ -54,7 +54,7 @@ async def chain_for(wanted: AcmeEntry, account_key: str) -> str:
     return await directory.finish(await directory.order(request))
 
 
-async def test_an_account_is_made_once_and_orders_by_each_challenge_and_kind_of_key(pebble: LocalPebble) -> None:
+async def test_one_account_orders_with_each_challenge_and_key_type(pebble: LocalPebble) -> None:
     account = new_account_key()
     for kind, challenge in (("ec256", HTTP_01), ("rsa2048", TLS_ALPN_01)):
         wanted = replace(form(pebble, f"{kind}.example", "Www.shop.example"), key_type=kind, challenge=challenge)
@@ -64,7 +64,7 @@ async def test_an_account_is_made_once_and_orders_by_each_challenge_and_kind_of_
     assert "now 2 accounts" not in pebble.log.read_text()
 
 
-async def test_a_refusal_says_which_host_and_why(pebble: LocalPebble) -> None:
+async def test_a_rejection_names_the_host_and_reason(pebble: LocalPebble) -> None:
     with pytest.raises(OrderError, match=r"blocked\.example") as caught:
         await issued(form(pebble, "www.blocked.example"), new_account_key())
     assert caught.value.rejected
@@ -73,7 +73,7 @@ async def test_a_refusal_says_which_host_and_why(pebble: LocalPebble) -> None:
     assert caught.value.rejected
 
 
-async def test_a_directory_that_cannot_be_asked_is_told_from_one_that_refuses(
+async def test_an_unreachable_directory_is_distinguished_from_a_rejection(
     pebble: LocalPebble,
 ) -> None:
     (port,) = free_ports(1)
@@ -87,7 +87,7 @@ async def test_a_directory_that_cannot_be_asked_is_told_from_one_that_refuses(
         assert "object at 0x" not in str(caught.value)
 
 
-async def test_a_proxy_leads_to_the_directory(pebble: LocalPebble) -> None:
+async def test_the_directory_is_reached_through_a_proxy(pebble: LocalPebble) -> None:
     asked: list[bytes] = []
 
     async def carry(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -110,7 +110,7 @@ async def test_a_proxy_leads_to_the_directory(pebble: LocalPebble) -> None:
     assert set(asked) == {pebble.directory.split("/")[2].encode()}
 
 
-async def test_a_directory_may_say_when_it_wants_a_certificate_renewed(pebble: LocalPebble, tmp_path: Path) -> None:
+async def test_a_directory_may_suggest_a_renewal_time(pebble: LocalPebble, tmp_path: Path) -> None:
     """Debian's Pebble does not, so another one stands in."""
     chain = await chain_for(form(pebble, "a.example"), new_account_key())
     assert await Directory(form(pebble, "a.example"), new_account_key(), KEY, "").renewal_s(chain) is None

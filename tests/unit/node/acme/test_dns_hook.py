@@ -70,7 +70,7 @@ async def test_a_hook_that_hangs_times_out(tmp_path: Path, monkeypatch: pytest.M
     assert started[0].returncode == -signal.SIGKILL, "the hook must be reaped"
 
 
-async def test_a_cancelled_order_ends_the_hook_and_its_children_and_cleans_up(tmp_path: Path) -> None:
+async def test_a_cancelled_order_kills_the_hook_and_its_children_and_cleans_up(tmp_path: Path) -> None:
     program = hook(tmp_path, '[ "$1" = cleanup ] && exec touch cleaned\nsleep 60 & echo $! > new; mv new pid; wait')
 
     async def order() -> None:

@@ -44,7 +44,7 @@ def test_when_a_certificate_is_due(entry: AcmeEntry, index: int, row: AcmeCertif
     assert due_s(entry, index, row) == due
 
 
-def test_it_is_renewed_after_two_thirds_of_its_life_or_a_little_earlier() -> None:
+def test_a_certificate_is_renewed_at_or_just_before_two_thirds_of_its_lifetime() -> None:
     chain = certificate_for("shop.example", days=89, age=1).certificate
     (latest, ends), (earliest, _) = renewal_and_expiry(chain, 0), renewal_and_expiry(chain, 1)
     assert ends - latest == pytest.approx(30 * DAY_S, abs=5)
@@ -52,7 +52,7 @@ def test_it_is_renewed_after_two_thirds_of_its_life_or_a_little_earlier() -> Non
     assert parse_timestamp(format_time(1_700_000_000)) == 1_700_000_000
 
 
-def test_pauses_grow_and_stay_within_what_authorities_allow() -> None:
+def test_backoff_grows_and_stays_within_ca_rate_limits() -> None:
     begun = [0.0]
     for failures in range(1, 8):
         begun.append(begun[-1] + backoff_s(REFUSED, failures, 0))

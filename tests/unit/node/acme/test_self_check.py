@@ -21,7 +21,7 @@ LATER = AcmeChallenge("shop.example", "token-2", "token-2.thumbprint")
 
 
 @pytest.mark.parametrize("kind", [HTTP_01, TLS_ALPN_01])
-async def test_a_gateway_is_seen_to_answer_once_it_knows_the_challenge(
+async def test_the_self_check_passes_once_the_gateway_has_the_challenge(
     kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def loopback(host: str) -> list[str]:
@@ -38,7 +38,7 @@ async def test_a_gateway_is_seen_to_answer_once_it_knows_the_challenge(
         assert "not a gateway of this cluster" in await self_check.challenge_problems([ASKED, LATER], kind)
 
 
-async def test_addresses_that_lead_inside_are_not_dialled(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_internal_addresses_are_not_dialled(monkeypatch: pytest.MonkeyPatch) -> None:
     """As with a server's own name in its /etc/hosts."""
     (port,) = free_ports(1)
 

@@ -127,7 +127,7 @@ async def test_a_script_that_takes_too_long_shows_what_it_has_written() -> None:
     assert verdict.output == f"Timed out ({told}) running check\n\nbegun\n"
 
 
-async def test_a_program_that_left_the_script_with_its_output_does_not_hold_up_the_check(tmp_path: Path) -> None:
+async def test_a_background_process_holding_stdout_does_not_block_the_check(tmp_path: Path) -> None:
     mark = tmp_path / "pid"
     script = f"setsid sh -c 'echo $$ > {mark}; exec sleep 100' & wait"
     for timeout_s in (0.5, 5.0, 50.0):
@@ -139,12 +139,12 @@ async def test_a_program_that_left_the_script_with_its_output_does_not_hold_up_t
     os.kill(int(mark.read_text()), signal.SIGKILL)
 
 
-async def test_a_long_output_of_a_script_is_cut_and_says_so() -> None:
+async def test_long_script_output_is_truncated_with_a_note() -> None:
     definition = CheckDefinition(args=("seq", "1", "3000"), interval=1, output_max_size=10)
     assert (await once(definition)).output == "Captured 10 of 13893 bytes\n...\n2999\n3000\n"
 
 
-async def test_what_a_script_has_started_goes_on_after_it(tmp_path: Path) -> None:
+async def test_processes_started_by_a_script_outlive_it(tmp_path: Path) -> None:
     go, done = tmp_path / "go", tmp_path / "done"
     script = f"(until [ -e {go} ]; do sleep 0.05; done; echo > {done}) >/dev/null 2>&1 &"
     assert (await once(CheckDefinition(args=("sh", "-c", script), interval=1))).status == PASSING
@@ -180,7 +180,7 @@ async def test_grpc_and_h2ping(answer: int, status: str) -> None:
         assert (await once(CheckDefinition(grpc=address, interval=1, timeout=1.0))).status == CRITICAL
 
 
-async def test_a_grpc_check_without_a_port_is_taken_and_fails() -> None:
+async def test_a_grpc_check_without_a_port_is_accepted_and_fails() -> None:
     for address in ("127.0.0.1", "app.example/echo"):
         definition = CheckDefinition(grpc=address, interval=1)
         assert not definition.problem(scripts_enabled=False)
@@ -200,7 +200,7 @@ def test_grpc_messages() -> None:
 @given(
     st.lists(st.sampled_from([PASSING, WARNING, CRITICAL]), max_size=30), st.integers(0, 3), st.integers(0, 3),
 )  # fmt: skip
-def test_thresholds_are_numbers_of_equal_results_in_a_row_and_the_first_counts_at_once(
+def test_thresholds_count_consecutive_results_and_the_first_applies_immediately(
     results: list[str], successes: int, failures: int
 ) -> None:
     thresholds = Thresholds(CheckDefinition(success_before_passing=successes, failures_before_critical=failures))
@@ -271,13 +271,13 @@ async def test_scripts_only_where_they_are_enabled(tmp_path: Path) -> None:
         await eventually(lambda: node.agent.local.checks["job"].row.status == PASSING)
 
 
-async def test_an_empty_check_is_none(tmp_path: Path) -> None:
+async def test_an_empty_check_is_ignored(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/agent/service/register", {"Name": "web", "Check": {}})
         assert await node.get("/v1/agent/checks") == {}
 
 
-async def test_a_ttl_goes_on_over_a_restart_of_the_agent_and_may_end_meanwhile(tmp_path: Path) -> None:
+async def test_a_ttl_keeps_running_across_an_agent_restart(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for name, ttl in (("long", "1h"), ("short", "50ms")):
             await node.put("/v1/agent/check/register", {"Name": name, "TTL": ttl})
@@ -291,7 +291,7 @@ async def test_a_ttl_goes_on_over_a_restart_of_the_agent_and_may_end_meanwhile(t
         assert "TTL expired" in found["short"]["Output"]
 
 
-async def test_an_alias_of_a_service_that_another_node_does_not_have_is_critical(tmp_path: Path) -> None:
+async def test_an_alias_of_a_missing_service_on_another_node_is_critical(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         there = ServiceInstance(node="n2", id="web", service="web")
         await node.backend.apply(commands.CatalogRegister(node=Node(node="n2", address="192.0.2.2"), service=there))
@@ -305,7 +305,7 @@ async def test_an_alias_of_a_service_that_another_node_does_not_have_is_critical
         assert row.row.output == "Service web could not be found on node n2"
 
 
-async def test_a_service_is_deregistered_after_its_check_has_failed_for_long_and_not_before_its_first_result(
+async def test_a_long_failing_check_deregisters_its_service_only_after_a_first_result(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(manager, "REAP_AFTER_MIN_S", 0.05)

@@ -15,7 +15,7 @@ from raftstate.model.plan import Target
 from raftstate.model.sidecar import Endpoint, SidecarUpstream
 
 
-def test_callers_choose_among_the_hosts_of_a_destination_if_they_speak_tls_themselves() -> None:
+def test_callers_choose_among_a_destinations_hosts_if_they_originate_tls() -> None:
     def made(port: int, *addresses: str, protocol: str = "tcp", sni: str = "") -> tuple[bool, ExternalTls | None]:
         entry = {"Protocol": protocol, "Destination": {"Addresses": list(addresses), "Port": port}}
         found = service_of(GatewayLink("sites", sni=sni), (), entry, (), None)
@@ -28,7 +28,7 @@ def test_callers_choose_among_the_hosts_of_a_destination_if_they_speak_tls_thems
     assert made(5432, "a.example", "b.example", sni="db") == (False, ExternalTls(sni="db"))
 
 
-def test_a_subset_of_a_service_outside_is_refused_as_no_gateway_can_tell_it_apart() -> None:
+def test_a_subset_of_an_external_service_is_rejected() -> None:
     gateway = ServiceInstance(node="n", id="egress-1", service="egress", port=8443, meta={"version": "v1"})
     view = View("health.connect", {"service": "db"})
     view.rows = {"egress-1": InstanceHealth(Node("n", "127.0.0.1"), gateway, ())}
@@ -41,7 +41,7 @@ def test_a_subset_of_a_service_outside_is_refused_as_no_gateway_can_tell_it_apar
         endpoints_of(view.typed(InstanceHealth), subset)  # for `lictor why`
 
 
-def test_a_sidecar_that_knows_no_gateways_is_told_so_in_place_of_a_call_to_them() -> None:
+def test_a_sidecar_without_gateway_support_gets_an_error_instead_of_a_route() -> None:
     inside = Endpoint("node", "127.0.0.1", 21000, "db", "db-1")
     outside = Endpoint("node", "127.0.0.1", 21001, "db", "egress-1", gateway="egress")
     upstream = SidecarUpstream("db", "db", "127.0.0.1", 5432, endpoints=(inside,))

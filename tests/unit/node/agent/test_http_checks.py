@@ -51,7 +51,7 @@ async def check(url: str, **more: Any) -> CheckResult:
     return await run_probe(probe, definition)
 
 
-async def test_a_redirect_of_an_external_service_leads_nowhere_inside() -> None:
+async def test_an_external_service_cannot_redirect_to_an_internal_address() -> None:
     """A name stands for an address outside; the redirect names the one that it has here."""
 
     async def outside_but_loopback(host: str) -> list[str]:
@@ -69,7 +69,7 @@ async def test_a_redirect_of_an_external_service_leads_nowhere_inside() -> None:
     assert inside == []
 
 
-async def test_of_a_names_addresses_only_those_outside_are_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_the_external_addresses_of_a_hostname_are_checked(monkeypatch: pytest.MonkeyPatch) -> None:
     async def resolve(host: str, port: object, **options: object) -> list[tuple[Any, ...]]:
         return [(0, 0, 0, "", (address, 0)) for address in ("::1", "192.0.2.7", "127.0.0.1", "192.0.2.8")]
 
@@ -91,7 +91,7 @@ async def test_of_a_names_addresses_only_those_outside_are_asked(monkeypatch: py
     ids=["long", "many", "odd", "repeated", "no reason", "newlines", "continue"],
 )
 @pytest.mark.parametrize("method", ["GET", "HEAD"])
-async def test_an_answer_passes_whatever_its_headers_are_like(head: str, method: str) -> None:
+async def test_a_response_passes_regardless_of_its_headers(head: str, method: str) -> None:
     async with server(f"{head}\r\nContent-Length: 2\r\n\r\nok".encode()) as port:
         verdict = await check(f"http://127.0.0.1:{port}/", method=method)
     assert verdict.status == PASSING, verdict
@@ -104,7 +104,7 @@ async def test_a_chunked_body_is_shown_without_its_framing() -> None:
         assert (await check(f"http://127.0.0.1:{port}/")).output.endswith("Output: well")
 
 
-async def test_headers_are_sent_as_given_and_replace_the_usual_ones_in_any_case() -> None:
+async def test_headers_are_sent_as_given_and_override_defaults_case_insensitively() -> None:
     requests: list[str] = []
     header = {"user-agent": ["me"], "X-Two": ["1", "2"], "Host": ["web.example"]}
     async with server(OK, requests=requests) as port:
@@ -126,7 +126,7 @@ async def test_headers_are_sent_as_given_and_replace_the_usual_ones_in_any_case(
         ("http://127.0.0.1:{port}/a:b@c", "http://127.0.0.1:{port}/a:b@c"),
     ],
 )
-async def test_the_password_of_an_url_is_not_in_the_output(url: str, shown: str) -> None:
+async def test_a_url_password_is_not_in_the_output(url: str, shown: str) -> None:
     async with server(OK) as port:
         verdict = await check(url.replace("{port}", str(port)))
     assert shown.replace("{port}", str(port)) in verdict.output
@@ -157,7 +157,7 @@ async def test_a_redirect_is_followed_and_its_certificate_is_checked(tmp_path: P
             assert " 302 " in (await check(url, disable_redirects=True)).output
 
 
-def test_the_authorities_are_read_once() -> None:
+def test_ca_certificates_are_loaded_once() -> None:
     one, other = CheckDefinition(http="https://a/"), CheckDefinition(http="https://b/")
     assert tls_context(one) is tls_context(other)
     assert tls_context(one) is not tls_context(one, "h2")
@@ -206,7 +206,7 @@ def test_urls(url: str, parsed: tuple[Any, ...]) -> None:
 
 
 @pytest.mark.parametrize("url", ["", "web", "ftp://web/", "http://", "http://web:0/", "http://web:none-such/"])
-def test_what_is_no_url_is_refused(url: str) -> None:
+def test_an_invalid_url_is_rejected(url: str) -> None:
     with pytest.raises(ValueError, match="is not a"):
         parse_url(url)
     if url:
@@ -214,7 +214,7 @@ def test_what_is_no_url_is_refused(url: str) -> None:
         assert problem.startswith("HTTP: "), "when it is registered, not at each run"
 
 
-async def test_a_method_may_be_in_small_letters_and_must_be_one() -> None:
+async def test_a_method_may_be_lowercase_but_must_be_valid() -> None:
     requests: list[str] = []
     async with server(OK, requests=requests) as port:
         await check(f"http://127.0.0.1:{port}/", method="head")

@@ -45,7 +45,7 @@ sys.exit(main(["agent", "-config", sys.argv[1], "-node", "client-1"]))
 """
 
 
-def test_a_client_agent_starts_without_what_it_does_not_need(tmp_path: Path) -> None:
+def test_a_client_agent_starts_without_unneeded_imports(tmp_path: Path) -> None:
     rpc, http, dns, grpc = free_ports(4)
     path = tmp_path / "cluster.toml"
     path.write_text(

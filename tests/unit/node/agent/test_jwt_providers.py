@@ -57,7 +57,7 @@ async def test_a_sidecar_gets_the_keys_of_the_providers_that_its_intentions_name
         stream.response.close()
 
 
-async def test_intentions_show_what_was_written_and_ask_all_sources_for_the_same(tmp_path: Path) -> None:
+async def test_intentions_show_jwt_requirements_as_written_and_apply_them_to_all_sources(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/config", {"Kind": "service-defaults", "Name": "echo-server", "Protocol": "http"})
         await node.put("/v1/config", INTENTIONS)
@@ -81,7 +81,7 @@ async def test_intentions_show_what_was_written_and_ask_all_sources_for_the_same
         assert (row["Action"], "JWT" in row) == ("allow", False)
 
 
-async def test_an_entry_that_asks_for_the_impossible_is_refused_by_name(tmp_path: Path) -> None:
+async def test_an_unsatisfiable_entry_is_rejected_by_name(tmp_path: Path) -> None:
     private = base64.b64encode(json.dumps({"keys": [{"kty": "RSA", "d": "x"}]}).encode()).decode()
     uri = {"URI": "https://login.example.com/keys"}
     async with serving(tmp_path) as node:
@@ -105,7 +105,7 @@ async def test_an_entry_that_asks_for_the_impossible_is_refused_by_name(tmp_path
             assert said in text, text
 
 
-async def test_keys_stay_while_their_source_is_away_also_after_a_restart(tmp_path: Path) -> None:
+async def test_keys_stay_cached_while_their_source_is_unreachable_even_after_a_restart(tmp_path: Path) -> None:
     async with provider() as okta:
         source = KeySource(remote=RemoteKeys(f"{okta.url}/keys"))
         before = KeySets(tmp_path)
@@ -124,7 +124,7 @@ async def test_keys_stay_while_their_source_is_away_also_after_a_restart(tmp_pat
     await after.close()
 
 
-async def test_a_file_is_read_anew_and_one_that_is_damaged_changes_nothing(tmp_path: Path) -> None:
+async def test_a_key_file_is_reloaded_and_a_damaged_one_is_ignored(tmp_path: Path) -> None:
     path, old, new = tmp_path / "keys", Signer(), Signer()
     sets = KeySets(tmp_path)
     held = sets.acquire(KeySource(local=LocalKeys(filename=str(path))))
@@ -141,7 +141,7 @@ async def test_a_file_is_read_anew_and_one_that_is_damaged_changes_nothing(tmp_p
     await sets.close()
 
 
-def test_keys_are_fetched_anew_a_few_times_in_a_row_then_once_in_a_while() -> None:
+def test_key_refreshes_allow_a_burst_and_are_then_rate_limited() -> None:
     now = [0.0]
     limiter = fetch.RefetchLimiter(lambda: now[0])
     assert [limiter.try_acquire() for _ in range(fetch.REFETCH_BURST + 1)] == [True] * fetch.REFETCH_BURST + [False]

@@ -9,9 +9,7 @@ import pytest
 from tests.support.http_api import serving
 
 
-async def test_an_id_that_others_may_refuse_is_named_in_the_log(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_an_id_that_peers_may_reject_is_logged(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     async with serving(tmp_path) as node:
         for service in ("web-1.api_x", "my service", "a~b"):
             leaf = await node.get(f"/v1/agent/connect/ca/leaf/{service}")

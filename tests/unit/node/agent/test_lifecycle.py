@@ -83,7 +83,7 @@ async def test_an_outdated_version_in_the_catalog_is_replaced(
     await made.close()
 
 
-async def test_catalog_is_healed_in_both_directions(tmp_path: Path) -> None:
+async def test_the_catalog_is_reconciled_in_both_directions(tmp_path: Path) -> None:
     made = await backend()
     async with serving(tmp_path, backend=made) as node:
         await register(node)
@@ -120,7 +120,7 @@ async def test_catalog_is_healed_in_both_directions(tmp_path: Path) -> None:
     await made.close()
 
 
-async def test_a_settled_agent_writes_nothing(tmp_path: Path) -> None:
+async def test_an_agent_in_sync_writes_nothing(tmp_path: Path) -> None:
     made = await backend()
     async with serving(tmp_path, backend=made, sync_interval_s=0.05) as node:
         await register(node)
@@ -350,7 +350,7 @@ async def test_a_registration_fails_on_a_full_disk_and_changes_nothing(
     await made.close()
 
 
-async def test_every_write_names_a_full_disk_and_changes_nothing(
+async def test_every_write_reports_a_full_disk_and_changes_nothing(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(path: Path, data: bytes, mode: int) -> None:
@@ -380,7 +380,7 @@ async def test_damaged_file_is_set_aside(tmp_path: Path) -> None:
     assert len(list((tmp_path / "agent" / "services").glob("*.damaged"))) == 1
 
 
-async def test_what_cannot_be_read_once_is_there_at_the_next_start(tmp_path: Path) -> None:
+async def test_a_temporarily_unreadable_file_is_loaded_at_the_next_start(tmp_path: Path) -> None:
     """A directory stands in the file's place: unlike a file of another user's, nobody can read it, root included."""
     async with serving(tmp_path) as node:
         await register(node)
@@ -406,7 +406,7 @@ async def test_what_cannot_be_read_once_is_there_at_the_next_start(tmp_path: Pat
         assert (await node.get("/v1/agent/checks"))["disk"]["Status"] == "passing"
 
 
-def test_tokens_that_cannot_be_read_are_not_called_damaged(tmp_path: Path) -> None:
+def test_unreadable_tokens_are_not_reported_as_damaged(tmp_path: Path) -> None:
     file = tmp_path / "acl-tokens.json"
     file.mkdir()
     with pytest.raises(Unreadable):
@@ -430,7 +430,7 @@ async def test_node_row_is_corrected(tmp_path: Path) -> None:
     await made.close()
 
 
-async def test_a_host_with_the_name_of_a_living_one_waits_and_replaces_it_once_it_has_failed(tmp_path: Path) -> None:
+async def test_a_host_with_a_live_nodes_name_waits_until_that_node_fails(tmp_path: Path) -> None:
     made = await backend()
     other = Node(node="n1", address="192.0.2.1", id="11111111-1111-1111-1111-111111111111")
 
@@ -457,7 +457,7 @@ async def test_a_host_with_the_name_of_a_living_one_waits_and_replaces_it_once_i
     await made.close()
 
 
-async def test_a_node_that_leaves_is_out_of_the_catalog_when_the_request_is_answered(tmp_path: Path) -> None:
+async def test_a_leaving_node_is_out_of_the_catalog_before_the_response(tmp_path: Path) -> None:
     made = await backend()
     async with serving(tmp_path, backend=made, http_options=HttpOptions(on_leave=lambda: None)) as node:
         await register(node)

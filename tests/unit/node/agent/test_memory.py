@@ -33,7 +33,7 @@ def texts_within(root: object) -> set[str]:
     return found
 
 
-async def test_ids_of_services_that_are_gone_are_forgotten(tmp_path: Path) -> None:
+async def test_ids_of_removed_services_are_forgotten(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for at in range(3):
             # Kept in no variable: the event loop leads to this task, and so to what it has in its variables.
@@ -54,7 +54,7 @@ async def test_ids_of_services_that_are_gone_are_forgotten(tmp_path: Path) -> No
         await eventually(lambda: not texts_within(node.agent))
 
 
-async def test_checks_that_are_gone_are_forgotten(tmp_path: Path) -> None:
+async def test_removed_checks_are_forgotten(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for at in range(3):
             await node.put("/v1/agent/check/register", {"Name": "up", "ID": f"{GONE}-{at}", "TTL": "60s"})

@@ -59,7 +59,7 @@ async def test_sidecars_lose_the_key_and_a_restart_does_not_bring_it_back(tmp_pa
         await sets.close()
 
 
-async def test_a_response_that_is_no_key_set_withdraws_nothing(tmp_path: Path) -> None:
+async def test_a_response_that_is_not_a_key_set_revokes_nothing(tmp_path: Path) -> None:
     issuer, sets = Issuer(), KeySets(tmp_path)
     private = json.loads(jwt.algorithms.RSAAlgorithm.to_jwk(OLD.key))
     issuer.document = {"keys": [OLD.jwk() | private]}

@@ -55,7 +55,7 @@ async def test_a_sidecar_that_does_not_acknowledge_its_lines_is_critical_until_i
         await node.put(answer, headers={"X-Lictor-Pid": "7"}, status=404)
 
 
-async def test_a_sidecar_tells_whether_it_has_the_present_configuration(tmp_path: Path) -> None:
+async def test_a_sidecar_reports_whether_its_configuration_is_current(tmp_path: Path) -> None:
     async with serving(tmp_path, heartbeat_s=0.05) as node:
         await register(node)
         stream = await opened(node)
@@ -118,7 +118,7 @@ async def test_a_connected_sidecar_stays_healthy_when_its_service_is_registered_
 
 
 @pytest.mark.parametrize("gone", ["echo-server-1", SIDECAR])
-async def test_the_last_line_says_that_the_registration_has_gone(tmp_path: Path, gone: str) -> None:
+async def test_the_last_line_reports_the_deregistration(tmp_path: Path, gone: str) -> None:
     async with serving(tmp_path) as node:
         await register(node)
         stream = await opened(node)
@@ -130,7 +130,7 @@ async def test_the_last_line_says_that_the_registration_has_gone(tmp_path: Path,
         assert [line for line in lines[:-1] if line.get("Registered") is False] == []
 
 
-async def test_the_end_of_the_agent_is_not_reported_as_a_deregistration(tmp_path: Path) -> None:
+async def test_agent_shutdown_is_not_reported_as_a_deregistration(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node)
         stream = await opened(node)
@@ -189,7 +189,7 @@ async def test_a_check_is_deregistered_in_order_with_changes_of_its_service(
         assert set(node.agent.local.services) == set()
 
 
-async def test_a_sidecar_of_an_older_release_is_said_to_limit_nothing(tmp_path: Path) -> None:
+async def test_an_older_sidecar_is_reported_as_not_enforcing_limits(tmp_path: Path) -> None:
     async with serving(tmp_path, heartbeat_s=0.05) as node:
         await register(node)
         service = SERVER_SIDECAR["Proxy"]["DestinationServiceName"]

@@ -19,7 +19,7 @@ async def opened(node: Node, pid: str, http_status: int = 200, **headers: str) -
     return await node.stream(f"/v1/agent/connect/proxy/{SIDECAR}/stream", SERVER_SIDECAR, http_status, **said)
 
 
-async def test_the_process_that_is_named_loses_its_stream_and_follows_on(tmp_path: Path) -> None:
+async def test_the_replaced_process_loses_its_stream_and_keeps_following_updates(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node)
         old = await opened(node, "1")
@@ -46,7 +46,7 @@ async def test_the_process_that_is_named_loses_its_stream_and_follows_on(tmp_pat
             assert json.loads((await stream.content.read()).splitlines()[-1])["Registered"] is False
 
 
-async def test_a_sidecar_that_ends_leaves_its_place_at_once(tmp_path: Path) -> None:
+async def test_a_stopping_sidecar_releases_its_slot_immediately(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node)
         await opened(node, "1")
@@ -56,7 +56,7 @@ async def test_a_sidecar_that_ends_leaves_its_place_at_once(tmp_path: Path) -> N
         (await opened(node, "2")).close()
 
 
-async def test_what_is_not_in_force_stands_in_the_check(tmp_path: Path) -> None:
+async def test_unapplied_settings_appear_in_the_check(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node)
         stream = await opened(node, "1")

@@ -52,7 +52,7 @@ def access_of(node: Node) -> AccessControl:
 
 
 @pytest.mark.parametrize("why", ["was deleted", "has expired", "no longer has the required permissions"])
-async def test_the_token_is_named_until_the_sidecar_has_a_valid_one(tmp_path: Path, why: str) -> None:
+async def test_a_token_error_is_reported_until_the_sidecar_has_a_valid_one(tmp_path: Path, why: str) -> None:
     now = [time.time()]
     async with guarded(tmp_path, clock=lambda: now[0]) as node:
         ends = datetime.datetime.now(datetime.UTC) + datetime.timedelta(hours=1)
@@ -75,7 +75,7 @@ async def test_the_token_is_named_until_the_sidecar_has_a_valid_one(tmp_path: Pa
         assert node.agent.local.health("web-sidecar-proxy")[0] == "passing"
 
 
-async def test_the_agents_default_token_can_be_rotated_and_is_named_when_it_is_gone(tmp_path: Path) -> None:
+async def test_the_agents_default_token_can_be_rotated_and_its_deletion_is_reported(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         access = access_of(node)
         old, new = [await token_with(node.backend, RULES) for _ in range(2)]

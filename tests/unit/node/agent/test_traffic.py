@@ -76,7 +76,7 @@ async def test_entries_reach_the_stream_with_the_instances_of_each_target(tmp_pa
         client.response.close()
 
 
-def test_a_target_has_the_instances_that_its_filter_takes() -> None:
+def test_a_target_has_the_instances_that_match_its_filter() -> None:
     def row(number: int, version: str, status: str) -> InstanceHealth:
         proxy = ServiceProxy(destination_service_name="web", destination_service_id=f"web-{number}")
         service = ServiceInstance(
@@ -94,7 +94,7 @@ def test_a_target_has_the_instances_that_its_filter_takes() -> None:
     assert len(endpoints_of(rows)) == 3
 
 
-def test_settings_are_read_in_any_case() -> None:
+def test_settings_are_case_insensitive() -> None:
     everyone = {"Config": {"Protocol": "http", "Local_Request_Timeout_Ms": 1}}
     assert default_protocol(None, everyone) == "http"
     assert sidecar_config({}, None, everyone) == {"protocol": "http", "local_request_timeout_ms": 1}
@@ -119,7 +119,7 @@ def test_configuration_of_the_registration_takes_precedence() -> None:
     assert upstream_config({"protocol": "tcp"}, "c", defaults)["protocol"] == "tcp"
 
 
-def test_an_upstreams_configuration_is_read_as_loosely_as_consul_reads_it() -> None:
+def test_upstream_configuration_is_parsed_as_leniently_as_in_consul() -> None:
     """HCL makes a list of one of a block, and Nomad sends it so."""
     wanted = {"limits": {"max_connections": 1}, "passive_health_check": {"interval": "30", "max_failures": 2}}
     for said in (
@@ -191,7 +191,7 @@ async def test_the_sidecar_learns_that_a_former_target_is_deregistered(tmp_path:
         client.response.close()
 
 
-async def test_a_restarted_agent_takes_former_targets_from_the_sidecar(tmp_path: Path) -> None:
+async def test_a_restarted_agent_learns_former_targets_from_the_sidecar(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for number in (1, 2):
             service = {"Name": "echo-server", "ID": f"echo-server-{number}", "Port": 8080 + number}
@@ -226,7 +226,7 @@ async def test_a_restarted_agent_takes_former_targets_from_the_sidecar(tmp_path:
         client.response.close()
 
 
-async def test_a_sidecar_that_takes_changes_gets_only_those(tmp_path: Path) -> None:
+async def test_a_sidecar_that_supports_deltas_gets_only_deltas(tmp_path: Path) -> None:
     def instance(number: int, port: int) -> c.RegisterService:
         proxy = ServiceProxy("echo-server", f"echo-server-{number}")
         row = ServiceInstance("elsewhere", f"proxy-{number}", "proxy", kind="connect-proxy", port=port, proxy=proxy)

@@ -56,7 +56,7 @@ async def test_readers_share_one_stream_and_it_ends_after_the_last() -> None:
     await views.close()
 
 
-async def test_changes_wake_and_a_lost_stream_keeps_what_is_known() -> None:
+async def test_changes_wake_readers_and_a_lost_stream_keeps_cached_rows() -> None:
     feed = Feed()
     views = Views(feed)  # type: ignore[arg-type]
     view = views.acquire("catalog.nodes")
@@ -78,7 +78,7 @@ async def test_changes_wake_and_a_lost_stream_keeps_what_is_known() -> None:
     await views.close()
 
 
-async def test_unchanged_rows_are_not_made_again() -> None:
+async def test_unchanged_rows_are_not_rebuilt() -> None:
     feed = Feed()
     views = Views(feed)  # type: ignore[arg-type]
     view = views.acquire("catalog.nodes")
@@ -94,7 +94,7 @@ async def test_unchanged_rows_are_not_made_again() -> None:
     await views.close()
 
 
-async def test_holding_says_when_nothing_is_known() -> None:
+async def test_holding_reports_when_no_data_is_available() -> None:
     views = Views(Feed())  # type: ignore[arg-type]
     with pytest.raises(NodeError, match="No cluster leader"):
         async with views.acquired("catalog.nodes", timeout_s=0.01):

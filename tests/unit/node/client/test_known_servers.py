@@ -24,7 +24,7 @@ def test_learned_servers_survive_a_restart_and_are_tried_before_those_of_the_con
     assert again.candidates() == [*learned.items(), ("a", "192.0.2.1:8300")]
 
 
-def test_a_damaged_file_means_the_servers_of_the_configuration(tmp_path: Path) -> None:
+def test_a_damaged_file_falls_back_to_the_configured_servers(tmp_path: Path) -> None:
     path = tmp_path / "servers.json"
     path.write_text("{torn")
     assert KnownServers(CONFIGURED, path).current() == CONFIGURED

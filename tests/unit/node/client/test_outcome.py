@@ -65,7 +65,7 @@ async def test_a_transfer_to_a_named_server_is_sent_again() -> None:
         await backend_on(link).operator("raft.transfer_leader", {"id": "server-2"})
 
 
-async def test_a_rotation_is_sent_again_under_one_request_id() -> None:
+async def test_a_rotation_is_retried_with_the_same_request_id() -> None:
     link = Link(Unreachable(), Refused("the second attempt"))
     with pytest.raises(Refused):
         await backend_on(link).operator("ca.rotate")

@@ -41,7 +41,7 @@ class SlowToAccept(ServerLink):
         raise Unreachable(f"{name} did not answer in {timeout_s} s")
 
 
-async def test_slow_servers_are_given_more_time_up_to_a_bound(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_timeouts_for_slow_servers_grow_up_to_a_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server_link, "DIAL_TIMEOUT_S", 0.01)
     monkeypatch.setattr(server_link, "RACE_AFTER_S", 0.001)
     monkeypatch.setattr(server_link, "BACKOFF_S_MAX", 0.01)
@@ -107,7 +107,7 @@ class Dialled(SlowToAccept):
 
 
 @pytest.mark.parametrize("there", [False, True])
-async def test_another_server_is_dialled_later_if_the_first_ones_host_has_answered(
+async def test_the_next_server_is_dialled_later_if_the_first_host_responded(
     there: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server_link, "RACE_AFTER_S", 0.01)
@@ -132,7 +132,7 @@ class Foreign(SlowToAccept):
         raise Unreachable(f"{name} cannot be reached: certificate is not yet valid")
 
 
-async def test_who_finds_no_server_is_told_why(caplog: pytest.LogCaptureFixture) -> None:
+async def test_failing_to_find_a_server_reports_the_reason(caplog: pytest.LogCaptureFixture) -> None:
     link = Foreign()
     link.start()
     async with asyncio.timeout(PATIENCE_S):

@@ -27,12 +27,12 @@ from tests.unit.node.consul_config.test_translate import agent_of
         ({"ui": False}, "ui_config.enabled"),
     ],
 )
-def test_a_setting_without_effect_is_named(config: dict[str, Any], key: str) -> None:
+def test_a_setting_without_effect_gets_a_warning(config: dict[str, Any], key: str) -> None:
     (warning,) = agent_of(config, dev=True).warnings
     assert warning.startswith(f"{key} has no effect: ")
 
 
-def test_values_that_ask_for_nothing_more_get_no_warning() -> None:
+def test_values_that_match_existing_behaviour_get_no_warning() -> None:
     acl = {"enabled": True, "default_policy": "deny", "down_policy": "extend-cache", "enable_token_persistence": True}
     config = {"audit": {"enabled": False}, "connect": {"enabled": True}, "ui": True, "acl": acl}
     assert agent_of(config, dev=True).warnings == ()

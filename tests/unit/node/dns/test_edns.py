@@ -26,7 +26,7 @@ def asked(*subnets: bytes, version: int = 0, do: bool = False) -> DNSRecord:
         (bytes([0, 2, 56, 0, 0xFD, 0, 0, 0, 0, 0, 7]), "fd00:0:0:700::"),
     ],
 )
-def test_the_reply_says_for_whom_it_is(subnet: bytes, client: str) -> None:
+def test_the_response_echoes_the_client_subnet(subnet: bytes, client: str) -> None:
     """A resolver that keeps it gives it to no other client: RFC 7871, section 7.2.1."""
     reply = Reply(asked(subnet), udp=True)
     assert reply.edns.client == client
@@ -40,11 +40,11 @@ def test_the_reply_says_for_whom_it_is(subnet: bytes, client: str) -> None:
     "subnet",
     [b"\0\1\x20", bytes([0, 1, 32, 0, 10]), bytes([0, 1, 40, 0, 1, 2, 3, 4, 5]), bytes([0, 1, 9, 0, 10, 1])],
 )
-def test_a_subnet_that_is_none_is_a_format_error(subnet: bytes) -> None:
+def test_an_invalid_subnet_is_a_format_error(subnet: bytes) -> None:
     assert Reply(asked(subnet), udp=True).edns.rcode == RCODE.FORMERR
 
 
-def test_another_version_is_answered_with_ours() -> None:
+def test_an_unsupported_edns_version_is_answered_with_the_supported_one() -> None:
     """RFC 6891, section 6.1.3."""
     reply = Reply(asked(version=1, do=True), udp=True)
     assert reply.edns.rcode == BADVERS

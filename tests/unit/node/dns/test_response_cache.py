@@ -25,7 +25,7 @@ def made(*dependencies: IsCurrent) -> PendingEntry:
     return entry
 
 
-def test_a_reply_is_sent_again_under_the_new_id_while_its_sources_hold() -> None:
+def test_a_cached_response_is_reused_with_the_new_id_while_still_valid() -> None:
     holds = [True]
     repeated, counter = ResponseCache(), Counter()
     assert repeated.find(message(1, 0)) is None
@@ -37,13 +37,13 @@ def test_a_reply_is_sent_again_under_the_new_id_while_its_sources_hold() -> None
 
 
 @pytest.mark.parametrize("entry", [made(), made(lambda: True, never_current)])
-def test_what_is_found_out_for_each_question_is_not_kept(entry: PendingEntry) -> None:
+def test_responses_computed_per_query_are_not_cached(entry: PendingEntry) -> None:
     repeated = ResponseCache()
     repeated.store(message(1, 0), message(1, 1), entry, Counter())
     assert repeated.find(message(1, 0)) is None
 
 
-def test_the_replies_that_are_kept_are_bounded() -> None:
+def test_the_response_cache_is_bounded() -> None:
     repeated, text = ResponseCache(), bytes(4000)
     for number in range(2 * BYTES_MAX // 4000):
         repeated.store(message(1, 0, b"%d" % number), message(1, 1, text), made(lambda: True), Counter())
@@ -52,7 +52,7 @@ def test_the_replies_that_are_kept_are_bounded() -> None:
 
 
 @pytest.mark.parametrize("kind", ["A", "SRV"])
-async def test_several_answers_come_in_another_order_each_time(kind: str, tmp_path: Path) -> None:
+async def test_multiple_records_are_reordered_each_time(kind: str, tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         for number in range(1, 6):
             row = {"Node": f"h{number}", "Address": f"10.0.0.{number}", "Service": {"Service": "web", "Port": 80}}
@@ -68,7 +68,7 @@ async def test_several_answers_come_in_another_order_each_time(kind: str, tmp_pa
         assert len({str(record.rdata) for reply in few for record in reply.rr}) == 5
 
 
-async def test_a_change_is_answered_at_once(tmp_path: Path) -> None:
+async def test_a_change_is_visible_immediately(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         await node.put("/v1/catalog/register", {"Node": "a", "Address": "10.0.0.1", "Service": {"Service": "web"}})
         await settle(node, dns, "web.service.consul", 1)

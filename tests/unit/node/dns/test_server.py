@@ -117,7 +117,7 @@ async def test_services_nodes_and_negatives(tmp_path: Path) -> None:
         assert (foreign.header.rcode, foreign.header.ra) == (RCODE.REFUSED, 0)
 
 
-async def test_failing_instances_are_left_out(tmp_path: Path) -> None:
+async def test_failing_instances_are_omitted(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80, "Check": {"TTL": "60s"}})
         await eventually(lambda: node.agent.sync.pending == 0)
@@ -126,7 +126,7 @@ async def test_failing_instances_are_left_out(tmp_path: Path) -> None:
         await settle(node, dns, "web.service.consul", 1)
 
 
-async def test_changed_settings_count_at_once(tmp_path: Path) -> None:
+async def test_changed_settings_apply_immediately(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         check = {"TTL": "60s", "Status": "warning"}
         await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80, "Check": check})
@@ -138,7 +138,7 @@ async def test_changed_settings_count_at_once(tmp_path: Path) -> None:
         assert (await ask(dns, "web.service.corp")).header.rcode == RCODE.REFUSED
 
 
-async def test_connect_gives_the_sidecars(tmp_path: Path) -> None:
+async def test_connect_queries_return_sidecars(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         await node.put(
             "/v1/agent/service/register",
@@ -153,7 +153,7 @@ async def test_connect_gives_the_sidecars(tmp_path: Path) -> None:
         assert values(await ask(dns, "web.connect.consul", "SRV")) == [f"1 1 {port} n1.node.dc1.consul."]
 
 
-async def test_ingress_gives_the_gateways(tmp_path: Path) -> None:
+async def test_ingress_queries_return_gateways(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         for name in ("shop", "other"):
             await node.put("/v1/agent/service/register", {"Name": name, "Port": 80})
@@ -204,7 +204,7 @@ async def test_prepared_queries(tmp_path: Path) -> None:
         assert not DNSRecord.parse(refused).rr
 
 
-async def test_large_answers_are_cut_on_udp_and_whole_on_tcp(tmp_path: Path) -> None:
+async def test_large_responses_are_truncated_on_udp_and_complete_on_tcp(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         for number in range(60):
             body = {
@@ -233,7 +233,7 @@ async def test_junk_is_answered_or_dropped(tmp_path: Path) -> None:
         assert DNSRecord.parse(reply).header.rcode == RCODE.FORMERR
 
 
-async def test_instances_with_a_warning_are_answered_by_their_weight_and_critical_ones_not(tmp_path: Path) -> None:
+async def test_warning_instances_are_weighted_and_critical_ones_omitted(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         for number, status in enumerate(("passing", "warning", "critical")):
             check = {"Name": f"c{number}", "ServiceID": f"w{number}", "Status": status}
@@ -252,7 +252,7 @@ async def test_instances_with_a_warning_are_answered_by_their_weight_and_critica
         ]
 
 
-async def test_reverse_names_of_service_addresses_give_the_service(tmp_path: Path) -> None:
+async def test_reverse_lookup_of_a_service_address_returns_the_service(tmp_path: Path) -> None:
     async with resolving(tmp_path) as (node, dns):
         await node.put("/v1/agent/service/register", {"Name": "web", "Port": 80, "Address": "10.9.8.7"})
         await settle(node, dns, "web.service.consul", 1)
@@ -316,7 +316,7 @@ async def test_names_of_other_domains_are_resolved_by_the_recursors(tmp_path: Pa
             one.close()
 
 
-async def test_an_answer_costs_what_fits_in_it() -> None:
+async def test_a_response_costs_only_as_much_as_the_records_that_fit() -> None:
     drawn = 0
 
     class Counted(Instances):

@@ -39,7 +39,7 @@ ISSUED = AcmeCertificate(
 )
 
 
-async def test_why_there_is_no_certificate_is_said_where_people_look(
+async def test_the_reason_for_a_missing_certificate_is_reported_to_operators(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with serving(tmp_path) as node:
@@ -66,7 +66,7 @@ async def test_why_there_is_no_certificate_is_said_where_people_look(
         assert "the certificate shop: shop.example has no address in DNS" in (await typed("status"))[1]
 
 
-async def test_the_key_of_an_external_account_is_never_shown_and_stays(tmp_path: Path) -> None:
+async def test_an_external_account_key_is_preserved_and_never_returned(tmp_path: Path) -> None:
     account = {"KeyID": "kid-1", "HMACKey": "c2VjcmV0"}
     async with guarded(tmp_path) as node:
         reader = await token_with(node.backend, 'mesh = "read"')
@@ -96,7 +96,7 @@ async def test_a_tsig_secret_is_sealed_kept_and_never_returned(tmp_path: Path) -
             assert stored["DNS"]["RFC2136"]["Secret"].startswith("sealed:")
 
 
-async def test_status_reports_a_host_that_was_left_out(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_status_reports_an_omitted_host(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     partial = replace(ISSUED, problem="dead.example: no response", failures=1, retry_at="2099-01-01T00:00:00Z")
     async with serving(tmp_path) as node:
         for entry in ({**ENTRY, "Hosts": ["shop.example", "dead.example"]}, GATEWAY, ROUTE):

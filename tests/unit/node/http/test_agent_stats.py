@@ -5,7 +5,7 @@ from __future__ import annotations
 from node.http.endpoints.agent_stats import raft_stats
 
 
-def test_raft_has_consuls_names_beside_its_own() -> None:
+def test_raft_stats_include_consuls_names() -> None:
     members = [{"id": "a", "voter": True}, {"id": "b", "voter": True}, {"id": "c", "voter": False}]
     found = {"id": "a", "state": "leader", "last_index": 9, "commit_index": 9, "applied_index": 7, "members": members}
     stats = raft_stats(found)

@@ -97,7 +97,7 @@ async def test_bad_registration_is_400(tmp_path: Path, body: dict[str, Any], par
         assert part in await node.put("/v1/agent/service/register", body, status=400)
 
 
-async def test_refused_by_the_catalog_changes_nothing(tmp_path: Path) -> None:
+async def test_a_registration_rejected_by_the_catalog_changes_nothing(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         said = await node.put("/v1/agent/service/register", {"Name": "a:b"}, status=400)
         assert "':'" in said
@@ -120,7 +120,7 @@ async def test_blocking_read_wakes_on_change_and_times_out_unchanged(tmp_path: P
             assert answer.headers["X-Consul-Index"] == index
 
 
-async def test_cached_reads_follow_and_say_so(tmp_path: Path) -> None:
+async def test_cached_reads_track_changes_and_report_it_in_headers(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         async with node.http.get(node.url + "/v1/health/service/web?cached") as answer:
             assert (answer.headers["X-Cache"], await answer.json()) == ("MISS", [])
@@ -229,7 +229,7 @@ async def test_config_events_snapshot(tmp_path: Path) -> None:
         assert node.backend.restored_foreign
 
 
-async def test_catalog_by_hand(tmp_path: Path) -> None:
+async def test_direct_catalog_registration(tmp_path: Path) -> None:
     body = {
         "Node": "ext", "Address": "10.0.0.9", "NodeMeta": {"rack": "r1"},
         "Service": {"Service": "legacy", "Port": 5000, "Tags": ["old"]},
@@ -351,7 +351,7 @@ async def test_the_list_of_events_blocks_until_the_next_event(tmp_path: Path) ->
         assert [event["Name"] for event in await waiting] == ["first", "second"]
 
 
-async def test_lictors_own_keys_outlive_a_client_that_deletes_all(tmp_path: Path) -> None:
+async def test_reserved_keys_survive_deleting_all_keys(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/event/fire/deploy")
         await node.put("/v1/kv/a", 1)

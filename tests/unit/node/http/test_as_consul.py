@@ -18,7 +18,7 @@ from tests.support.http_api import serving
 from tests.unit.node.http.support_api import text
 
 
-async def test_the_agents_answers(tmp_path: Path) -> None:
+async def test_agent_responses_match_consul(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         both = {"Name": "web", "Checks": [{"CheckID": "a", "TTL": "1h"}, {"CheckID": "b", "TTL": "1h"}]}
         await node.put("/v1/agent/service/register", both)
@@ -60,7 +60,7 @@ async def test_the_agents_answers(tmp_path: Path) -> None:
         )
 
 
-async def test_the_answers_of_other_endpoints(tmp_path: Path) -> None:
+async def test_other_endpoints_match_consul(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         assert await node.get("/v1/catalog/gateway-services/g") is None
         assert (await text(node, "GET", "/v1/session/info/none"))[0] == 400
@@ -101,7 +101,7 @@ HEALTH = {"Service": {"Service": "web", "Port": 80, "Connect": {}, "Proxy": {"Mo
         ('Service.Kind == ""', True),
     ],
 )
-def test_a_field_that_is_left_out_equals_its_zero(expression: str, held: bool) -> None:
+def test_an_omitted_field_equals_its_zero_value(expression: str, held: bool) -> None:
     assert row_filter(expression, HealthRow)(HEALTH) is held
 
 
@@ -113,12 +113,12 @@ def test_a_field_that_is_left_out_equals_its_zero(expression: str, held: bool) -
         ("Port == 1", CatalogServiceRow),
     ],
 )
-def test_what_a_filter_cannot_name_is_refused(expression: str, row: type) -> None:
+def test_an_unknown_filter_selector_is_rejected(expression: str, row: type) -> None:
     with pytest.raises(BadFilter, match="is not valid"):
         row_filter(expression, row)
 
 
-async def test_what_only_http_can_have_is_refused_for_tcp(tmp_path: Path) -> None:
+async def test_http_only_settings_are_rejected_for_tcp(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
 
         async def entry(kind: str, name: str, **fields: Any) -> tuple[int, str]:
@@ -153,7 +153,7 @@ async def test_what_only_http_can_have_is_refused_for_tcp(tmp_path: Path) -> Non
         assert (await text(node, "DELETE", "/v1/config/service-defaults/web"))[0] == 400
 
 
-async def test_all_misspelt_fields_are_named_at_once(tmp_path: Path) -> None:
+async def test_all_misspelled_fields_are_reported_together(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         body = {"Name": "web", "Prot": 80, "Chekcs": [], "Check": {"TTTL": "1s"}}
         status, said = await text(node, "PUT", "/v1/agent/service/register", json=body)
@@ -163,7 +163,7 @@ async def test_all_misspelt_fields_are_named_at_once(tmp_path: Path) -> None:
         assert (status, "Prot, Metta: unknown fields; known: " in said) == (400, True), said
 
 
-async def test_central_configuration_is_merged_where_it_is_asked_for(tmp_path: Path) -> None:
+async def test_central_configuration_is_merged_on_request(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         upstreams = [{"DestinationName": "db", "LocalBindPort": 9191, "Config": {"connect_timeout_ms": 7}}]
         proxy = {"Upstreams": upstreams, "Config": {"local_connect_timeout_ms": 5}}
@@ -236,7 +236,7 @@ async def test_an_upstream_is_a_service(tmp_path: Path) -> None:
         assert "upstream 'db': DestinationType 'prepared_query' is not supported: name a service" in str(said)
 
 
-async def test_an_intention_can_be_written_as_it_was_read(tmp_path: Path) -> None:
+async def test_an_intention_round_trips(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         exact = "/v1/connect/intentions/exact?source=web&destination=db"
         await node.put(exact, {"Action": "allow", "Description": "d"})
@@ -248,7 +248,7 @@ async def test_an_intention_can_be_written_as_it_was_read(tmp_path: Path) -> Non
         assert (await text(node, "DELETE", by_id))[0] == 500, "as in Consul"
 
 
-async def test_what_an_older_intention_of_consuls_says_is_kept_or_refused(tmp_path: Path) -> None:
+async def test_legacy_consul_intention_fields_are_kept_or_rejected(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         old = {"LegacyID": "957ecd87-51de-3154-a67e-e125ff0eb538", "LegacyCreateTime": "2026-12-18T02:13:07Z"}
         first = {"Name": "a", "Action": "allow", "LegacyMeta": {"k": "v"}, **old}
@@ -260,7 +260,7 @@ async def test_what_an_older_intention_of_consuls_says_is_kept_or_refused(tmp_pa
         assert (status, "Sources[1].LegacyMeta" in said) == (400, True), said
 
 
-async def test_parameters_that_select_what_is_not_here(tmp_path: Path) -> None:
+async def test_parameters_that_select_unsupported_features(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         assert await node.get("/v1/health/service/web?peer=other") == []
         for path in ("/v1/catalog/services?peer=other", "/v1/discovery-chain/web?compile-dc=dc2"):
@@ -271,7 +271,7 @@ async def test_parameters_that_select_what_is_not_here(tmp_path: Path) -> None:
         assert (await text(node, "GET", "/v1/agent/members?filter=Nmae==n1"))[0] == 400
 
 
-async def test_endpoints_that_are_not_here_say_why(tmp_path: Path) -> None:
+async def test_unsupported_endpoints_explain_why(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for path, why in (
             ("operator/keyring", "there is no gossip"),
@@ -284,7 +284,7 @@ async def test_endpoints_that_are_not_here_say_why(tmp_path: Path) -> None:
             assert (status, why in said) == (501, True), said
 
 
-async def test_nomad_finds_what_it_looks_for_in_an_agent(tmp_path: Path) -> None:
+async def test_the_agent_reports_the_fields_that_nomad_needs(tmp_path: Path) -> None:
     async with serving(tmp_path, dns_addresses=("127.0.0.1", "::1")) as node:
         found = await node.get("/v1/agent/self")
         dns = ["tcp://127.0.0.1:8600", "udp://127.0.0.1:8600", "tcp://[::1]:8600", "udp://[::1]:8600"]
@@ -292,7 +292,7 @@ async def test_nomad_finds_what_it_looks_for_in_an_agent(tmp_path: Path) -> None
         assert (found["DebugConfig"]["GRPCTLSPort"], found["Member"]["Tags"]["segment"]) == (-1, "")
 
 
-async def test_an_agent_names_the_envoys_that_it_can_configure(tmp_path: Path) -> None:
+async def test_an_agent_lists_supported_envoy_versions(tmp_path: Path) -> None:
     """Nomad starts the first one, and nothing if there is none."""
     locked = (Path(__file__).parents[4] / "requirements.lock").read_text()
     for port in (8502, 0):
@@ -302,7 +302,7 @@ async def test_an_agent_names_the_envoys_that_it_can_configure(tmp_path: Path) -
             assert not named or f"\nenvoy-server=={named[0]}\n" in locked
 
 
-async def test_the_root_of_the_keys_is_redirected_with_its_query_as_it_came(tmp_path: Path) -> None:
+async def test_the_kv_root_redirect_preserves_the_query(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         url = f"{node.url}/v1/kv?separator=%0D%0AX-Made-Up:%20yes&recurse"
         async with node.http.get(URL(url, encoded=True), allow_redirects=False) as answer:
@@ -310,7 +310,7 @@ async def test_the_root_of_the_keys_is_redirected_with_its_query_as_it_came(tmp_
             assert answer.headers["Location"] == "/v1/kv/?separator=%0D%0AX-Made-Up:%20yes&recurse"
 
 
-async def test_a_first_certificate_is_awaited_no_longer_than_asked_for(tmp_path: Path) -> None:
+async def test_waiting_for_a_first_certificate_respects_the_wait_time(tmp_path: Path) -> None:
     async with serving(tmp_path) as node, asyncio.timeout(8):
         leaf = await node.get("/v1/agent/connect/ca/leaf/web?index=18446744073709551615&wait=1ms")
         assert leaf["Service"] == "web"

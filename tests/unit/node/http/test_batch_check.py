@@ -48,12 +48,12 @@ async def test_a_valid_batch_is_not_written(node: Node) -> None:
     ],
     ids=["unknown field", "second change", "splits of a tcp service", "no name", "no such kind", "another name"],
 )
-async def test_the_reason_is_the_same(node: Node, changes: list[dict[str, Any]], text: str) -> None:
+async def test_check_and_write_give_the_same_error(node: Node, changes: list[dict[str, Any]], text: str) -> None:
     status, problem = await both(node, changes)
     assert (status, text in problem) == (400, True), problem
 
 
-async def test_entries_are_judged_together_with_the_others(node: Node) -> None:
+async def test_entries_are_validated_together(node: Node) -> None:
     await both(node, [{"ConfigEntry": HTTP}, {"ConfigEntry": ENTRY}])
     status, problem = await both(node, [{"Verb": "delete", "ConfigEntry": {"Kind": HTTP["Kind"], "Name": "api"}}])
     assert status == 400, problem

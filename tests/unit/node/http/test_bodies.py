@@ -39,7 +39,7 @@ async def answers(
     return {path: answer for path, answer in found.items() if not 400 <= answer[0] < 500}
 
 
-async def test_no_route_takes_a_broken_body(tmp_path: Path) -> None:
+async def test_no_route_accepts_an_invalid_body(tmp_path: Path) -> None:
     whole = gzip.compress(b'{"Name": "web"}')
     async with serving(tmp_path) as node:
         assert not await answers(node, b'{"Name": "web"}', GZIP, json=False)
@@ -50,7 +50,7 @@ async def test_no_route_takes_a_broken_body(tmp_path: Path) -> None:
         assert (await answers(node, b"", {})).keys() <= SAYS_NOTHING
 
 
-async def test_an_empty_body_sets_nothing_back(tmp_path: Path) -> None:
+async def test_an_empty_body_resets_nothing(tmp_path: Path) -> None:
     path = "/v1/connect/intentions/exact?source=web&destination=db"
     async with serving(tmp_path) as node:
         await node.put(path, {"Action": "deny", "Description": "by hand"})
@@ -59,7 +59,7 @@ async def test_an_empty_body_sets_nothing_back(tmp_path: Path) -> None:
         assert (await node.get(path))["Description"] == "by hand"
 
 
-async def test_a_compressed_body_counts_as_what_is_in_it(tmp_path: Path) -> None:
+async def test_a_compressed_body_is_treated_as_its_decompressed_content(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         assert await text(
             node, "PUT", "/v1/kv/a", data=gzip.compress(b"one") + gzip.compress(b"two"), headers=GZIP
@@ -69,7 +69,7 @@ async def test_a_compressed_body_counts_as_what_is_in_it(tmp_path: Path) -> None
         assert (await text(node, "PUT", "/v1/kv/a", data=bomb, headers=GZIP))[0] == 413
 
 
-async def test_a_text_may_be_in_the_encoding_that_its_type_names(tmp_path: Path) -> None:
+async def test_a_body_may_use_the_charset_in_its_content_type(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for charset in ("iso-8859-1", "windows-1252", "utf-16"):
             body = f'{{"Name": "café-{charset}"}}'.encode(charset)

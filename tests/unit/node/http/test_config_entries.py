@@ -19,7 +19,7 @@ RESOLVER = {
 }  # fmt: skip
 
 
-async def test_entries_are_checked_and_make_a_chain(tmp_path: Path) -> None:
+async def test_entries_are_validated_and_form_a_chain(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await node.put("/v1/config", RESOLVER)
         shown = await node.get("/v1/config/service-resolver/web")
@@ -62,7 +62,7 @@ def sources(**said: object) -> dict[str, object]:
     return {"Kind": "service-intentions", "Name": "web", "Sources": [{"Name": "cli", **said}]}
 
 
-async def test_an_intention_that_is_misspelt_opens_nothing(tmp_path: Path) -> None:
+async def test_a_misspelled_intention_allows_nothing(tmp_path: Path) -> None:
     """What is left of it when the unknown is left out would allow every request, or be no intention at all."""
     every = {"PathPrefix": "/"}
     async with serving(tmp_path) as node:
@@ -155,9 +155,7 @@ async def test_the_command_writes_reads_lists_and_deletes(tmp_path: Path, capsys
         assert (code, "invalid config entry kind: service-reslover (known: " in err) == (1, True), err
 
 
-async def test_the_command_shows_what_the_entries_make_together(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_the_command_shows_the_compiled_chain(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with serving(tmp_path) as node:
         balancer = {"Policy": "maglev", "HashPolicies": [{"Field": "header", "FieldValue": "x-user"}]}
         more = {"request_timeout": "9s", "load_balancer": balancer}
@@ -212,7 +210,7 @@ async def test_a_discovery_chain_shows_a_resolvers_balancing_as_it_was_given(
         assert shown["LoadBalancer"] == balancer
 
 
-async def test_a_discovery_chain_takes_overrides(tmp_path: Path) -> None:
+async def test_a_discovery_chain_accepts_overrides(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         body = {"OverrideConnectTimeout": "7s", "OverrideProtocol": "grpc"}
         async with node.http.post(node.url + "/v1/discovery-chain/web", json=body) as answer:

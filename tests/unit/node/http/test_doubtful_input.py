@@ -111,7 +111,7 @@ async def test_a_method_may_be_listed_twice(tmp_path: Path) -> None:
             assert await warnings_of(node, path, json=body) == ["Methods has GET more than once"]
 
 
-async def test_fields_that_ask_for_nothing_are_accepted(tmp_path: Path) -> None:
+async def test_fields_with_no_effect_are_accepted(tmp_path: Path) -> None:
     upstream = {"DestinationName": "db", "LocalBindPort": 9001, "DestinationType": "Service", "Datacenter": "default"}
     web = {
         "Name": "web",

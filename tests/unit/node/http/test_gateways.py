@@ -40,7 +40,7 @@ def route(section: str, kind: str = "http-route", **more: Any) -> dict[str, Any]
     return {"Kind": kind, "Name": f"{kind}-{section}", "Parents": parents, **services, **more}
 
 
-async def test_the_status_says_what_is_bound_and_what_is_wrong(tmp_path: Path) -> None:
+async def test_status_reports_bindings_and_errors(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         wrong = {**route("gone"), "Name": "gone"}
         orphan = {**route("web"), "Name": "orphan", "Parents": [{"Name": "nobody"}]}
@@ -77,7 +77,7 @@ async def test_the_services_behind_a_gateway_and_the_gateways_of_a_service(tmp_p
         assert await node.get("/v1/health/ingress/other") == []
 
 
-async def test_it_is_known_who_outside_reaches_a_service_and_why_not(
+async def test_ingress_paths_to_a_service_are_reported_with_their_errors(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async with serving(tmp_path) as node:
@@ -156,7 +156,7 @@ async def test_a_route_is_blocked_by_its_authentication_service(
         assert (status, len(json.loads(text)), "login" in text) == (200, 2, False)
 
 
-async def test_a_token_is_told_of_gateways_and_services_that_it_may_read(tmp_path: Path) -> None:
+async def test_a_token_sees_only_the_gateways_and_services_that_it_may_read(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         edge = {"Name": "edge", "Kind": "api-gateway", "Port": 8443}
         assert (await ask(node, "PUT", "/v1/agent/service/register", ROOT, json=edge))[0] == 200
@@ -178,7 +178,7 @@ async def test_a_token_is_told_of_gateways_and_services_that_it_may_read(tmp_pat
         assert json.loads((await ask(node, "GET", "/v1/config/http-route", reader))[1]) == [], "it takes mesh:read"
 
 
-async def test_gateways_are_for_readers_of_their_names_and_the_rest_for_those_of_the_mesh(tmp_path: Path) -> None:
+async def test_gateways_need_read_on_their_name_and_other_entries_need_mesh_read(tmp_path: Path) -> None:
     files = {"Kind": "file-system-certificate", "Name": "site", "Certificate": "/a.pem", "PrivateKey": "/b.pem"}
     shown = {"Certificates": [{"Kind": "file-system-certificate", "Name": "site"}]}
     gateway = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 8443, "TLS": shown}]}
@@ -203,7 +203,7 @@ async def test_gateways_are_for_readers_of_their_names_and_the_rest_for_those_of
         assert reasons == ["Accepted", "ResolvedRefs"], "a certificate that is there, though it can't be read"
 
 
-async def test_an_ingress_gateway_is_told_of_as_consul_tells_it(tmp_path: Path) -> None:
+async def test_an_ingress_gateway_is_reported_as_in_consul(tmp_path: Path) -> None:
     listeners = [
         {"Port": 8080, "Protocol": "http", "Services": [{"Name": "*"}, {"Name": "shop", "Hosts": ["shop.example"]}]},
         {"Port": 5432, "Services": [{"Name": "pg"}]},
@@ -233,7 +233,7 @@ def beside(name: str, instance: str = "", **more: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("kind", ["api-gateway", "ingress-gateway"])
-async def test_a_gateway_runs_with_the_permission_for_its_name_alone(tmp_path: Path, kind: str) -> None:
+async def test_a_gateway_needs_only_the_permission_for_its_own_name(tmp_path: Path, kind: str) -> None:
     async with guarded(tmp_path) as node:
         token = await token_with(node.backend, 'service "edge" { policy = "write" }')
         edge = {**EDGE, "ID": "edge-1", "Kind": kind}
@@ -249,7 +249,7 @@ async def test_a_gateway_runs_with_the_permission_for_its_name_alone(tmp_path: P
         assert gone[0] == 200
 
 
-async def test_the_permission_for_a_gateway_is_good_for_nothing_else(tmp_path: Path) -> None:
+async def test_a_gateways_permission_grants_nothing_else(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         token = await token_with(node.backend, 'service "edge" { policy = "write" }')
 
@@ -298,7 +298,7 @@ async def test_a_gateway_runs_with_the_token_of_its_template(tmp_path: Path) -> 
             assert json.loads(await stream.content.readline())["Leaf"]
 
 
-async def test_services_outside_are_answered_for_by_the_gateways_that_name_them(tmp_path: Path) -> None:
+async def test_external_services_resolve_to_the_gateways_that_list_them(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         outside = {"Node": "there", "Address": "db.example", "Service": {"Service": "db", "Port": 5432}}
         await node.put("/v1/catalog/register", outside)

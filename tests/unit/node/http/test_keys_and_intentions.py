@@ -134,7 +134,7 @@ async def test_shorter_sessions_are_configured(tmp_path: Path) -> None:
         assert "[1s=24h0m0s]" in (await text(node, "PUT", "/v1/session/create", json={"TTL": "900ms"}))[1]
 
 
-async def test_txn_commits_whole_or_not_at_all(tmp_path: Path) -> None:
+async def test_txn_is_atomic(tmp_path: Path) -> None:
     def kv(verb: str, key: str, value: bytes = b"", **more: Any) -> dict[str, Any]:
         return {"KV": {"Verb": verb, "Key": key, "Value": base64.b64encode(value).decode(), **more}}
 
@@ -181,7 +181,7 @@ async def test_a_permission_that_can_not_be_compiled_is_400(tmp_path: Path, http
         assert (await node.get("/v1/connect/intentions"))[0]["Permissions"] == stored["Permissions"]
 
 
-async def test_a_revocation_says_if_nothing_is_registered_under_the_name(tmp_path: Path) -> None:
+async def test_revoking_an_unregistered_name_says_so(tmp_path: Path) -> None:
     """A misspelt name would leave a stolen identity in use."""
 
     async def unregistered(**subject: str) -> bool:

@@ -32,11 +32,11 @@ async def put(node: Node, entry: object, token: str = "") -> tuple[int, str]:
     return status, text
 
 
-def test_no_kind_is_both_there_and_absent() -> None:
+def test_no_kind_is_both_supported_and_unsupported() -> None:
     assert UNSUPPORTED_KINDS.keys().isdisjoint(KINDS)
 
 
-async def test_it_is_checked(tmp_path: Path) -> None:
+async def test_every_kind_is_validated(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for wrong, said in (
             ({"Port": 70000}, "Port: 70000 is no port"),
@@ -51,13 +51,13 @@ async def test_it_is_checked(tmp_path: Path) -> None:
         assert (await node.get(f"/v1/config/{KIND}/edge"))["Port"] == 8443
 
 
-async def test_a_kind_of_consuls_that_is_absent_is_refused_with_what_to_do_instead(tmp_path: Path) -> None:
+async def test_an_unsupported_consul_kind_is_rejected_with_an_alternative(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         status, text = await put(node, {"Kind": "exported-services", "Name": "default", "Services": []})
         assert (status, "exported-services entries are not supported: Lictor has one" in text) == (400, True), text
 
 
-async def test_it_is_guarded(tmp_path: Path) -> None:
+async def test_every_kind_is_protected_by_acls(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         services = await token_with(node.backend, 'service_prefix "" { policy = "write" }')
         status, text = await put(node, ENTRY, services)
@@ -73,7 +73,7 @@ async def test_it_is_guarded(tmp_path: Path) -> None:
         assert (await ask(node, "GET", f"/v1/config/{KIND}/edge", ROOT))[0] == 200
 
 
-async def test_it_is_listed_exported_and_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_every_kind_is_listed_exported_and_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     async with serving(tmp_path) as node:
 
         async def lictor(*words: str) -> str:

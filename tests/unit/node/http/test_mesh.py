@@ -48,7 +48,7 @@ async def say(node: Node, source: str, **kwargs: Any) -> None:
     await node.put(f"/v1/agent/connect/answer/{SIDECAR}", body, **kwargs)
 
 
-async def test_without_a_quorum_it_is_still_known_what_there_is(tmp_path: Path) -> None:
+async def test_the_inventory_is_still_available_without_a_quorum(tmp_path: Path) -> None:
     backend = WithoutQuorum(TestCa())
     await backend.use_root()
     async with serving(tmp_path, backend=backend) as node:
@@ -59,7 +59,7 @@ async def test_without_a_quorum_it_is_still_known_what_there_is(tmp_path: Path) 
         assert found["Services"] > 0
 
 
-async def test_what_a_sidecar_reports_is_shown(tmp_path: Path) -> None:
+async def test_sidecar_reports_are_shown(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node)
         stream = await opened(node)
@@ -81,7 +81,7 @@ async def test_what_a_sidecar_reports_is_shown(tmp_path: Path) -> None:
         await eventually(lambda: not len(node.agent.streams))
 
 
-async def test_the_effects_of_a_change_are_told_to_each_by_what_it_may_read(tmp_path: Path) -> None:
+async def test_the_effects_of_a_change_are_filtered_by_read_permission(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         requests = (ObservedRequest("GET", "/a", 2e9), ObservedRequest("GET", "/b", 2e9))
         callers = (
@@ -119,7 +119,7 @@ async def test_the_effects_of_a_change_are_told_to_each_by_what_it_may_read(tmp_
             assert status == 400, body
 
 
-async def test_a_pair_is_shown_to_those_who_may_read_both_services(tmp_path: Path) -> None:
+async def test_a_pair_needs_read_permission_on_both_services(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         ledger = node.agent.streams.traffic.ledger
         callers = (CallerCounts("web", calls=1, last_call=2e9), CallerCounts("cart", calls=1, last_call=2e9))
@@ -136,7 +136,7 @@ async def test_a_pair_is_shown_to_those_who_may_read_both_services(tmp_path: Pat
             assert json.loads(text)["Services"] == count
 
 
-async def test_audit_mode_takes_the_permission_for_the_intentions(tmp_path: Path) -> None:
+async def test_audit_mode_requires_the_intentions_permission(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         entry = {"Kind": "service-defaults", "Name": "web", "meta": {"lictor-intentions": "audit"}}
         writer = await token_with(node.backend, 'service "web" { policy = "write" }')

@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.support.http_api import eventually, serving
 
 
-async def test_the_log_is_followed_below_the_nodes_own_level(tmp_path: Path) -> None:
+async def test_the_log_can_be_streamed_below_the_nodes_own_level(tmp_path: Path) -> None:
     root, log = logging.getLogger(), logging.getLogger("raftstate.somewhere")
     before, handlers = root.level, len(root.handlers)
     async with serving(tmp_path) as node:

@@ -29,7 +29,7 @@ def _known() -> set[str]:
 
 
 @pytest.mark.parametrize("file", ["rules.yml", "grafana-dashboard.json"])
-def test_every_metric_that_is_named_exists(file: str) -> None:
+def test_every_referenced_metric_exists(file: str) -> None:
     named = set(re.findall(r"\blictor_[a-z0-9_]+", (EXAMPLE / file).read_text()))
     assert named
     assert named <= _known()
@@ -61,7 +61,7 @@ def test_the_dashboard_is_json_with_a_query_in_every_panel() -> None:
     "arguments",
     [["check", "rules", "rules.yml"], ["test", "rules", "rules_test.yml"], ["check", "config", "prometheus.yml"]],
 )
-def test_prometheus_takes_the_files_and_the_alerts_fire(arguments: list[str]) -> None:
+def test_prometheus_loads_the_files_and_the_alerts_fire(arguments: list[str]) -> None:
     promtool = shutil.which("promtool")
     if promtool is None:
         assert not os.environ.get("CI"), "CI must have prometheus; see .ci/run"

@@ -28,7 +28,7 @@ SOCKET = "alloc/tmp/consul_grpc.sock"
         ("127.0.0.1:8502", ("-ca-file", "ca.pem"), False),
     ],
 )
-async def test_envoy_asks_by_tls_where_an_authority_is_named(
+async def test_envoy_uses_tls_when_a_ca_is_given(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],

@@ -30,7 +30,7 @@ async def found(node: Node, name: str, query: str = "", token: str = ROOT) -> li
     return [row["Node"]["Node"] for row in rows]
 
 
-async def test_queries_are_made_shown_changed_and_deleted(tmp_path: Path) -> None:
+async def test_queries_are_created_read_updated_and_deleted(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         # As Go's client sends it: all fields, empty ones too.
         failover = {"NearestN": 0, "Datacenters": None, "Targets": None}
@@ -74,7 +74,7 @@ async def test_queries_are_made_shown_changed_and_deleted(tmp_path: Path) -> Non
         ({"ID": "q", "Service": {"Service": "web"}}, "ID must be empty"),
     ],
 )
-async def test_what_cannot_be_acted_on_is_refused(tmp_path: Path, body: dict[str, Any], told: str) -> None:
+async def test_unsupported_query_settings_are_rejected(tmp_path: Path, body: dict[str, Any], told: str) -> None:
     async with serving(tmp_path) as node:
         status, text, _ = await ask(node, "POST", "/v1/query", json=body)
         assert status == 400, text
@@ -109,7 +109,7 @@ async def test_a_query_finds_healthy_instances_with_its_tags_and_metadata(tmp_pa
         assert await found(node, "ip") == ["b", "a"]
 
 
-async def test_a_template_answers_for_all_names_that_begin_with_its_own(tmp_path: Path) -> None:
+async def test_a_template_matches_all_names_with_its_prefix(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         await register(node, "a", {"Tags": ["blue"]})
         template = {"Type": "name_prefix_match", "Regexp": "^find-(.*)-([^-]+)$"}
@@ -123,7 +123,7 @@ async def test_a_template_answers_for_all_names_that_begin_with_its_own(tmp_path
         assert (status, "only be resolved up by name" in text) == (500, True)
 
 
-async def test_names_are_guarded_and_a_query_may_have_a_token_of_its_own(tmp_path: Path) -> None:
+async def test_names_are_protected_by_acls_and_a_query_may_have_its_own_token(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         await register(node, "a", {})
         may_write = await token_with(node.backend, 'query_prefix "web" { policy = "write" }')

@@ -28,7 +28,7 @@ HTTP = {"Kind": "service-defaults", "Protocol": "http"}
         ),
     ],
 )
-def test_to_whom_requests_can_be_copied(others: list[dict[str, Any]], refused: str) -> None:
+def test_valid_mirror_targets(others: list[dict[str, Any]], refused: str) -> None:
     tests = {"Kind": "request-tests", "Name": "api", "Mirrors": [{"Service": "next"}]}
     found = violations({(one["Kind"], one["Name"]): one for one in (tests, *others)}, ())
     assert "cannot mirror requests to itself" in str(
@@ -37,7 +37,7 @@ def test_to_whom_requests_can_be_copied(others: list[dict[str, Any]], refused: s
     assert [refused in one for one in found] == ([True] if refused else [])
 
 
-def test_a_gateway_for_connections_alone_limits_no_requests() -> None:
+def test_a_tcp_only_gateway_cannot_limit_requests() -> None:
     limits = {("request-limits", "edge"): {"Limits": [{"RequestsPerSecond": 5}]}}
     for kind, listeners, refused in (
         ("api-gateway", [{"Protocol": "tcp"}], True),

@@ -30,7 +30,7 @@ BODY = {"Node": "db", "Address": "db.example.com", "Service": {"Service": "db", 
         ({"Check": {"Name": "up", "args": ["true"]}}, "move it into the check's Definition"),
     ],
 )
-def test_a_refusal_says_what_to_do_instead(wrong: dict[str, Any], said: str) -> None:
+def test_an_error_suggests_the_correct_form(wrong: dict[str, Any], said: str) -> None:
     convert(BODY, Registration)
     with pytest.raises(BadJson) as error:
         convert(BODY | wrong, Registration)

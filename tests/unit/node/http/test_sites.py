@@ -67,7 +67,7 @@ async def test_plain_http_a_unix_socket_and_https_are_served_at_once(tmp_path: P
         await backend.close()
 
 
-async def test_a_port_for_envoys_is_told_to_be_closed_without_the_extra(
+async def test_the_xds_port_is_reported_as_closed_without_the_envoy_extra(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("node.host_services.xds_available", lambda: False)
@@ -86,7 +86,7 @@ async def test_a_port_for_envoys_is_told_to_be_closed_without_the_extra(
         await backend.close()
 
 
-async def test_a_reload_with_a_key_that_nobody_can_open_changes_nothing(tmp_path: Path) -> None:
+async def test_a_reload_with_an_unreadable_key_changes_nothing(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     files = pki.create_node_ca(tmp_path / "tls")
     cert, key = pki.issue_https_cert(files.directory, "c")
@@ -139,7 +139,7 @@ async def test_a_client_without_a_certificate_is_told_that_it_needs_one(tmp_path
         writer.close()
 
 
-async def test_the_containers_address_serves_their_network_alone(tmp_path: Path) -> None:
+async def test_the_container_address_serves_only_the_container_network(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         node.runner.listener.networks["127.0.0.1"] = ipaddress.ip_network("172.17.0.0/16")
         async with aiohttp.ClientSession() as http, http.get(node.url + "/v1/agent/services") as answer:

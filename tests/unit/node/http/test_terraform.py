@@ -91,7 +91,7 @@ def lacking(shown: Any, sent: Any, at: str = "") -> list[str]:
     return [] if shown == sent or not (shown or sent) else [f"{at}: {shown!r}, not {sent!r}"]
 
 
-async def test_configuration_entries_are_read_as_they_were_written(tmp_path: Path) -> None:
+async def test_config_entries_round_trip(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         everyone = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
         await send(node, "PUT", "/v1/config?dc=dc1", everyone | INDEXES)
@@ -123,7 +123,7 @@ CREATED: dict[str, tuple[str, str, str, dict[str, Any], str]] = {
 
 
 @pytest.mark.parametrize("resource", CREATED)
-async def test_what_gets_an_id_is_created_changed_and_deleted(tmp_path: Path, resource: str) -> None:
+async def test_resources_with_ids_are_created_updated_and_deleted(tmp_path: Path, resource: str) -> None:
     method, made_at, found_at, sent, changed = CREATED[resource]
     async with guarded(tmp_path) as node:
         made = await send(node, method, made_at, sent)

@@ -23,7 +23,7 @@ async def node(tmp_path: Path) -> AsyncIterator[Node]:
 
 
 @pytest.mark.parametrize("path", ["/ui/", "/ui/services", "/ui/services/web.js", "/ui/services/a%2Fb"])
-async def test_every_view_has_the_page(node: Node, path: str) -> None:
+async def test_every_view_serves_the_page(node: Node, path: str) -> None:
     async with node.http.get(node.url + path) as answer:
         assert answer.status == 200
         assert answer.content_type == "text/html"
@@ -31,12 +31,12 @@ async def test_every_view_has_the_page(node: Node, path: str) -> None:
 
 
 @pytest.mark.parametrize("path", ["/", "/ui"])
-async def test_the_address_alone_leads_there(node: Node, path: str) -> None:
+async def test_the_root_url_redirects_to_the_ui(node: Node, path: str) -> None:
     async with node.http.get(node.url + path, allow_redirects=False) as answer:
         assert (answer.status, answer.headers["Location"]) == (301, "/ui/")
 
 
-async def test_a_file_that_the_browser_has_is_not_sent_again(node: Node) -> None:
+async def test_a_file_cached_by_the_browser_is_not_resent(node: Node) -> None:
     async with node.http.get(f"{node.url}/ui/assets/app.js") as answer:
         assert (answer.status, answer.content_type) == (200, "text/javascript")
         etag = answer.headers["ETag"]
@@ -47,7 +47,7 @@ async def test_a_file_that_the_browser_has_is_not_sent_again(node: Node) -> None
 
 
 @pytest.mark.parametrize("name", ["none.js", "", "..%2Ffiles.py", "%2Fetc%2Fpasswd", "views"])
-async def test_nothing_but_the_files_of_the_page_is_sent(node: Node, name: str) -> None:
+async def test_only_ui_files_are_served(node: Node, name: str) -> None:
     async with node.http.get(f"{node.url}/ui/assets/{name}") as answer:
         assert answer.status == 404
 
@@ -60,7 +60,7 @@ async def test_the_policy_allows_no_inline_code_and_no_frame(node: Node) -> None
     assert policy["script-src"] == policy["style-src"] == "'self'"
 
 
-def test_no_file_refers_to_another_host_but_in_examples() -> None:
+def test_no_file_refers_to_another_host_except_in_examples() -> None:
     for name, file in files().items():
         addresses = re.findall(rb"https?://(?!login\.example\.com)[^\s\"'`]+", file.body)
         assert set(addresses) <= {b"http://www.w3.org/2000/svg"}, name

@@ -28,7 +28,7 @@ def bound(*rules: BindingRule, **claims: Any) -> Bindings:
     return bind(rules, identity, roles={"eng": "role-1"}, policies={"kv": "policy-1"}, datacenter="dc1")
 
 
-def test_claims_become_texts_and_lists() -> None:
+def test_claims_become_strings_and_lists() -> None:
     claims = {"team": 7.9, "deep": [{"na/me": "x"}], "vip": True, "groups": ["a", "", 3]}
     assert identity_of(claims, CONFIG) == Identity({"team": "7", "deep": "x", "vip": "true"}, {"groups": ["a", "3"]})
     assert identity_of({"groups": "only", "vip": ""}, CONFIG) == Identity(
@@ -38,7 +38,7 @@ def test_claims_become_texts_and_lists() -> None:
         identity_of({"team": {}}, CONFIG)
 
 
-def test_each_type_of_rule_gives_its_own() -> None:
+def test_each_rule_type_produces_its_binding() -> None:
     found = bound(
         rule("service", "${value.team}-api"),
         rule("node", "n-${value.team}"),
@@ -55,7 +55,7 @@ def test_each_type_of_rule_gives_its_own() -> None:
     assert list(found.templated_policies) == wanted
 
 
-def test_a_selector_chooses_and_what_does_not_exist_gives_nothing() -> None:
+def test_selectors_filter_rules_and_missing_targets_bind_nothing() -> None:
     by_value = rule("role", "eng", 'value.team == "ops" and "admins" in list.groups')
     assert bound(by_value, team="ops", groups=["admins"])
     assert not bound(by_value, team="ops", groups=["users"])
@@ -63,7 +63,7 @@ def test_a_selector_chooses_and_what_does_not_exist_gives_nothing() -> None:
     assert not bound(rule("role", "nobody"), rule("policy", "nothing"))
 
 
-def test_a_selector_tells_whether_there_is_a_claim() -> None:
+def test_a_selector_can_test_for_a_claim() -> None:
     with_team, without = rule("role", "eng", '"team" in value'), rule("role", "eng", '"team" not in value')
     plain = rule("role", "eng", "value contains team and value is not empty")
     for one in (with_team, without, plain):
@@ -74,7 +74,7 @@ def test_a_selector_tells_whether_there_is_a_claim() -> None:
 
 
 @pytest.mark.parametrize("team", ["Ops", "a b", "", '"x', "a/b", "é"])
-def test_a_name_made_of_claims_must_be_one(team: str) -> None:
+def test_a_name_built_from_claims_must_be_valid(team: str) -> None:
     for one in (
         rule("service", "${value.team}"),
         rule("templated-policy", "builtin/node", variables="${value.team}"),
@@ -99,12 +99,12 @@ def test_a_name_made_of_claims_must_be_one(team: str) -> None:
         (rule("templated-policy", "builtin/service"), "needs TemplateVariables"),
     ],
 )
-def test_a_rule_that_cannot_work_is_refused(wrong: BindingRule, reason: str) -> None:
+def test_an_invalid_rule_is_rejected(wrong: BindingRule, reason: str) -> None:
     with pytest.raises(BadRequest, match=reason):
         check_rule(wrong, METHOD)
 
 
-def test_a_rule_that_can_is_taken() -> None:
+def test_a_valid_rule_is_accepted() -> None:
     for one in (
         rule("service", "${value.team}", 'value.team != "" and list.groups is not empty'),
         rule("policy", "a/b"),

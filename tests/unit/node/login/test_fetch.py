@@ -42,7 +42,7 @@ async def answering(handler: Any) -> AsyncIterator[URL]:
         (302, b"{}", "status 302: redirects are not followed"),
     ],
 )
-async def test_other_answers_are_refused_with_the_reason(status: int, body: bytes, reason: str) -> None:
+async def test_invalid_responses_are_rejected_with_the_reason(status: int, body: bytes, reason: str) -> None:
     async def handler(request: web.Request) -> web.Response:
         return web.Response(status=status, body=body, headers={"Location": "/elsewhere"})
 
@@ -51,7 +51,7 @@ async def test_other_answers_are_refused_with_the_reason(status: int, body: byte
             await fetch_json(url, TLS, bytes_max=1000)
 
 
-async def test_a_provider_that_never_ends_its_answer_is_left(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_endless_provider_response_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
     async def handler(request: web.Request) -> web.StreamResponse:
         response = web.StreamResponse()
         await response.prepare(request)
@@ -64,7 +64,7 @@ async def test_a_provider_that_never_ends_its_answer_is_left(monkeypatch: pytest
             await fetch_json(url, TLS, timeout_s=0.2)
 
 
-async def test_nobody_there_is_said(unused_tcp_port: int) -> None:
+async def test_an_unreachable_provider_is_reported(unused_tcp_port: int) -> None:
     with pytest.raises(Refused, match=r"cannot fetch .*: Connection refused$"):
         await fetch_json(URL(f"http://127.0.0.1:{unused_tcp_port}/"), TLS)
 

@@ -41,13 +41,13 @@ def test_a_signed_token_gives_its_claims() -> None:
         ({"iss": "somebody"}, "issuer"),
     ],
 )
-def test_a_token_that_does_not_hold_is_refused_with_the_reason(claims: dict[str, Any], reason: str) -> None:
+def test_an_invalid_token_is_rejected_with_the_reason(claims: dict[str, Any], reason: str) -> None:
     with pytest.raises(BadToken, match=f"(?i){reason}") as caught:
         check(SIGNER.token(**{"iss": "us"} | claims), issuer="us")
     assert caught.value.http_status == 403
 
 
-def test_no_other_key_and_no_shared_secret_signs() -> None:
+def test_other_keys_and_shared_secrets_are_rejected() -> None:
     with pytest.raises(BadToken, match="not signed by a known key"):
         check(Signer().token())
     now = int(time.time())
@@ -62,7 +62,7 @@ def test_no_other_key_and_no_shared_secret_signs() -> None:
             key_id(text)
 
 
-def test_leeways_audiences_and_algorithms_are_the_methods() -> None:
+def test_leeways_audiences_and_algorithms_come_from_the_auth_method() -> None:
     late = SIGNER.token(exp=int(time.time()) - 90)
     with pytest.raises(BadToken):
         check(late)
@@ -79,7 +79,7 @@ def test_leeways_audiences_and_algorithms_are_the_methods() -> None:
         check(SIGNER.token(), MethodConfig(jwt_supported_algs=("ES256",)))
 
 
-def test_keys_of_other_kinds_sign_too() -> None:
+def test_other_key_types_are_supported() -> None:
     for signer in (
         Signer("ES256", ec.generate_private_key(ec.SECP256R1())),
         Signer("EdDSA", ed25519.Ed25519PrivateKey.generate()),

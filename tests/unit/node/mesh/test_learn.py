@@ -40,7 +40,7 @@ def short(found: list[Intention]) -> list[tuple[str, str, Any]]:
     ]
 
 
-def test_each_pair_that_called_within_the_time_is_allowed() -> None:
+def test_each_pair_seen_in_the_time_window_is_allowed() -> None:
     found = learned_intentions(
         seen(
             pair("web", "api"),
@@ -76,7 +76,7 @@ def test_requests_are_allowed_by_method_and_path_only_where_all_are_known() -> N
         assert decision.allowed is expected, (method, target)
 
 
-def test_what_denies_stays_and_so_do_permissions_that_have_covered_all_calls() -> None:
+def test_deny_intentions_and_sufficient_permissions_are_kept() -> None:
     narrow = Intention("web", "api", id="1", permissions=(Permission("allow", HTTPMatch(path_prefix="/v1")),))
     denied = Intention("cart", "api", id="2", action="deny")
     wide = Intention("*", "*", id="3", action="allow")
@@ -113,7 +113,9 @@ JWT = JwtRequirement((ProviderRef("login"),))
 @pytest.mark.parametrize(
     "guard", [Permission("deny", HTTPMatch(path_prefix="/admin")), Permission("allow", HTTPMatch("/admin"), JWT)]
 )
-def test_denials_and_jwts_stay_in_force(source: str, requests: list[tuple[str, str]], guard: Permission) -> None:
+def test_denials_and_jwt_requirements_are_preserved(
+    source: str, requests: list[tuple[str, str]], guard: Permission
+) -> None:
     held = Intention(source, "api", permissions=(guard,), jwt=JWT)
     (learned,) = learned_intentions(seen(pair("web", "api", *requests, LastAudited=time_text(NOW))), [held], HOUR_AGO)
     assert (learned.permissions[0], learned.jwt) == (guard, JWT)

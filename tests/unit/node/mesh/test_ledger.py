@@ -22,7 +22,7 @@ def only(ledger: Ledger, at: float = AT) -> PairTraffic:
     return row
 
 
-def test_rates_are_those_of_the_last_seconds_whatever_the_reports_rhythm() -> None:
+def test_rates_cover_the_last_seconds_regardless_of_report_interval() -> None:
     ledger = Ledger()
     ledger.take("api-1", "api", report(), 0.0)
     for second in range(2, 62, 2):  # 5 calls a second, one of them an error
@@ -39,7 +39,7 @@ def test_rates_are_those_of_the_last_seconds_whatever_the_reports_rhythm() -> No
     assert only(ledger).calls_per_s == pytest.approx(2.0), "20 calls in 10 s, though the counts were equal for long"
 
 
-def test_it_is_told_when_calls_begin_to_fail() -> None:
+def test_the_start_of_failures_is_reported() -> None:
     ledger = Ledger()
     found = [
         ledger.take("api-1", "api", report(CallerCounts("web", calls=9, errors=errors, refusals=refusals)), at)
@@ -92,13 +92,13 @@ def test_memory_is_bounded_and_old_pairs_are_forgotten() -> None:
     assert ledger.rows(AT + KEEP_S + PAIRS_MAX + 11) == ()
 
 
-def test_buckets_of_another_release_are_left_out() -> None:
+def test_buckets_from_another_release_are_ignored() -> None:
     ledger = Ledger()
     ledger.take("api-1", "api", report(CallerCounts("web", "http", calls=1, latency=(1, 2))), 0.0)
     assert ledger.rows(AT) == ()
 
 
-def test_calls_that_the_callers_sidecar_refuses_count_for_the_service_that_they_were_for() -> None:
+def test_calls_rejected_by_the_callers_sidecar_count_for_their_destination() -> None:
     ledger = Ledger()
     by = Refusal("denied", "", "No intention lets web call api.")
     for second, refusals in ((0.0, 0), (2.0, 4)):
@@ -112,7 +112,7 @@ def test_calls_that_the_callers_sidecar_refuses_count_for_the_service_that_they_
 
 
 @pytest.mark.parametrize("per_s", [2, 5, 20])
-def test_refusals_that_are_over_stay_over(per_s: int) -> None:
+def test_past_rejections_do_not_reappear(per_s: int) -> None:
     """Also when the last of them leave the seconds of which rates are told."""
     ledger, refused = Ledger(), []
     for tick in range(40):  # refused for three seconds, then admitted

@@ -36,7 +36,7 @@ def test_pairs_of_several_hosts_are_added_up() -> None:
     assert found["Silent"] == ["host-c"]
 
 
-def test_failures_that_are_over_have_no_rate() -> None:
+def test_past_failures_have_no_rate() -> None:
     for last_call, rates in ((101.0, (0.5, 1.0)), (110.0, (0.0, 0.0))):
         row = PairTraffic("web", "api", "http", 10, 1, 3, 1, 2.0, 0.5, 1.0, (), last_call, 100.0, last_error=100.0)
         (pair,) = traffic_of([("host-a", AgentTraffic((row,)))], ())["Pairs"]
@@ -59,7 +59,7 @@ def test_a_quantile_lies_within_its_bucket() -> None:
     assert quantile_ms([0] * 14 + [4], 0.99) == 10_000, "above the last bound"
 
 
-def test_no_time_is_an_empty_text() -> None:
+def test_a_missing_time_is_an_empty_string() -> None:
     assert time_text(0.0) == ""
 
 
@@ -69,6 +69,6 @@ def test_a_malformed_report_is_refused(data: object) -> None:
         read_report(data)
 
 
-def test_a_report_is_read_as_it_was_sent() -> None:
+def test_a_report_round_trips() -> None:
     report = AgentTraffic((PairTraffic("a", "b"),), (SidecarState("b", "b-1", False, "", "stopped"),))
     assert read_report(to_msgpack(report)) == report

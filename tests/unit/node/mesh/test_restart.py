@@ -29,7 +29,9 @@ def proxy(app: ServiceInstance, id: str = "", notes: str = "", **config: object)
         (EDGE, proxy(EDGE, bind_address="10.0.0.1"), "lictor gateway edge -id edge-2 -bind-address 10.0.0.1"),
     ],
 )
-def test_it_is_started_as_it_was(app: ServiceInstance, proxies: list[InstanceHealth], command: str) -> None:
+def test_the_restart_command_matches_the_original_start(
+    app: ServiceInstance, proxies: list[InstanceHealth], command: str
+) -> None:
     assert restart_command(app, proxies) == command
 
 

@@ -23,7 +23,7 @@ def effects(pairs: list[dict[str, Any]], before: list[Intention], after: list[In
     return [(row.source, row.destination, row.effect, *filter(None, (row.method, row.path))) for row in found]
 
 
-def test_whole_calls_are_cut_or_allowed_and_what_nobody_calls_is_left_out() -> None:
+def test_calls_are_denied_or_allowed_and_unused_pairs_are_omitted() -> None:
     pairs = [pair("web", "api"), pair("cart", "api", Calls=0, Refusals=2), pair("web", "db"), pair("x", "y", Calls=0)]
     before = [allow("web", "api"), allow("*", "db")]
     assert effects(pairs, before, [allow("cart", "api"), allow("*", "db")]) == [
@@ -35,7 +35,7 @@ def test_whole_calls_are_cut_or_allowed_and_what_nobody_calls_is_left_out() -> N
     assert effects(pairs, before, [deny("web", "*"), *before]) == [], "the exact destination counts first"
 
 
-def test_requests_are_judged_where_they_are_known() -> None:
+def test_requests_are_evaluated_where_they_are_known() -> None:
     known = pair("web", "api", ("GET", "/a"), ("POST", "/a"), ("GET", "/b"))
     narrow = [allow("web", "api", HTTPMatch(path_exact="/a", methods=("GET",)))]
     cut = [("web", "api", "cut", "POST", "/a"), ("web", "api", "cut", "GET", "/b")]
@@ -48,7 +48,7 @@ def test_requests_are_judged_where_they_are_known() -> None:
     assert ("web", "api", "depends") in effects([known], [allow("web", "api")], headers)
 
 
-def test_intentions_on_single_instances_cannot_be_judged() -> None:
+def test_intentions_on_single_instances_cannot_be_simulated() -> None:
     one = Intention("web-1", "api", source_service="web", action="deny")
     assert effects([pair("web", "api"), pair("cart", "api")], [allow("web", "api")], [allow("web", "api"), one]) == [
         ("web", "api", "depends")

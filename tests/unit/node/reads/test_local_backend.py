@@ -64,7 +64,7 @@ async def test_a_refusal_is_a_value_until_it_is_unwrapped() -> None:
     assert refused.value.http_status == applied.refusal.http_status
 
 
-async def test_a_blocking_query_sleeps_through_what_does_not_concern_it() -> None:
+async def test_a_blocking_query_ignores_unrelated_changes() -> None:
     backend = LocalBackend()
     index = await register(backend, "web")
     before = (await backend.query("health.service", {"service": "web"})).index
@@ -95,7 +95,7 @@ async def test_unknown_queries_and_secrets_are_refused() -> None:
             await backend.query(name, params)
 
 
-async def test_a_view_begins_whole_and_goes_on_by_rows() -> None:
+async def test_a_view_starts_with_a_snapshot_then_sends_deltas() -> None:
     backend = LocalBackend()
     await register(backend, "web", "n1")
     async with follow(backend, "health.service", service="web") as events:
@@ -158,7 +158,7 @@ async def resume(hub: ViewHub, index: int) -> Any:
     return aclosing(cast("Any", hub.subscribe("catalog.nodes", {}, from_index=index)))
 
 
-async def test_a_subscriber_from_elsewhere_gets_only_what_it_lacks() -> None:
+async def test_a_subscriber_from_another_server_gets_only_what_it_lacks() -> None:
     backend = LocalBackend()
     hub = backend.reads.hub
     await register(backend, "web", "n0")

@@ -59,7 +59,7 @@ async def put(backend: LocalBackend, key: str) -> int:
     return (await backend.apply(KVSet(f"k/{key}", b"1"))).index
 
 
-async def test_a_feed_begins_whole_and_goes_on_by_rows() -> None:
+async def test_a_feed_starts_with_a_snapshot_then_sends_deltas() -> None:
     backend = LocalBackend()
     await put(backend, "a")
     feed = feed_of(backend)
@@ -70,7 +70,7 @@ async def test_a_feed_begins_whole_and_goes_on_by_rows() -> None:
     await backend.close()
 
 
-async def test_a_feed_goes_on_where_its_peer_left_off() -> None:
+async def test_a_feed_resumes_where_its_peer_left_off() -> None:
     backend = LocalBackend()
     await put(backend, "a")
     first = feed_of(backend)
@@ -87,7 +87,7 @@ async def test_a_feed_goes_on_where_its_peer_left_off() -> None:
 
 
 @pytest.mark.parametrize("changes", [3, 200])
-async def test_a_peer_that_does_not_read_gets_what_it_missed_once_it_does(changes: int) -> None:
+async def test_a_stalled_peer_catches_up_when_it_resumes_reading(changes: int) -> None:
     backend = LocalBackend()
     await put(backend, "a")
     slow, quick = feed_of(backend), feed_of(backend)
@@ -105,7 +105,7 @@ async def test_a_peer_that_does_not_read_gets_what_it_missed_once_it_does(change
     await backend.close()
 
 
-async def test_a_restored_past_is_not_mistaken_for_the_present() -> None:
+async def test_restored_older_state_is_not_mistaken_for_current_state() -> None:
     backend = LocalBackend()
     await put(backend, "a")
     saved = [piece async for piece in backend.snapshot_save()]
@@ -128,7 +128,7 @@ async def test_a_restored_past_is_not_mistaken_for_the_present() -> None:
     await backend.close()
 
 
-async def test_a_view_that_fails_tells_its_followers(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_failed_view_notifies_its_subscribers(caplog: pytest.LogCaptureFixture) -> None:
     backend = LocalBackend()
     await put(backend, "a")
     feed = feed_of(backend)
@@ -204,7 +204,7 @@ async def test_many_feeds_share_one_view(tmp_path: Path) -> None:
     await backend.close()
 
 
-async def test_what_a_node_gains_is_sent_without_what_it_has() -> None:
+async def test_only_a_nodes_new_rows_are_sent() -> None:
     backend = LocalBackend()
     node = Node("n1", "10.0.0.1")
     await backend.apply(CatalogRegister(node, ServiceInstance("n1", "web-1", "web")))
@@ -232,7 +232,7 @@ class SlowFeed(FakeFeed):
         super().send(body)
 
 
-async def test_a_change_that_many_follow_leaves_the_loop_to_others_in_between() -> None:
+async def test_a_large_fan_out_yields_to_the_event_loop() -> None:
     backend = LocalBackend()
     await put(backend, "a")
     feeds = [SlowFeed() for _ in range(200)]
@@ -263,7 +263,7 @@ async def first_of(feeds: list[SlowFeed]) -> SlowFeed:
     return told[0]
 
 
-async def test_changes_that_come_while_one_is_handed_round_are_handed_round_together() -> None:
+async def test_changes_during_a_fan_out_are_batched() -> None:
     backend = LocalBackend()
     await put(backend, "a")
     feeds = [SlowFeed() for _ in range(100)]
@@ -279,7 +279,7 @@ async def test_changes_that_come_while_one_is_handed_round_are_handed_round_toge
     await backend.close()
 
 
-async def test_who_leaves_while_a_change_is_handed_round_holds_nobody_up() -> None:
+async def test_a_subscriber_that_leaves_during_a_fan_out_blocks_nobody() -> None:
     backend = LocalBackend()
     await put(backend, "a")
     feeds = [SlowFeed() for _ in range(100)]
@@ -299,7 +299,7 @@ async def test_who_leaves_while_a_change_is_handed_round_holds_nobody_up() -> No
 
 
 @both_loops
-async def test_a_connection_that_ended_is_freed_without_the_collector(tmp_path: Path) -> None:
+async def test_a_closed_connection_is_freed_without_the_cyclic_collector(tmp_path: Path) -> None:
     """The collector's last generation comes late in a process with a large state, and each holds 30 KiB of TLS."""
     backend = LocalBackend()
     async with rpc_ends(tmp_path, methods_of(backend)) as ends:

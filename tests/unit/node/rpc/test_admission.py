@@ -20,7 +20,7 @@ def all_of(queue: HandshakeQueue[str], now: float = 0.0) -> list[str]:
     return found
 
 
-def test_connections_are_taken_first_in_first_out_servers_first() -> None:
+def test_connections_are_admitted_in_order_with_servers_first() -> None:
     queue = HandshakeQueue[str](waiting_max=9)
     for name in ("a1", "a2", "s1", "a3", "s2"):
         assert queue.offer(name, Lane.PEER if name[0] == "s" else Lane.AGENT, 0.0) == ""

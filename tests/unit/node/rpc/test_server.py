@@ -107,7 +107,7 @@ async def test_errors_keep_their_type_over_the_wire(tmp_path: Path) -> None:
 
 
 @both_loops
-async def test_the_deadline_travels_and_ends_the_call_at_both_ends(tmp_path: Path) -> None:
+async def test_the_deadline_is_propagated_and_ends_the_call_at_both_ends(tmp_path: Path) -> None:
     served = Served()
     async with rpc_ends(tmp_path, served.methods) as ends:
         connection = await ends.dial()
@@ -188,7 +188,7 @@ async def test_an_oversized_request_is_refused_before_it_is_sent(tmp_path: Path)
 
 
 @both_loops
-async def test_a_lost_connection_fails_what_waits_at_once(tmp_path: Path) -> None:
+async def test_a_lost_connection_fails_pending_calls_immediately(tmp_path: Path) -> None:
     served = Served()
     async with rpc_ends(tmp_path, served.methods) as ends:
         connection = await ends.dial()
@@ -244,7 +244,7 @@ async def test_a_simulated_partition_drops_data_and_closes_connections_when_it_h
         again.close()
 
 
-def test_faults_need_the_setting_fault_injection() -> None:
+def test_faults_require_the_fault_injection_setting() -> None:
     with pytest.raises(Refused, match="fault_injection"):
         FaultFilter(enabled=False).block(["server-1"])
 
@@ -322,7 +322,7 @@ async def test_immediate_calls_do_not_count_as_in_progress(tmp_path: Path) -> No
 
 
 @both_loops
-async def test_a_connection_that_is_left_ends_with_its_last_call(tmp_path: Path) -> None:
+async def test_a_retired_connection_closes_after_its_last_call(tmp_path: Path) -> None:
     served = Served()
     async with rpc_ends(tmp_path, served.methods) as ends:
         connection = await ends.dial("client-2")
@@ -342,7 +342,7 @@ async def test_a_connection_that_is_left_ends_with_its_last_call(tmp_path: Path)
 
 
 @both_loops
-async def test_a_client_hello_in_several_segments_joins_as_a_whole_one(
+async def test_a_segmented_client_hello_is_admitted_like_a_whole_one(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """As that of OpenSSL 3.5, whose post-quantum key fills the first segment."""

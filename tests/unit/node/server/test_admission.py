@@ -88,13 +88,13 @@ def test_each_kind_at_its_limits_is_served_under_a_memory_cap(
 
 
 @pytest.mark.parametrize(("kind", "name"), ALL_SHAPES)
-def test_a_tenth_more_is_rejected(kind: str, name: str) -> None:
+def test_an_entry_ten_percent_over_its_limits_is_rejected(kind: str, name: str) -> None:
     shape = SHAPES[kind][name]
     with pytest.raises((Refused, BadEntry), match=r"too large|the maximum is 512"):
         write(Log(), shape.entries(shape.size + shape.size // 10 + 1))
 
 
-async def test_what_is_too_large_does_not_reach_the_log() -> None:
+async def test_an_oversized_entry_does_not_reach_the_log() -> None:
     leader = Leader()
     costly = HTTPMatch(header=tuple(msgspec.convert(regexes(60), tuple[HeaderMatch, ...])))
     intention = Intention("web", "api", id="i", permissions=(Permission("allow", costly),))
@@ -119,7 +119,7 @@ async def test_concurrent_writes_cannot_exceed_a_limit_together() -> None:
     assert any("too large" in one for one in refusals)
 
 
-async def test_what_is_stored_is_replayed_and_may_be_written_again_or_shrink() -> None:
+async def test_a_stored_oversized_entry_is_replayed_and_may_be_rewritten_or_shrunk() -> None:
     leader = Leader()
     large = [route(Hostnames=hosts(10_002)), *nested_splitters(13)]
     leader.log.do(batch_of(large))  # as an older release has logged it
@@ -130,7 +130,9 @@ async def test_what_is_stored_is_replayed_and_may_be_written_again_or_shrink() -
     assert await leader.refusal(set_entry(splitter("a5", ["api"]))) == ""
 
 
-async def test_the_agent_and_dry_runs_reject_it_too(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+async def test_the_agent_and_dry_runs_also_reject_oversized_entries(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     def changes(*bodies: Body) -> list[Body]:
         return [{"ConfigEntry": one} for one in bodies]
 

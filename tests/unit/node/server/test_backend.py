@@ -20,7 +20,7 @@ class FarAhead:
         return Applied(9)
 
 
-async def test_only_writes_that_may_change_rights_hold_up_the_check_of_a_token() -> None:
+async def test_only_writes_that_may_change_permissions_delay_a_token_check() -> None:
     async def barrier(_: str) -> ReadStamp:
         return ReadStamp(5, True, 0)
 

@@ -24,12 +24,12 @@ def step_of(name: str, disks: dict[str, BootstrapStatus | None], initial_servers
     return decide(name, own, answers, dict.fromkeys(others.keys() - answers.keys(), "no route"), initial_servers)
 
 
-def test_the_first_founder_by_name_founds_when_all_are_empty() -> None:
+def test_the_first_server_by_name_bootstraps_when_all_are_empty() -> None:
     disks: dict[str, BootstrapStatus | None] = dict.fromkeys(NAMES, BLANK)
     assert [step_of(name, disks).action for name in NAMES] == ["bootstrap", "wait", "wait"]
 
 
-def test_the_others_copy_its_entries_and_all_start_once_everyone_has_them() -> None:
+def test_other_servers_copy_the_initial_entries_and_start_once_all_have_them() -> None:
     disks: dict[str, BootstrapStatus | None] = {"a": NEW, "b": BLANK, "c": BLANK}
     assert [step_of(name, disks).action for name in NAMES] == ["wait", "adopt", "adopt"]
     disks |= {"b": NEW}
@@ -40,7 +40,7 @@ def test_the_others_copy_its_entries_and_all_start_once_everyone_has_them() -> N
 
 
 @pytest.mark.parametrize("missing", NAMES)
-def test_nobody_founds_while_a_founder_is_missing(missing: str) -> None:
+def test_no_server_bootstraps_while_an_initial_server_is_missing(missing: str) -> None:
     disks: dict[str, BootstrapStatus | None] = {name: None if name == missing else BLANK for name in NAMES}
     for name in set(NAMES) - {missing}:
         step = step_of(name, disks)
@@ -49,7 +49,7 @@ def test_nobody_founds_while_a_founder_is_missing(missing: str) -> None:
 
 
 @pytest.mark.parametrize("empty", ["a", "b", "c", "ab", "ac", "bc"])
-def test_an_empty_disk_rejoins_whoever_has_the_state(empty: str) -> None:
+def test_an_empty_server_rejoins_a_server_that_has_state(empty: str) -> None:
     disks: dict[str, BootstrapStatus | None] = {name: BLANK if name in empty else STATE for name in NAMES}
     for name in empty:
         step = step_of(name, disks)
@@ -60,7 +60,7 @@ def test_an_empty_disk_rejoins_whoever_has_the_state(empty: str) -> None:
             assert step_of(name, disks | {other: BootstrapStatus(JOINING)}).action == "rejoin"
 
 
-def test_empty_disks_wait_while_the_one_with_the_state_is_down() -> None:
+def test_empty_servers_wait_while_the_one_with_state_is_down() -> None:
     disks: dict[str, BootstrapStatus | None] = {"a": BLANK, "b": BLANK, "c": None}
     assert step_of("a", disks).action == "wait"
     assert "may hold existing state" in step_of("a", disks).reason
@@ -75,7 +75,7 @@ def test_a_server_that_the_cluster_does_not_know_joins_it() -> None:
     assert step_of("d", {"a": BLANK, "b": None, "d": BLANK}).action == "wait", "it is no founder"
 
 
-def test_servers_of_two_clusters_are_named() -> None:
+def test_servers_from_two_different_clusters_are_reported() -> None:
     other = BootstrapStatus(MEMBER, "y", MEMBERS, NAMES)
     step = step_of("a", {"a": BLANK, "b": STATE, "c": other})
     assert step.action == "wait"
@@ -91,7 +91,7 @@ def test_initial_servers_must_agree_on_who_they_are() -> None:
     assert "different initial servers (a, b)" in step.reason
 
 
-def test_a_cluster_of_the_released_version_has_no_id_and_is_rejoined_all_the_same() -> None:
+def test_a_released_version_cluster_without_an_id_is_still_rejoined() -> None:
     old = BootstrapStatus(MEMBER, "", MEMBERS)
     assert step_of("a", {"a": BLANK, "b": old, "c": old}).action == "rejoin"
     assert step_of("a", {"a": BLANK, "b": old, "c": STATE}).action == "rejoin"

@@ -42,7 +42,7 @@ async def write(backend: Any, entry: dict[str, Any], kind: str = "inline-certifi
     return (await backend.apply(command)).unwrap()
 
 
-async def test_a_key_is_sealed_kept_and_opened_for_its_gateway(tmp_path: Path) -> None:
+async def test_a_key_is_encrypted_stored_and_decrypted_for_its_gateway(tmp_path: Path) -> None:
     leaf = TestCA().leaf("site")
     async with cluster(tmp_path, servers=1, clients=2) as running:
         leader = await running.leader()
@@ -85,7 +85,7 @@ async def test_a_key_is_sealed_kept_and_opened_for_its_gateway(tmp_path: Path) -
             await other.operator("certificate.open", {"gateway": "edge", "node": "client-1"})
 
 
-async def test_gateways_show_what_the_leader_has_ordered(tmp_path: Path) -> None:
+async def test_gateways_serve_the_certificates_that_the_leader_ordered(tmp_path: Path) -> None:
     """With the key that belongs to it, also after a renewal."""
     ref = {"Kind": "acme-certificate", "Name": "site"}
     nobody = f"https://127.0.0.1:{free_ports(1)[0]}/dir"

@@ -13,7 +13,7 @@ from raftstate.model.request_limits import Demand
 LIMIT = "request-limits 'edge' 0"
 
 
-async def test_shares_follow_what_is_asked_for_at_each_agents_sidecars_and_workers() -> None:
+async def test_shares_follow_demand_at_each_agents_sidecars_and_workers() -> None:
     limits = SharedLimits()
 
     async def report(node: str, *asked: float) -> Any:

@@ -27,7 +27,7 @@ def params(request: TapRequest) -> dict[str, Any]:
     return {"request": to_msgpack(request)}
 
 
-async def test_calls_of_all_servers_are_read_once_and_the_agents_learn_at_once() -> None:
+async def test_calls_from_all_servers_are_read_once_and_agents_are_notified_immediately() -> None:
     async def ask(name: str, address: str, request: bytes, timeout_s: float) -> bytes:
         if name != "s2":
             raise Unreachable("away")
@@ -53,7 +53,7 @@ async def test_calls_of_all_servers_are_read_once_and_the_agents_learn_at_once()
     await asked.close()
 
 
-async def test_a_tap_ends_when_nobody_asks_and_there_are_not_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_taps_expire_without_readers_and_are_limited_in_number(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mesh_taps, "TAP_TTL_S", 0.01)
     monkeypatch.setattr(mesh_taps, "TAPS_MAX", 1)
     changes: list[int] = []

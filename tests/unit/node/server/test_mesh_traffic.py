@@ -22,7 +22,7 @@ def report(node: str, calls: int) -> dict[str, Any]:
     return {"node": node, "report": to_msgpack(AgentTraffic(pairs, sidecars))}
 
 
-async def test_a_waiting_report_is_answered_as_soon_as_somebody_looks() -> None:
+async def test_a_pending_report_is_answered_as_soon_as_there_is_a_viewer() -> None:
     mesh = MeshTraffic("s1", nobody, lambda: (), lambda: ("a", "b"))
     waiting = asyncio.ensure_future(mesh.report(report("a", 1)))
     await asyncio.sleep(0)
@@ -40,7 +40,7 @@ async def nobody(name: str, address: str, request: bytes, timeout_s: float) -> b
     raise Unreachable(f"{name} is away")
 
 
-async def test_the_newest_report_of_an_agent_counts_wherever_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_agents_newest_report_wins_on_any_server(monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = (MeshTraffic(name, nobody, lambda: (), lambda: ()) for name in ("s1", "s2"))
 
     async def ask(name: str, address: str, request: bytes, timeout_s: float) -> bytes:

@@ -15,7 +15,7 @@ def alive(node: str, status: str = PASSING) -> c.RegisterCheck:
     return c.RegisterCheck(Check(node, SERF_HEALTH, status=status))
 
 
-def test_it_follows_the_catalog_and_rests_while_that_rests(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_monitored_set_follows_the_catalog_and_idles_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAUSE_FACTOR", 0)
     log, roster, now = Log(), MonitoredNodes(), 0.0
 
@@ -39,7 +39,7 @@ def test_it_follows_the_catalog_and_rests_while_that_rests(monkeypatch: pytest.M
     assert look() == (True, {"n2"}, set())
 
 
-def test_while_all_changes_all_the_time_it_reads_now_and_then(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_constant_changes_cause_only_periodic_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAUSE_FACTOR", 1e9)
     log, roster = Log(), MonitoredNodes()
     log.do(c.RegisterNode(Node("n1", "10.0.0.1")))
@@ -50,7 +50,7 @@ def test_while_all_changes_all_the_time_it_reads_now_and_then(monkeypatch: pytes
     assert roster.alive == {"n1"}
 
 
-def test_a_state_that_was_replaced_is_read_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replaced_state_is_read_again(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PAUSE_FACTOR", 0)
     one, other, roster = Log(), Log(), MonitoredNodes()
     for log, name in ((one, "a"), (other, "b")):

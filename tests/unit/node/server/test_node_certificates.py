@@ -51,7 +51,7 @@ def certificates(tls_dir: Path) -> NodeCertificates:
     return NodeCertificates(config, CLUSTER_KEY, store=log.store, apply=log.apply, alive=lambda node: False)
 
 
-async def test_a_join_token_is_made_as_soon_as_the_first_server_has_started(tmp_path: Path) -> None:
+async def test_a_join_token_can_be_created_as_soon_as_the_first_server_starts(tmp_path: Path) -> None:
     create_node_ca(tmp_path)
     token = await certificates(tmp_path).make_join_token(CreateJoinToken("server"))
     assert token["Role"] == "server"

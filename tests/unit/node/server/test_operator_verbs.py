@@ -79,14 +79,14 @@ def verbs(then: str, error: NodeError) -> tuple[OperatorVerbs, Replica, Leader, 
 
 
 @pytest.mark.parametrize("error", [Unreachable(), TimedOut(), UnknownOutcome()])
-async def test_a_transfer_whose_answer_is_lost_is_not_made_back(error: NodeError) -> None:
+async def test_a_transfer_with_a_lost_response_is_not_reversed(error: NodeError) -> None:
     made, replica, leader, _ = verbs("s1", error)
     await made.run(OperatorRequest("raft.transfer_leader"))
     assert len(leader.params) == 1
     assert replica.transfers == [], "s1 leads since: leadership has moved"
 
 
-async def test_the_new_leader_is_told_who_was_asked_before() -> None:
+async def test_the_new_leader_learns_which_server_was_asked_before() -> None:
     made, _, leader, _ = verbs("s3", Unreachable())
     await made.run(OperatorRequest("raft.transfer_leader"))
     assert [params.get("asked") for params in leader.params] == [None, "s2"]
@@ -98,19 +98,19 @@ async def test_the_new_leader_is_told_who_was_asked_before() -> None:
     assert new.transfers == [None], "whoever was asked and still leads hands over"
 
 
-async def test_a_named_server_is_made_leader_however_often_it_takes() -> None:
+async def test_a_transfer_to_a_named_server_is_retried_until_it_leads() -> None:
     made, replica, _, _ = verbs("s1", Unreachable())
     await made.run(OperatorRequest("raft.transfer_leader", {"id": "s3"}))
     assert replica.transfers == ["s3"]
 
 
-async def test_a_rotation_made_again_has_the_first_ones_request_id() -> None:
+async def test_a_retried_rotation_keeps_its_request_id() -> None:
     made, _, leader, authority = verbs("s1", Unreachable())
     await made.run(OperatorRequest("ca.rotate"))
     assert authority.ids == [leader.params[0]["request_id"]]
 
 
-async def test_a_server_that_the_lost_attempt_took_out_is_not_missed() -> None:
+async def test_a_retried_removal_succeeds_if_the_lost_attempt_removed_the_server() -> None:
     made, _, leader, _ = verbs("s1", Unreachable())
     await made.run(OperatorRequest("raft.remove_peer", {"id": "s9"}))
     assert len(leader.params) == 1

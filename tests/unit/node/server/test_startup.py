@@ -25,7 +25,7 @@ def found(disk: SimDisk) -> None:
 
 @pytest.mark.parametrize("power_stays", [False, True])
 @pytest.mark.parametrize("seed", range(40))
-def test_no_crash_leaves_half_a_founding_that_looks_like_a_state(seed: int, *, power_stays: bool) -> None:
+def test_a_crash_never_leaves_a_partial_bootstrap_that_looks_like_state(seed: int, *, power_stays: bool) -> None:
     steps = 0
     crashed = True
     while crashed:
@@ -46,7 +46,7 @@ def test_no_crash_leaves_half_a_founding_that_looks_like_a_state(seed: int, *, p
         steps += 1
 
 
-def test_a_server_that_has_followed_a_leader_has_taken_part() -> None:
+def test_a_server_that_has_followed_a_leader_counts_as_having_participated() -> None:
     journal = Journal(SimDisk(random.Random(1)), "raft", entropy=random.Random(1).randbytes)
     assert predates_elections(journal)
     prepare_log(journal, None, Members())

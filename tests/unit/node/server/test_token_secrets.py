@@ -5,7 +5,7 @@ from __future__ import annotations
 from node.server.token_secrets import TokenSecrets
 
 
-def test_a_sealed_secret_opens_under_its_name_and_key_alone() -> None:
+def test_a_sealed_secret_opens_only_with_its_name_and_key() -> None:
     secrets = TokenSecrets(b"k" * 32)
     sealed = secrets.seal("a", "s")
     assert secrets.open({"a": sealed}) == {"a": "s"}

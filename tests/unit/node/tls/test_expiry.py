@@ -16,7 +16,7 @@ NOW = datetime.datetime(2026, 1, 2, 3, 4, 5, tzinfo=datetime.UTC)
 
 
 @pytest.mark.parametrize("year", [2026, 2049, 2050, 2110])
-def test_validity_and_names_are_read_as_cryptography_reads_them(year: int) -> None:
+def test_validity_and_names_match_the_cryptography_library(year: int) -> None:
     certificate, _ = pki.generate_ca(NOW.replace(year=year))
     found = parse(certificate.public_bytes(pki.Encoding.DER))
     assert (found.not_before, found.not_after) == (certificate.not_valid_before_utc, certificate.not_valid_after_utc)
@@ -24,7 +24,7 @@ def test_validity_and_names_are_read_as_cryptography_reads_them(year: int) -> No
     assert certificate.subject.public_bytes()[2:] == found.subject, "without its tag and length"
 
 
-def test_a_damaged_file_is_named(tmp_path: Path) -> None:
+def test_a_damaged_file_is_reported(tmp_path: Path) -> None:
     files = pki.create_node_ca(tmp_path)
     text = files.ca.read_text()
     for damaged in ("", "no certificate", text[:200], text.replace("M", "!", 3)):

@@ -42,7 +42,7 @@ def test_a_server_derives_the_same_secret_from_the_public_part() -> None:
         derive_token(KEY, TOKEN.public_part, now=2_000_000_000)
 
 
-def test_a_token_under_the_hosts_secret_is_checked_with_that_alone() -> None:
+def test_a_token_derived_from_the_shared_secret_is_verified_with_only_that_secret() -> None:
     shared = create_token(OTHER_KEY, "server", 2_000_000_000, shared=True)
     assert parse_token(shared.text()) == shared
     assert derive_token(KEY, shared.public_part, 0, OTHER_KEY) == shared
@@ -52,7 +52,7 @@ def test_a_token_under_the_hosts_secret_is_checked_with_that_alone() -> None:
         derive_token(KEY, shared.public_part, 0)
 
 
-def test_a_proof_holds_for_one_certificate_one_request_and_one_side() -> None:
+def test_a_proof_is_valid_for_one_certificate_request_and_side() -> None:
     proof = TOKEN.host_proof(b"certificate", "web", "csr")
     assert TOKEN.proves_host(b"certificate", "web", "csr", proof)
     assert not TOKEN.proves_host(b"another", "web", "csr", proof)

@@ -41,7 +41,7 @@ def read(directory: Path, certificate: bytes, key: bytes) -> None:
     read_key_pair(directory / "c.pem", directory / "k.pem").load_into(ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER))
 
 
-def test_each_fault_is_named_with_its_file(tmp_path: Path, pair: tuple[bytes, bytes, bytes]) -> None:
+def test_each_error_names_its_file(tmp_path: Path, pair: tuple[bytes, bytes, bytes]) -> None:
     certificate, key, ca = pair
     body = certificate.splitlines()
     cut = b"\n".join([*body[:3], body[-1]])
@@ -64,7 +64,7 @@ def test_each_fault_is_named_with_its_file(tmp_path: Path, pair: tuple[bytes, by
         read_key_pair(tmp_path / "no.pem", tmp_path / "k.pem")
 
 
-def test_files_as_people_save_them_work(tmp_path: Path, pair: tuple[bytes, bytes, bytes]) -> None:
+def test_files_saved_by_common_editors_load(tmp_path: Path, pair: tuple[bytes, bytes, bytes]) -> None:
     certificate, key, ca = pair
     for text in (
         certificate + ca,
@@ -76,7 +76,7 @@ def test_files_as_people_save_them_work(tmp_path: Path, pair: tuple[bytes, bytes
         read(tmp_path, text, key)
 
 
-def test_what_is_trusted_is_read_alike(tmp_path: Path, pair: tuple[bytes, bytes, bytes]) -> None:
+def test_trusted_ca_files_load_the_same_way(tmp_path: Path, pair: tuple[bytes, bytes, bytes]) -> None:
     context, file = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), tmp_path / "ca.pem"
     for data, problem in ((der(pair[2]), "is binary"), (pair[2][:200] + b"\n-----END CERTIFICATE-----\n", "damaged")):
         file.write_bytes(data)

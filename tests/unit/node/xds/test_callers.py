@@ -50,7 +50,7 @@ class Told:
         return {":".join(one) for one, generation in before.items() if after.get(one) != generation}
 
 
-def test_a_withdrawal_renames_the_chains_of_whom_it_concerns_and_no_other() -> None:
+def test_a_withdrawal_renames_only_the_affected_callers_chains() -> None:
     told = Told(WEB, API)
     named = [("web", ""), ("web", "web-1"), ("web", "web-2"), ("api", ""), ("api", "api-1")]
     assert {one.caller for one in told.chains.all()} == {DEFAULT_CALLER, *(Caller(*one) for one in named)}
@@ -77,7 +77,7 @@ def test_a_revocation_renames_the_chains_that_may_hold_the_identity(revocation: 
     assert told.now(WEB, API) == set(), "a restored identity disturbs nobody"
 
 
-def test_only_less_than_before_is_a_withdrawal() -> None:
+def test_only_reduced_access_counts_as_a_withdrawal() -> None:
     told = Told(by_path("/a"), API)
     assert told.now(by_path("/a", "/b"), API) == set()
     assert told.now(WEB, API) == set(), "everything is more than some paths"
@@ -86,7 +86,7 @@ def test_only_less_than_before_is_a_withdrawal() -> None:
     assert len(told.now(by_path("/a"), API, roots=("NEW",))) == 6
 
 
-def test_where_anyone_may_come_the_services_that_there_are_are_told_apart() -> None:
+def test_known_services_get_their_own_chains_under_allow_all() -> None:
     told = Told(ANYONE, services=("web", "cron"))
     assert told.now(ANYONE, services=("web", "cron", "new")) == set()
     assert told.now(ANYONE, Intention("cron", "backend", action="deny"), services=("web", "cron", "new")) == {
@@ -95,7 +95,7 @@ def test_where_anyone_may_come_the_services_that_there_are_are_told_apart() -> N
     }
 
 
-def test_an_instance_that_is_gone_keeps_its_chain_for_a_while() -> None:
+def test_a_removed_instance_keeps_its_chain_for_a_while() -> None:
     """Its agent may have restarted, and its calls go on."""
     told = Told(WEB)
     assert told.now(WEB, instances={"web": ("web-2",)}) == set()
@@ -108,14 +108,14 @@ def test_an_instance_that_is_gone_keeps_its_chain_for_a_while() -> None:
     assert told.now(WEB, instances={}) == set(), "what is not known yet has not gone"
 
 
-def test_a_revocation_ends_calls_though_nothing_is_said_of_the_service_any_more() -> None:
+def test_a_revocation_closes_calls_even_if_the_service_is_no_longer_listed() -> None:
     """Of an instance of whatever service, in the same update that takes away the intention that names its own."""
     told = Told(WEB)
     revoked = Revocation("instance", "web-1")
     assert told.now(revocations=(revoked,), default_allow=True) >= {":", "web:", "web:web-1"}
 
 
-def test_a_caller_that_was_denied_in_between_does_not_get_its_old_chain_back() -> None:
+def test_a_temporarily_denied_caller_does_not_get_its_old_chain_back() -> None:
     told = Told(WEB, API)
     before = dict(told.chains.all())[Caller("web", "web-1")]
     told.now(API)
@@ -147,7 +147,7 @@ REVOKED = st.lists(
 
 @settings(deadline=None, max_examples=200)
 @given(INTENTIONS, INTENTIONS, REVOKED, REVOKED, st.booleans(), st.booleans())
-def test_whoever_is_refused_from_now_on_loses_every_chain_it_may_be_in(
+def test_a_newly_denied_caller_loses_every_chain_it_may_be_in(
     before: list[Intention],
     after: list[Intention],
     was: list[Revocation],
@@ -203,7 +203,7 @@ def listeners(session: Session, initial: dict[str, str] | None = None) -> tuple[
     return {one.name: one.version for one in sent}, chains
 
 
-def test_a_new_stream_goes_on_from_the_chains_that_envoy_has() -> None:
+def test_a_new_stream_resumes_from_envoys_existing_chains() -> None:
     first, take = stream(WEB, API)
     first.update_callers(KNOWN, ())
     take(WEB)
@@ -220,14 +220,14 @@ def test_a_new_stream_goes_on_from_the_chains_that_envoy_has() -> None:
 
 
 @pytest.mark.parametrize("state", ["", "0", "7.abc", "AAAA", "é", "eJwDAAAAAAE=", "=" * 5000])
-def test_a_state_that_is_none_of_ours_is_ignored(state: str) -> None:
+def test_unrecognized_state_is_ignored(state: str) -> None:
     session, _ = stream(WEB)
     sent, chains = listeners(session, {types.MESH_LISTENER: f"{state}|x", "upstream:db": f"{state}|x"})
     assert types.MESH_LISTENER in sent
     assert "web #0" in chains
 
 
-def test_each_chain_is_found_by_its_callers_name_and_demands_its_certificate() -> None:
+def test_each_chain_matches_its_callers_name_and_requires_its_certificate() -> None:
     told = Told(WEB)
     found = resources(make_snapshot(WEB), told.chains.all())
     listener = found[types.LISTENER][types.MESH_LISTENER]
@@ -243,7 +243,7 @@ def test_each_chain_is_found_by_its_callers_name_and_demands_its_certificate() -
     assert caller_name("backend", "backend-1") in str(found[types.CLUSTER]["upstream:db"]["transport_socket"])
 
 
-def test_a_revocation_renames_the_chain_of_the_upstream_that_may_lead_there() -> None:
+def test_a_revocation_renames_the_chain_of_any_upstream_that_may_route_there() -> None:
     ways = UpstreamGenerations()
     two = tuple(msgspec.structs.replace(upstream(name, "tcp", f"{name}-1"), plan=None) for name in ("db", "mail"))
 

@@ -18,14 +18,14 @@ from tests.support.http_api import serving
 from tests.unit.node.http.acl.support_acl_api import N1, get, put
 
 
-async def test_off_it_says_so(tmp_path: Path) -> None:
+async def test_disabled_acls_are_reported(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         off = (("GET", "acl/tokens"), ("PUT", "acl/bootstrap"), ("PUT", "acl/login"), ("PUT", "agent/token/dns"))
         for method, path in off:
             assert (await ask(node, method, f"/v1/{path}", json={}))[:2] == (401, "ACL support disabled"), path
 
 
-async def test_the_first_token_is_made_once_and_may_do_everything(tmp_path: Path) -> None:
+async def test_the_bootstrap_token_is_created_once_and_has_all_permissions(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         status, text, _ = await ask(node, "PUT", "/v1/acl/bootstrap")
         made = json.loads(text)
@@ -47,7 +47,7 @@ async def test_the_first_token_is_made_once_and_may_do_everything(tmp_path: Path
         )
 
 
-async def test_policies_and_roles_are_made_shown_changed_and_deleted(tmp_path: Path) -> None:
+async def test_policies_and_roles_are_created_read_updated_and_deleted(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         rules = 'key_prefix "app/" { policy = "read" }'
         policy = await put(node, "/v1/acl/policy", {"Name": "app", "Description": "d", "Rules": rules})
@@ -73,7 +73,7 @@ async def test_policies_and_roles_are_made_shown_changed_and_deleted(tmp_path: P
             assert (await ask(node, "GET", f"/v1/acl/{kind}/name/{row['Name']}", ROOT))[0] == 404
 
 
-async def test_a_row_is_read_with_the_headers_of_a_query_and_may_be_waited_for(tmp_path: Path) -> None:
+async def test_reads_have_query_headers_and_support_blocking(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         policy = await put(node, "/v1/acl/policy", {"Name": "app"})
         role = await put(node, "/v1/acl/role", {"Name": "r", "Policies": [{"Name": "app"}]})
@@ -97,7 +97,7 @@ async def test_a_row_is_read_with_the_headers_of_a_query_and_may_be_waited_for(t
         assert await waiting == later
 
 
-async def test_tokens_are_made_shown_cloned_changed_and_deleted(tmp_path: Path) -> None:
+async def test_tokens_are_created_read_cloned_updated_and_deleted(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         await put(node, "/v1/acl/policy", {"Name": "kv", "Rules": 'key_prefix "" { policy = "write" }'})
         body = {"Description": "ci", "Policies": [{"Name": "kv"}], "ServiceIdentities": [{"ServiceName": "web"}]}
@@ -128,7 +128,7 @@ async def test_tokens_are_made_shown_cloned_changed_and_deleted(tmp_path: Path) 
         assert (await ask(node, "PUT", "/v1/acl/token", ROOT, json=given))[0] == 400, "it is in use"
 
 
-async def test_secrets_are_shown_to_those_who_may_write_tokens(tmp_path: Path) -> None:
+async def test_secrets_are_shown_only_with_acl_write_permission(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         token = await put(node, "/v1/acl/token", {"Description": "ci"})
         reader = await token_with(node.backend, 'acl = "read"')
@@ -150,7 +150,7 @@ async def test_the_anonymous_token_has_a_name_and_a_role_needs_no_policies(tmp_p
         assert token["Roles"] == [{"ID": role["ID"], "Name": "empty"}]
 
 
-async def test_a_token_of_an_older_version_shows_its_secret_once_it_is_written_with_it(tmp_path: Path) -> None:
+async def test_a_legacy_token_shows_its_secret_once_it_is_rewritten_with_it(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         secret = await token_with(node.backend, "")  # stored as the hash of its secret alone
         own = await get(node, "/v1/acl/token/self", secret)
@@ -161,7 +161,7 @@ async def test_a_token_of_an_older_version_shows_its_secret_once_it_is_written_w
         assert (await get(node, path))["SecretID"] == secret
 
 
-async def test_bodies_as_go_writes_them(tmp_path: Path) -> None:
+async def test_bodies_encoded_by_go_clients_are_accepted(tmp_path: Path) -> None:
     """HashiCorp's client sends all fields of its structs: null for no links, zero times, durations in nanoseconds."""
     nothing = {"CreateIndex": 0, "ModifyIndex": 0, "Hash": None}
     async with guarded(tmp_path) as node:
@@ -224,14 +224,14 @@ async def test_bodies_as_go_writes_them(tmp_path: Path) -> None:
         ("token/nonsense", {}, "Invalid token ID"),
     ],
 )
-async def test_a_fault_is_named(tmp_path: Path, path: str, body: Any, told: str) -> None:
+async def test_an_error_names_the_invalid_input(tmp_path: Path, path: str, body: Any, told: str) -> None:
     async with guarded(tmp_path) as node:
         status, text, _ = await ask(node, "PUT", f"/v1/acl/{path}", ROOT, json=body)
         assert 400 <= status < 500, (status, text)
         assert told in text
 
 
-async def test_what_is_left_out_says_so(tmp_path: Path) -> None:
+async def test_filtered_results_are_flagged(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         for method, path in (("POST", "rules/translate"), ("PUT", "create"), ("GET", "info/x")):
             status, text, _ = await ask(node, method, f"/v1/acl/{path}", ROOT, json={})
@@ -239,7 +239,7 @@ async def test_what_is_left_out_says_so(tmp_path: Path) -> None:
         assert (await ask(node, "GET", "/v1/acl/login", ROOT))[:2] == (405, "method GET not allowed")
 
 
-async def test_templated_policies_are_listed_previewed_and_given(tmp_path: Path) -> None:
+async def test_templated_policies_are_listed_previewed_and_assigned(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         listed = await get(node, "/v1/acl/templated-policies")
         names = ("api-gateway", "dns", "node", "nomad-client", "nomad-server", "service")
@@ -272,7 +272,7 @@ async def test_templated_policies_are_listed_previewed_and_given(tmp_path: Path)
         assert (await ask(node, "PUT", "/v1/catalog/register", secret, json=body))[0] == 403
 
 
-async def test_ids_are_found_in_any_case_and_the_anonymous_token_by_name(tmp_path: Path) -> None:
+async def test_ids_are_case_insensitive_and_the_anonymous_token_is_found_by_name(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         policy = await put(node, "/v1/acl/policy", {"Name": "p"})
         role = await put(node, "/v1/acl/role", {"Name": "without policies"[:7]})
@@ -291,7 +291,7 @@ async def test_ids_are_found_in_any_case_and_the_anonymous_token_by_name(tmp_pat
         assert (await get(node, "/v1/acl/token/self", "anonymous"))["AccessorID"] == ANONYMOUS_ID
 
 
-async def test_an_imported_token_keeps_its_ids_and_what_is_fixed_for_life_stays(tmp_path: Path) -> None:
+async def test_an_imported_token_keeps_its_ids_and_immutable_fields(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         ids = {"AccessorID": str(uuid.uuid4()), "SecretID": str(uuid.uuid4())}
         made = await put(node, "/v1/acl/token", ids | {"Local": True, "ExpirationTTL": "1h"})
@@ -317,7 +317,7 @@ async def test_an_imported_token_keeps_its_ids_and_what_is_fixed_for_life_stays(
             assert (await ask(node, "PUT", path, ROOT, json=wrong))[0] == 400, wrong
 
 
-async def test_refusals_are_in_consuls_words(tmp_path: Path) -> None:
+async def test_errors_use_consuls_wording(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         secret = await token_with(node.backend, 'key "a" { policy = "read" }')
         accessor = (await get(node, "/v1/acl/token/self", secret))["AccessorID"]
@@ -335,7 +335,7 @@ async def test_refusals_are_in_consuls_words(tmp_path: Path) -> None:
         assert (await ask(node, "GET", "/v1/kv/a", "s" * 4000))[:2] == (403, "ACL not found")
 
 
-async def test_a_token_keeps_the_letters_of_its_ids(tmp_path: Path) -> None:
+async def test_a_token_preserves_the_case_of_its_ids(tmp_path: Path) -> None:
     accessor, secret = "00000000-DEAD-BEEF-0000-000000000000", "DEADBEEF-0000-0000-0000-000000000000"
     async with guarded(tmp_path) as node:
         made = await put(node, "/v1/acl/token", {"AccessorID": accessor, "SecretID": secret})
@@ -400,7 +400,7 @@ async def test_anonymous_headers_do_not_depend_on_hidden_data(
             assert headers.get("X-Lictor-Results-Restricted") == restricted
 
 
-async def test_replication_is_told_without_a_token(tmp_path: Path) -> None:
+async def test_replication_status_needs_no_token(tmp_path: Path) -> None:
     """Health checks ask for it."""
     async with guarded(tmp_path) as node:
         assert (await get(node, "/v1/acl/replication", ""))["Enabled"] is False

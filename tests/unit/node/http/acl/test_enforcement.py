@@ -43,7 +43,7 @@ async def test_identities_grant_what_a_service_and_a_node_need(tmp_path: Path) -
         assert (status, "'service:write' on \"db\"" in text) == (403, True), "what stands there is another's"
 
 
-async def test_an_endpoint_that_does_not_say_what_it_needs_is_refused(
+async def test_an_endpoint_without_declared_permissions_is_denied(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     routes = {name: dataclasses.replace(route, access=None) for name, route in routes_by_name().items()}
@@ -53,7 +53,7 @@ async def test_an_endpoint_that_does_not_say_what_it_needs_is_refused(
         assert (status, "declares no required permissions" in text) == (403, True)
 
 
-async def test_whoever_may_write_a_node_may_clean_it_up(tmp_path: Path) -> None:
+async def test_node_write_permission_allows_cleaning_up_the_node(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         row = {
             "Node": "ext",
@@ -71,7 +71,7 @@ async def test_whoever_may_write_a_node_may_clean_it_up(tmp_path: Path) -> None:
             assert (await ask(node, "PUT", "/v1/catalog/deregister", other, json={"Node": "ext", **gone}))[0] == 403
 
 
-async def test_a_node_is_the_same_by_id_and_another_in_another_spelling(tmp_path: Path) -> None:
+async def test_a_node_is_matched_by_id_and_its_name_by_exact_spelling(tmp_path: Path) -> None:
     async with guarded(tmp_path, default_allow=True) as node:
         id = "1d5c1e3a-7a52-4a0c-9a43-1f5b6a3f0c11"
         row = {"Node": "ext", "ID": id, "Address": "10.0.0.9"}
@@ -87,7 +87,7 @@ async def test_a_node_is_the_same_by_id_and_another_in_another_spelling(tmp_path
         assert (status, "'node:write' on \"EXT\"" in text) == (403, True)
 
 
-async def test_an_alias_check_repeats_only_what_its_token_may_read(tmp_path: Path) -> None:
+async def test_an_alias_check_mirrors_only_what_its_token_may_read(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         await put(node, "/v1/agent/service/register", {"Name": "bank", "ID": "b-1", "Check": {"TTL": "1h"}})
         await put(node, "/v1/agent/service/register", {"Name": "web"})
@@ -102,7 +102,7 @@ async def test_an_alias_check_repeats_only_what_its_token_may_read(tmp_path: Pat
         await put(node, "/v1/agent/check/register", {"Name": "c", "ServiceID": "web", "AliasService": "b-1"}, reader)
 
 
-async def test_a_policy_counts_where_it_is_for(tmp_path: Path) -> None:
+async def test_a_policy_applies_only_within_its_scope(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         for datacenter, status in (("dc1", 200), ("dc2", 403)):
             policy = {"Name": datacenter, "Rules": 'operator = "read"', "Datacenters": [datacenter]}
@@ -131,7 +131,7 @@ async def test_a_transaction_names_the_operations_that_are_denied(tmp_path: Path
             assert (await ask(node, "PUT", "/v1/txn", secret, json=[op]))[0] == 409
 
 
-async def test_a_tree_is_deleted_only_by_who_may_delete_all_of_it(tmp_path: Path) -> None:
+async def test_deleting_a_tree_needs_permission_for_all_of_it(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         rules = 'key_prefix "a/" { policy = "write" } key "a/kept" { policy = "read" }'
         secret = await token_with(node.backend, rules)
@@ -141,7 +141,7 @@ async def test_a_tree_is_deleted_only_by_who_may_delete_all_of_it(tmp_path: Path
         assert (await ask(node, "DELETE", "/v1/kv/a/b/?recurse", secret))[0] == 200
 
 
-async def test_a_blocking_query_is_judged_again_when_it_wakes(tmp_path: Path) -> None:
+async def test_a_blocking_query_is_reauthorized_when_it_wakes(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         secret = await token_with(node.backend, 'key "a" { policy = "read" }')
         await put(node, "/v1/kv/a", "1")
@@ -186,7 +186,7 @@ async def test_a_stream_ends_with_its_token(tmp_path: Path) -> None:
         assert (await ask(node, "POST", path, secret, json=body))[:2] == (403, "ACL not found")
 
 
-async def test_the_log_is_followed_only_while_the_token_may(tmp_path: Path) -> None:
+async def test_log_streaming_stops_when_the_token_loses_permission(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         assert (await ask(node, "GET", "/v1/agent/monitor"))[0] == 403
         policy = await put(node, "/v1/acl/policy", {"Name": "log", "Rules": 'agent "n1" { policy = "read" }'})
@@ -197,7 +197,7 @@ async def test_the_log_is_followed_only_while_the_token_may(tmp_path: Path) -> N
             await _until_cut(log)
 
 
-async def test_a_token_ends_when_its_time_has_passed(tmp_path: Path) -> None:
+async def test_a_token_expires(tmp_path: Path) -> None:
     now = [1_000_000_000.0]
     async with guarded(tmp_path, clock=lambda: now[0]) as node:
         ends = "2001-09-09T01:47:40Z"  # a minute after
@@ -207,7 +207,7 @@ async def test_a_token_ends_when_its_time_has_passed(tmp_path: Path) -> None:
         assert (await ask(node, "GET", "/v1/operator/usage", secret))[:2] == (403, "ACL not found")
 
 
-async def test_what_no_rule_speaks_of_is_as_the_default_says(tmp_path: Path) -> None:
+async def test_the_default_policy_applies_where_no_rule_matches(tmp_path: Path) -> None:
     async with guarded(tmp_path, default_allow=True) as node:
         await put(node, "/v1/kv/a", "x")
         status, _, headers = await ask(node, "GET", "/v1/kv/a")
@@ -216,7 +216,7 @@ async def test_what_no_rule_speaks_of_is_as_the_default_says(tmp_path: Path) -> 
         assert (await ask(node, "GET", "/v1/kv/a", secret))[0] == 403
 
 
-async def test_the_anonymous_token_has_what_it_is_given(tmp_path: Path) -> None:
+async def test_the_anonymous_token_has_its_assigned_permissions(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         assert await get(node, "/v1/catalog/nodes", "") == []
         await put(node, "/v1/acl/policy", {"Name": "nodes", "Rules": 'node_prefix "" { policy = "read" }'})
@@ -230,7 +230,7 @@ async def test_the_anonymous_token_has_what_it_is_given(tmp_path: Path) -> None:
         assert (status, "not permitted" in text) == (400, True)
 
 
-async def test_the_agents_default_token_stands_in_for_none(tmp_path: Path) -> None:
+async def test_the_agents_default_token_is_used_for_requests_without_a_token(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         secret = await token_with(node.backend, READ_ALL)
         await put(node, "/v1/agent/token/default", {"Token": secret})
@@ -255,7 +255,7 @@ async def test_a_web_page_gets_nothing_without_a_token(tmp_path: Path) -> None:
             assert answer.status == 200
 
 
-async def test_dns_tells_what_the_agents_token_may_see(tmp_path: Path) -> None:
+async def test_dns_returns_what_the_agents_token_may_read(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         await put(node, "/v1/agent/service/register", {"Name": "web", "Port": 80, "Address": "10.1.1.1"})
         tokens = AgentTokens()
@@ -279,7 +279,7 @@ async def test_dns_tells_what_the_agents_token_may_see(tmp_path: Path) -> None:
             await server.stop()
 
 
-async def test_without_servers_the_known_keep_what_they_had_and_others_get_nothing(tmp_path: Path) -> None:
+async def test_without_servers_cached_tokens_keep_working_and_others_are_denied(tmp_path: Path) -> None:
     async with guarded(tmp_path) as node:
         secret = await token_with(node.backend, READ_ALL)
         tokens = TokenResolver(node.backend, default_allow=True)

@@ -34,7 +34,7 @@ async def with_method(node: Node, **config: Any) -> dict[str, Any]:
     return made
 
 
-async def test_a_signed_token_is_exchanged_for_one_with_a_lifetime_and_given_back(tmp_path: Path) -> None:
+async def test_login_exchanges_a_jwt_for_an_expiring_token_and_logout_deletes_it(tmp_path: Path) -> None:
     signer = Signer()
     async with guarded(tmp_path) as node:
         made = await with_method(node, JWTValidationPubKeys=[signer.pem()])
@@ -67,7 +67,7 @@ async def test_a_signed_token_is_exchanged_for_one_with_a_lifetime_and_given_bac
         )
 
 
-async def test_a_login_that_gives_nothing_or_shows_no_good_token_is_refused(tmp_path: Path) -> None:
+async def test_a_login_with_no_bindings_or_an_invalid_jwt_is_rejected(tmp_path: Path) -> None:
     signer = Signer()
     async with guarded(tmp_path) as node:
         await with_method(node, JWTValidationPubKeys=[signer.pem()])
@@ -152,7 +152,9 @@ async def test_a_browser_logs_in_at_the_provider(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("says_so", [True, False])
 @pytest.mark.parametrize("way", ["client_secret_basic", "client_secret_post"])
-async def test_the_clients_secret_is_shown_as_the_provider_takes_it(tmp_path: Path, way: str, says_so: bool) -> None:
+async def test_the_client_secret_is_sent_in_the_form_that_the_provider_supports(
+    tmp_path: Path, way: str, says_so: bool
+) -> None:
     async with provider() as idp, guarded(tmp_path) as node:
         idp.takes_secret, idp.says_so, idp.claims = (way,), says_so, {"team": "web"}
         await with_browser(node, idp)
@@ -191,9 +193,7 @@ async def test_a_client_secret_stays_when_a_method_is_written_back_without_it(tm
         ({"Type": "oidc", "Config": {"OIDCDiscoveryURL": "http://x"}}, "'OIDCClientID' must be set"),
     ],
 )
-async def test_a_method_by_which_nobody_could_log_in_is_refused(
-    tmp_path: Path, body: dict[str, Any], reason: str
-) -> None:
+async def test_an_unusable_auth_method_is_rejected(tmp_path: Path, body: dict[str, Any], reason: str) -> None:
     async with guarded(tmp_path) as node:
         whole = {"Name": "m", "Type": "jwt", "Config": {"JWTValidationPubKeys": [Signer().pem()]}} | body
         status, text, _ = await ask(node, "PUT", "/v1/acl/auth-method", ROOT, json=whole)
@@ -201,7 +201,7 @@ async def test_a_method_by_which_nobody_could_log_in_is_refused(
         assert await get(node, "/v1/acl/auth-methods") == []
 
 
-async def test_deleting_a_method_takes_its_rules_and_tokens_along(tmp_path: Path) -> None:
+async def test_deleting_a_method_deletes_its_rules_and_tokens(tmp_path: Path) -> None:
     signer = Signer()
     async with guarded(tmp_path) as node:
         await with_method(node, JWTValidationPubKeys=[signer.pem()])

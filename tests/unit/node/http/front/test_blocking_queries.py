@@ -127,7 +127,7 @@ async def test_a_parked_request_leaves_no_watch_when_its_client_disconnects(tmp_
         assert not front.parking._groups
 
 
-async def test_a_token_that_was_deleted_during_a_blocking_query_gets_no_answer(tmp_path: Path) -> None:
+async def test_a_token_deleted_during_a_blocking_query_gets_no_data(tmp_path: Path) -> None:
     async with serving(tmp_path) as node, AsyncExitStack() as stack:
         good = {"secret-1", "secret-2"}
 
@@ -205,7 +205,7 @@ def parked(wait_s: float = 60.0) -> Parked:
     return Parked("kv.get", {"key": "k"}, 5, wait_s, stale=False)
 
 
-async def test_a_wake_without_news_keeps_requests_parked_until_their_timeout() -> None:
+async def test_a_spurious_wakeup_keeps_requests_parked_until_their_timeout() -> None:
     query, log = Query(), list[str]()
     outcomes: list[bytes | Parked] = [parked(), b"new"]
     lot, head = ParkedQueries(query.newer), head_of()
@@ -237,7 +237,7 @@ async def test_an_error_while_waiting_is_answered_and_not_retried() -> None:
     await lot.close()
 
 
-async def test_a_request_that_comes_while_an_answer_is_made_waits_for_the_next() -> None:
+async def test_a_request_that_arrives_while_a_response_is_built_waits_for_the_next() -> None:
     query, log = Query(), list[str]()
     lot, head = ParkedQueries(query.newer), head_of()
     late = cast(Connection, Reader("late", log, [b"second"]))
@@ -257,7 +257,7 @@ async def test_a_request_that_comes_while_an_answer_is_made_waits_for_the_next()
     await lot.close()
 
 
-async def test_the_event_loop_runs_between_batches_of_answers() -> None:
+async def test_the_event_loop_runs_between_batches_of_responses() -> None:
     query, log = Query(), list[str]()
     lot, head = ParkedQueries(query.newer), head_of()
     count = parking.RESPONSES_PER_ITERATION * 10

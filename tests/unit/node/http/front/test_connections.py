@@ -63,7 +63,7 @@ async def test_pipelined_requests_are_answered_in_order(tmp_path: Path, name: st
             assert (quick[-1].status, quick[-1].header("Connection")) == (400, plain[-1].header("Connection"))
 
 
-async def test_other_than_plain_requests_are_handed_over_to_aiohttp(tmp_path: Path) -> None:
+async def test_non_plain_requests_are_handed_over_to_aiohttp(tmp_path: Path) -> None:
     async with both(tmp_path) as (node, fast, _):
         async with await RawClient.open(fast) as client:
             client.send(put("/v1/kv/e", b"", more=b"Expect: 100-continue\r\n").replace(b"Length: 0", b"Length: 3"))
@@ -95,7 +95,7 @@ async def test_other_than_plain_requests_are_handed_over_to_aiohttp(tmp_path: Pa
             await eventually(lambda: any(one.served_by_aiohttp() for one in node.runner.listener.connections))
 
 
-async def test_a_blocking_query_answers_when_something_changes_and_ends_with_its_client(tmp_path: Path) -> None:
+async def test_a_blocking_query_responds_on_change_and_ends_on_disconnect(tmp_path: Path) -> None:
     async with both(tmp_path) as (node, fast, _):
         watches = node.backend.watches
         async with await RawClient.open(fast) as client:

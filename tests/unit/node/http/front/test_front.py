@@ -54,7 +54,7 @@ READS = [
 ]  # fmt: skip
 
 
-async def test_reads_are_answered_as_by_aiohttp(tmp_path: Path) -> None:
+async def test_read_responses_match_aiohttp(tmp_path: Path) -> None:
     async with both(tmp_path) as (_, fast, slow):
         for path in READS:
             quick, plain = await ask(fast, get(path), 3), await ask(slow, get(path), 1)
@@ -102,7 +102,7 @@ WRITES = [
 ]  # fmt: skip
 
 
-async def test_writes_are_answered_as_by_aiohttp(tmp_path: Path) -> None:
+async def test_write_responses_match_aiohttp(tmp_path: Path) -> None:
     async with both(tmp_path) as (node, fast, slow):
         for request in WRITES:
             seen = []
@@ -162,7 +162,7 @@ async def test_a_repeated_read_is_answered_without_its_handler_until_its_rows_ch
             assert json.loads((await read()).body) == []
 
 
-async def test_a_stored_answer_is_repeated_only_while_its_token_has_the_right(
+async def test_a_cached_response_is_reused_only_while_its_token_has_permission(
     tmp_path: Path,
 ) -> None:
     async with guarded(tmp_path) as node, await RawClient.open(node.port) as client:
@@ -194,7 +194,7 @@ async def test_a_stored_answer_is_repeated_only_while_its_token_has_the_right(
         assert not any(one.served_by_aiohttp() for one in node.runner.listener.connections)
 
 
-async def test_an_unknown_middleware_turns_off_repeated_answers(tmp_path: Path) -> None:
+async def test_an_unknown_middleware_disables_response_caching(tmp_path: Path) -> None:
     """A middleware may judge by what no head says."""
     from aiohttp import web
 

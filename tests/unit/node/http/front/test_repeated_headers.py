@@ -39,7 +39,7 @@ def chunked(more: bytes = b"") -> bytes:
 
 
 @pytest.mark.parametrize("name", HARMLESS)
-async def test_a_harmless_repetition_is_taken_in_every_form_of_request(tmp_path: Path, name: str) -> None:
+async def test_a_harmless_repeated_header_is_accepted_in_every_form_of_request(tmp_path: Path, name: str) -> None:
     more = HARMLESS[name]
     big = put(KV, b"x" * 100_000, more=more.replace(b"3", b"100000"))
     form = more if name != "Content-Length" else b""
@@ -59,7 +59,7 @@ async def test_a_harmless_repetition_is_taken_in_every_form_of_request(tmp_path:
 
 
 @pytest.mark.parametrize("name", HARMFUL)
-async def test_a_field_that_others_may_read_otherwise_is_refused(tmp_path: Path, name: str) -> None:
+async def test_an_ambiguous_repeated_header_is_rejected(tmp_path: Path, name: str) -> None:
     async with serving(tmp_path) as node, await RawClient.open(node.port) as client:
         client.send(put(KV, b"abc", more=HARMFUL[name]))
         assert (await client.answer()).status == 400
@@ -78,7 +78,7 @@ UPGRADE = get("/", b"Connection: upgrade\r\nUpgrade: websocket\r\n")
 
 
 @given(st.lists(st.sampled_from(REQUESTS), max_size=6), st.lists(st.integers(1, 200)), st.booleans())
-def test_requests_are_told_apart_however_they_are_cut(
+def test_request_boundaries_are_found_however_the_stream_is_split(
     requests: list[tuple[bytes, bytes]], cuts: list[int], upgrade: bool
 ) -> None:
     sent = b"".join(one for one, _ in requests) + (UPGRADE + REQUESTS[0][0] if upgrade else b"")
@@ -99,6 +99,6 @@ def test_requests_are_told_apart_however_they_are_cut(
         b"x" * BUFFERED_BYTES_MAX + b"x",
     ],
 )
-def test_what_cannot_be_followed_is_passed_on_as_it_is(odd: bytes) -> None:
+def test_unparseable_input_is_passed_through_unchanged(odd: bytes) -> None:
     stream = RequestStream()
     assert stream.feed(odd) + stream.feed(b"more") == odd + b"more"

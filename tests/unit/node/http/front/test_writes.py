@@ -63,7 +63,7 @@ BODIES: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("body", BODIES)
-async def test_a_registration_makes_the_command_that_its_handler_makes(tmp_path: Path, body: dict[str, Any]) -> None:
+async def test_a_registration_builds_the_same_command_as_its_handler(tmp_path: Path, body: dict[str, Any]) -> None:
     async with serving(tmp_path) as node, await RawClient.open(node.port) as client:
         await ask(client, request("/v1/catalog/register", WEB))
         handled = count_handlers(node)
@@ -152,7 +152,9 @@ OUTCOMES: list[Applied | NodeError] = [
 
 
 @pytest.mark.parametrize("outcome", OUTCOMES)
-async def test_an_outcome_is_answered_as_the_handler_answers_it(tmp_path: Path, outcome: Applied | NodeError) -> None:
+async def test_each_outcome_gets_the_same_response_as_from_the_handler(
+    tmp_path: Path, outcome: Applied | NodeError
+) -> None:
     async with serving(tmp_path) as node, await RawClient.open(node.port) as client:
 
         async def apply(command: Any, **_: Any) -> Any:
