@@ -30,7 +30,7 @@ def _answer(checkout: Path) -> str:
 
 
 @pytest.mark.skipif(os.environ.get("LICTOR_PURE") == "1", reason="nothing is to be compiled: LICTOR_PURE=1")
-def test_what_was_compiled_is_used_again_until_a_source_changes(tmp_path: Path) -> None:
+def test_compiled_output_is_reused_until_a_source_changes(tmp_path: Path) -> None:
     modules = re.compile(r"^COMPILED = \[.*?^\]", re.MULTILINE | re.DOTALL)
     (tmp_path / "setup.py").write_text(modules.sub('COMPILED = ["proxy/small.py"]', SETUP.read_text()))
     source = tmp_path / "proxy" / "small.py"

@@ -25,7 +25,7 @@ from tests.support.rpc import rpc_ends
         ("PUT", "/v1/kv/a", 0),  # waits for raft itself
     ],
 )
-async def test_http_requests_are_counted_but_for_writes(tmp_path: Path, method: str, path: str, counted: int) -> None:
+async def test_http_requests_are_counted_except_writes(tmp_path: Path, method: str, path: str, counted: int) -> None:
     async with serving(tmp_path) as node:
         before = LOOP.requests
         async with node.http.request(method, node.url + path, data=b"" if method == "GET" else b"{}") as answer:

@@ -16,7 +16,7 @@ def _own_registry(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(metrics, name, {})
 
 
-def test_series_are_made_on_first_use_and_those_without_labels_at_once() -> None:
+def test_series_are_created_on_first_use_and_unlabelled_ones_immediately() -> None:
     plain, labelled = counter("a_total", "A."), counter("b_total", "B.", "kind")
     assert [values for values, _ in plain.series()] == [()]
     assert labelled.series() == []
@@ -25,7 +25,7 @@ def test_series_are_made_on_first_use_and_those_without_labels_at_once() -> None
     assert [(values, series.value) for values, series in labelled.series()] == [(("x",), 3)]
 
 
-def test_a_name_is_declared_once_and_labels_must_fit() -> None:
+def test_a_name_is_declared_once_and_labels_must_match() -> None:
     counter("a_total", "A.")
     with pytest.raises(ValueError, match="declared twice"):
         timing("a_total", "A.")
@@ -33,7 +33,7 @@ def test_a_name_is_declared_once_and_labels_must_fit() -> None:
         counter("b_total", "B.", "kind").labels()
 
 
-def test_label_values_that_others_choose_do_not_fill_the_memory() -> None:
+def test_untrusted_label_values_cannot_exhaust_memory() -> None:
     many = counter("a_total", "A.", "path")
     for number in range(SERIES_MAX + 50):
         many.labels(str(number)).add()
@@ -41,7 +41,7 @@ def test_label_values_that_others_choose_do_not_fill_the_memory() -> None:
     assert many.labels("one more").value == 50
 
 
-def test_a_timing_counts_sums_and_spreads(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_timing_records_count_sum_and_distribution(monkeypatch: pytest.MonkeyPatch) -> None:
     now = 1000.0
     monkeypatch.setattr("raftstate.metrics.time.monotonic", lambda: now)
     taken = Timing()

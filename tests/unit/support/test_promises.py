@@ -24,14 +24,14 @@ def pressure(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def test_a_quiet_machine_allows_nothing_beside_the_promise(pressure: Path) -> None:
+def test_an_idle_machine_gets_no_allowance(pressure: Path) -> None:
     since = Since()
     assert since.took(1.0, at=since.at + 0.9) == pytest.approx(0.9)
     with pytest.raises(AssertionError, match=r"the end took 1\.100 s, promised are 1\.0 s"):
         since.took(1.0, "the end", at=since.at + 1.1)
 
 
-def test_what_tasks_waited_is_allowed_within_bounds(pressure: Path) -> None:
+def test_cpu_wait_time_is_allowed_up_to_a_limit(pressure: Path) -> None:
     since = Since()
     pressure.write_text(told(100.5))
     since.took(1.0, at=since.at + 1.4)
@@ -43,7 +43,7 @@ def test_what_tasks_waited_is_allowed_within_bounds(pressure: Path) -> None:
         since.took(1.0, at=since.at + STRETCH_MAX + 0.1)
 
 
-def test_a_kernel_that_tells_nothing_allows_nothing(pressure: Path) -> None:
+def test_there_is_no_allowance_without_kernel_pressure_data(pressure: Path) -> None:
     pressure.unlink()
     assert waited_s() == 0.0
     since = Since()
@@ -51,7 +51,7 @@ def test_a_kernel_that_tells_nothing_allows_nothing(pressure: Path) -> None:
         since.took(0.0, at=since.at + 0.1)
 
 
-async def test_a_body_that_ends_too_late_or_never_fails(pressure: Path) -> None:
+async def test_a_block_that_ends_late_or_never_fails_the_check(pressure: Path) -> None:
     async def fails_late() -> None:
         await asyncio.sleep(0.03)
         raise ConnectionError

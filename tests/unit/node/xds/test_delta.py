@@ -39,7 +39,7 @@ def test_named_resources_are_sent_once_and_again_when_they_change() -> None:
     assert (push.send, push.removed) == ((), ("b",))
 
 
-def test_wildcard_gets_all_and_what_it_has_is_not_sent_again() -> None:
+def test_a_wildcard_gets_all_resources_except_those_it_already_has() -> None:
     one = Subscriber()
     one.request(URL, [], [], {"a": "1", "gone": "1"})
     push = one.push(URL, {"a": "1", "b": "1"})
@@ -83,7 +83,7 @@ def taken(session: Session) -> dict[str, list[str]]:
     return found
 
 
-def test_every_resource_is_a_message_that_envoy_knows() -> None:
+def test_every_resource_is_a_valid_envoy_message() -> None:
     l7 = Intention("web", "backend", permissions=(Permission("allow", HTTPMatch(path_prefix="/", methods=("GET",))),))
     revoked = (Revocation("serial", "01:02"), Revocation("instance", "i"))
     upstreams = (upstream("db", "tcp", "db-1"), upstream("api", "http", "api-1", "api-2"))
@@ -127,7 +127,7 @@ def test_a_withdrawal_replaces_filter_chains_and_a_grant_does_not() -> None:
     assert not after & granted, "though what is allowed now is what was allowed before"
 
 
-def test_an_agents_restart_disturbs_nothing_unless_something_was_withdrawn_meanwhile() -> None:
+def test_an_agent_restart_changes_nothing_unless_access_was_withdrawn_meanwhile() -> None:
     session = Session("x")
     session.update(whole(make_snapshot(ALLOW)))
     session.update(SidecarUpdate(version=2, intentions=()))
@@ -164,7 +164,7 @@ def test_a_rejection_is_logged_with_envoys_message(caplog: pytest.LogCaptureFixt
     assert session.rejected_count == 2
 
 
-def test_a_cluster_that_changes_is_told_its_instances_again() -> None:
+def test_a_changed_cluster_gets_its_endpoints_again() -> None:
     """Envoy awaits them before the new cluster takes the old one's place, and does not ask for them anew."""
     session = Session("x")
     session.update(whole(make_snapshot(upstreams=(upstream("db", "tcp", "db-1"), upstream("api", "tcp", "api-1")))))
@@ -177,7 +177,7 @@ def test_a_cluster_that_changes_is_told_its_instances_again() -> None:
     assert session.responses() == []
 
 
-def test_what_cannot_be_told_holds_nothing_else_up(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_resource_that_cannot_be_built_does_not_block_others(caplog: pytest.LogCaptureFixture) -> None:
     """One instance with a port that is none ended the stream, again and again: no withdrawal came any more."""
     session = Session("backend-1-sidecar-proxy")
     bad = upstream("db", "tcp", "db-1")
@@ -205,7 +205,7 @@ def test_what_cannot_be_told_holds_nothing_else_up(caplog: pytest.LogCaptureFixt
         {"passive_health_check": {"interval": 10**30, "max_failures": 10**20, "base_ejection_time": 10**40}},
     ],
 )
-def test_numbers_beyond_all_measure_are_told_as_the_largest(config: dict[str, object]) -> None:
+def test_out_of_range_numbers_are_clamped_to_the_maximum(config: dict[str, object]) -> None:
     session = Session("x")
     whom = upstream("db", "tcp", "db-1")
     heavy = msgspec.structs.replace(whom.endpoints[0], weight=2**40)
@@ -218,7 +218,7 @@ def test_numbers_beyond_all_measure_are_told_as_the_largest(config: dict[str, ob
     assert session.rejected_count == 0
 
 
-def test_what_is_used_comes_before_what_uses_it_and_goes_after() -> None:
+def test_dependencies_are_added_first_and_removed_last() -> None:
     """Calls were lost while a listener led to a cluster that was not made yet, or that had gone already."""
 
     def said(session: Session) -> list[tuple[str, list[str], list[str]]]:
@@ -256,7 +256,7 @@ def test_what_is_used_comes_before_what_uses_it_and_goes_after() -> None:
     assert ("Listener", ["upstream:mail"], []) in said(session), "an Envoy that never asks is not waited for"
 
 
-def test_what_envoy_does_not_take_is_known_until_it_takes_it_or_it_is_no_more() -> None:
+def test_a_rejection_is_tracked_until_the_resource_is_accepted_or_removed() -> None:
     clock = [0.0]
     session = Session("x", clock=lambda: clock[0])
     session.update(whole(make_snapshot()))
@@ -291,7 +291,7 @@ def test_what_envoy_does_not_take_is_known_until_it_takes_it_or_it_is_no_more() 
     assert session.next_deadline is None
 
 
-def test_a_refusal_that_names_a_resource_is_that_resources() -> None:
+def test_a_rejection_that_names_a_resource_applies_to_that_resource() -> None:
     session = Session("x")
     session.update(whole(make_snapshot()))
     session.request(request(types.CLUSTER))
@@ -302,7 +302,7 @@ def test_a_refusal_that_names_a_resource_is_that_resources() -> None:
     assert session.rejection_summary.startswith("Cluster upstream:db: Error")
 
 
-def test_what_one_subscriber_may_ask_for_is_bound() -> None:
+def test_subscriptions_per_client_are_bounded() -> None:
     subscriber = Subscriber()
     names = [str(n) for n in range(NAMES_MAX)]
     subscriber.request(URL, names, [], {})
@@ -327,7 +327,7 @@ def test_what_one_subscriber_may_ask_for_is_bound() -> None:
     assert silent.acknowledge(URL, nonces[-1], accepted=True) is not None
 
 
-def test_what_a_later_refusal_does_not_name_was_taken() -> None:
+def test_resources_not_named_in_a_later_rejection_count_as_accepted() -> None:
     session = Session("x")
     session.update(whole(make_snapshot()))
     session.request(request(types.CLUSTER))
@@ -341,7 +341,7 @@ def test_what_a_later_refusal_does_not_name_was_taken() -> None:
     assert session.rejection_summary == "Cluster upstream:db: upstream:db: why not"
 
 
-def test_what_is_there_anew_is_not_taken_for_refused() -> None:
+def test_a_recreated_resource_does_not_count_as_rejected() -> None:
     session = Session("x")
     session.update(whole(make_snapshot()))
     session.request(request(types.CLUSTER))
@@ -356,7 +356,7 @@ def test_what_is_there_anew_is_not_taken_for_refused() -> None:
     assert session.rejection_summary == ""
 
 
-def test_what_is_to_be_sent_again_and_goes_meanwhile_is_taken_away() -> None:
+def test_a_resource_deleted_while_awaiting_a_resend_is_removed() -> None:
     """Envoy would have kept it for ever: a listener that was refused once, and led to a cluster that was awaited."""
     one = Subscriber()
     one.request(URL, [], [], {})

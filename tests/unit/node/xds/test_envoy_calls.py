@@ -75,7 +75,7 @@ def test_an_open_connection_counts_once_and_a_refused_handshake_only_with_a_vali
     assert found.refused_by.text == "The intention from web to backend denies the call."
 
 
-def test_a_revoked_caller_is_called_so_and_one_without_a_certificate_is_nobody() -> None:
+def test_a_revoked_caller_is_labelled_revoked_and_one_without_a_certificate_anonymous() -> None:
     snapshot = make_snapshot(revocations=(Revocation("instance", "web-1", service="web"),))
     (found,) = counted(snapshot, tcp("1", connection_termination_details="rbac_access_denied_matched_policy[x]"))
     assert (found.refusals, found.refused_by.reason) == (1, "revoked")
@@ -84,7 +84,7 @@ def test_a_revoked_caller_is_called_so_and_one_without_a_certificate_is_nobody()
     assert counted(snapshot, stranger) == []
 
 
-def test_what_is_remembered_is_bounded(monkeypatch: Any) -> None:
+def test_remembered_state_is_bounded(monkeypatch: Any) -> None:
     monkeypatch.setattr(envoy_calls, "CONNECTIONS_MAX", 3)
     calls = EnvoyCalls(make_snapshot, lambda: AT)
     for number in range(10):
@@ -92,7 +92,7 @@ def test_what_is_remembered_is_bounded(monkeypatch: Any) -> None:
     assert len(calls._connections) == 3
 
 
-def test_audit_mode_admits_everyone_and_judges_in_the_shadow() -> None:
+def test_audit_mode_allows_everyone_and_uses_shadow_rules() -> None:
     web, other = Identity("web", "web-1"), Identity("other", "other-1")
     snapshot = make_snapshot(Intention("web", "backend", action="allow"), mode=AUDIT)
     made = resources(snapshot, check_address=HealthCheckAddress("127.0.0.1", 8502, "backend-1-sidecar-proxy"))

@@ -23,7 +23,7 @@ from tests.support.xds import make_snapshot, upstream
 from tests.unit.node.xds.support_checks import ENVOY, ONE, TWO, WAY, Asking, Envoy
 
 
-def test_a_revoked_instance_fails_its_check_and_leaves_once_it_was_asked_again() -> None:
+def test_a_revoked_instance_fails_its_check_and_is_removed_after_the_next_one() -> None:
     asking = Asking()
     cluster = asking.resource(types.CLUSTER)
     assert cluster["close_connections_on_host_health_failure"]
@@ -68,7 +68,7 @@ def test_a_deregistered_instance_is_withdrawn_and_one_that_merely_left_is_not() 
     assert not asking.record_check(ONE)
 
 
-def test_the_calls_to_an_instance_that_came_back_at_once_end_though_no_check_was_made() -> None:
+def test_calls_to_an_instance_that_returned_immediately_close_even_without_a_check() -> None:
     asking = Asking()
     stay, gone = asking.without(ONE)
     asking.put(endpoints=stay, deregistered=gone)
@@ -79,7 +79,7 @@ def test_the_calls_to_an_instance_that_came_back_at_once_end_though_no_check_was
     assert asking.generation() == 1, "all calls of the upstream are ended"
 
 
-def test_where_no_check_comes_all_calls_of_the_upstream_are_ended_in_time() -> None:
+def test_all_calls_of_the_upstream_close_in_time_if_no_check_arrives() -> None:
     asking = Asking()
     asking.revoke(Revocation("instance", ONE))
     assert asking.session.next_deadline == asking.now + REMOVAL_TIMEOUT_S
@@ -89,7 +89,7 @@ def test_where_no_check_comes_all_calls_of_the_upstream_are_ended_in_time() -> N
     assert asking.generation() == 1
 
 
-def test_calls_from_before_a_change_of_the_cluster_are_not_left_to_checks() -> None:
+def test_calls_from_before_a_cluster_change_do_not_rely_on_checks() -> None:
     asking = Asking()
     asking.put(config={"connect_timeout_ms": 1234})
     assert asking.generation() == 0
@@ -108,7 +108,7 @@ def test_a_call_may_be_on_an_instance_that_left_before_it_was_revoked() -> None:
     assert asking.generation() == 1
 
 
-def test_another_stream_knows_whether_checks_end_all_calls() -> None:
+def test_a_new_stream_knows_whether_checks_close_all_calls() -> None:
     for mixed in (False, True):
         asking = Asking()
         if mixed:
@@ -128,7 +128,7 @@ def test_another_stream_knows_whether_checks_end_all_calls() -> None:
             assert again.generation() == int(mixed or changed), (mixed, changed)
 
 
-def test_http_and_upstreams_of_too_many_instances_are_not_checked() -> None:
+def test_http_upstreams_and_very_large_upstreams_are_not_checked() -> None:
     many = SidecarUpstream(
         "many",
         "many",
@@ -184,7 +184,7 @@ async def test_a_check_is_held_until_its_instance_is_withdrawn() -> None:
 
 
 @both_loops
-async def test_nobody_can_acknowledge_a_withdrawal_in_an_envoys_place() -> None:
+async def test_only_the_envoy_can_acknowledge_a_withdrawal() -> None:
     async def make() -> Any:
         raise AssertionError("checks need no gRPC")
 
@@ -215,7 +215,7 @@ async def test_nobody_can_acknowledge_a_withdrawal_in_an_envoys_place() -> None:
 
 
 @both_loops
-async def test_what_is_no_check_is_dropped_and_nothing_is_held_for_it() -> None:
+async def test_a_request_that_is_not_a_check_is_dropped_without_keeping_state() -> None:
     checks = HealthChecks()
 
     async def make() -> Any:
@@ -251,7 +251,7 @@ async def test_what_is_no_check_is_dropped_and_nothing_is_held_for_it() -> None:
 
 
 @both_loops
-async def test_a_check_that_does_not_come_whole_or_is_not_made_again_frees_its_place(
+async def test_an_incomplete_or_abandoned_check_frees_its_slot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr("node.xds.envoy_health_checks.REQUEST_TIMEOUT_S", 0.05)
@@ -280,7 +280,7 @@ async def test_a_check_that_does_not_come_whole_or_is_not_made_again_frees_its_p
 
 
 @both_loops
-async def test_checks_beyond_those_that_are_taken_do_not_fill_the_log(
+async def test_excess_checks_do_not_flood_the_log(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """An Envoy makes a check that was dropped again after half a second, each of them."""
@@ -305,7 +305,7 @@ async def no_grpc() -> Any:
     raise AssertionError("checks need no gRPC")
 
 
-def test_an_instance_that_takes_over_is_withdrawn_from_its_own_group() -> None:
+def test_a_failover_instance_is_withdrawn_from_its_own_group() -> None:
     """With a plan: a failover's instance keeps its priority until its calls have ended."""
     entries = {("service-resolver", "db"): {"Failover": {"*": {"Service": "spare"}}}}
     checked = {key: check_entry(*key, entry) for key, entry in entries.items()}

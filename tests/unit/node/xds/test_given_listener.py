@@ -27,7 +27,7 @@ def filters(given: dict[str, Any], protocol: str) -> list[dict[str, Any]]:
     return found
 
 
-def test_authorization_goes_before_given_tcp_filters() -> None:
+def test_authorization_precedes_custom_tcp_filters() -> None:
     found = filters({"filter_chains": [{"filters": [{"name": "mine"}]}]}, "tcp")
     assert [one["name"].partition(":")[0] for one in found] == [
         "peer",
@@ -37,7 +37,7 @@ def test_authorization_goes_before_given_tcp_filters() -> None:
     ]
 
 
-def test_a_given_connection_manager_gets_the_authorization_and_keeps_safe_paths() -> None:
+def test_a_custom_connection_manager_gets_authorization_and_path_normalization() -> None:
     theirs = {"@type": MANAGER, "normalize_path": False, "server_name": "mine", "http_filters": [{"name": "router"}]}
     manager = filters({"filter_chains": [{"filters": [{"name": "http", "typed_config": theirs}]}]}, "http")[-1]
     config = manager["typed_config"]
@@ -46,7 +46,7 @@ def test_a_given_connection_manager_gets_the_authorization_and_keeps_safe_paths(
     assert [one["name"].partition(":")[0] for one in config["http_filters"]] == FILTER_NAMES
 
 
-def test_tcp_filters_do_not_take_the_place_of_authorized_requests() -> None:
+def test_custom_tcp_filters_cannot_replace_request_authorization() -> None:
     (*_, last) = filters({"filter_chains": [{"filters": [{"name": "mine"}]}]}, "http")
     assert last["typed_config"]["@type"] == MANAGER
 
@@ -83,13 +83,13 @@ def made(config: dict[str, Any]) -> Resources:
     return found
 
 
-def test_any_extension_of_envoys_can_be_given() -> None:
+def test_any_envoy_extension_can_be_configured() -> None:
     made({"envoy_listener_tracing_json": TRACING})
     theirs = {"@type": MANAGER, "http_filters": [{"name": "lua", "typed_config": LUA}]}
     made({"envoy_public_listener_json": {"filter_chains": [{"filters": [{"name": "http", "typed_config": theirs}]}]}})
 
 
-def test_fields_may_be_spelled_as_protobufs_json_has_them() -> None:
+def test_fields_may_use_protobuf_json_names() -> None:
     theirs = {
         "@type": MANAGER,
         "normalizePath": False,

@@ -59,7 +59,7 @@ async def listening(made: list[Echo]) -> AsyncIterator[tuple[LazyXdsListener, in
         await opened.stop()
 
 
-async def test_what_comes_by_tls_goes_the_same_way(tmp_path: Path) -> None:
+async def test_tls_connections_are_relayed_the_same_way(tmp_path: Path) -> None:
     ca, made = TestCA(), list[Echo]()
     leaf = ca.leaf("agent", "agent-1")
     (tmp_path / "agent.pem").write_text(leaf.cert_pem + leaf.private_key_pem)
@@ -81,7 +81,7 @@ async def test_what_comes_by_tls_goes_the_same_way(tmp_path: Path) -> None:
 
 
 @both_loops
-async def test_the_first_visitors_start_one_server_and_are_served_whole() -> None:
+async def test_the_first_connections_start_one_server_and_are_fully_served() -> None:
     made: list[Echo] = []
     async with listening(made) as (_, port), asyncio.timeout(20):
         assert made == []
@@ -104,7 +104,7 @@ async def test_the_first_visitors_start_one_server_and_are_served_whole() -> Non
 
 
 @both_loops
-async def test_stopping_ends_the_visits() -> None:
+async def test_stopping_closes_the_connections() -> None:
     async with listening([]) as (opened, port), asyncio.timeout(20):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"PRI ")
@@ -116,7 +116,7 @@ async def test_stopping_ends_the_visits() -> None:
         assert not opened.channels
 
 
-async def test_a_visitor_is_dropped_where_the_server_does_not_start_and_the_next_tries_again() -> None:
+async def test_a_failed_server_start_drops_the_connection_and_the_next_one_retries() -> None:
     tries: list[int] = []
 
     async def make() -> Echo:
@@ -136,14 +136,14 @@ async def test_a_visitor_is_dropped_where_the_server_does_not_start_and_the_next
     assert tries == [0, 1]
 
 
-async def test_a_node_loads_no_grpc_before_an_envoy_comes() -> None:
+async def test_a_node_does_not_import_grpc_until_an_envoy_connects() -> None:
     code = "import sys, node.main, node.host_services; sys.exit('grpc' in sys.modules)"
     process = await asyncio.create_subprocess_exec(sys.executable, "-c", code)
     assert await process.wait() == 0
 
 
 @both_loops
-async def test_visitors_beyond_those_that_are_taken_do_not_fill_the_log(
+async def test_excess_connections_do_not_flood_the_log(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("node.xds.lazy_listener.CONNECTIONS_MAX", 0)

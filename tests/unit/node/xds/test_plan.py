@@ -36,7 +36,7 @@ def http_defaults(*services: str) -> dict[tuple[str, str], dict[str, Any]]:
     return {(DEFAULTS, service): {"Protocol": "http"} for service in services}
 
 
-def test_a_router_leads_by_request_and_a_splitter_by_weight() -> None:
+def test_a_router_routes_by_request_and_a_splitter_by_weight() -> None:
     found = compiled(
         "http",
         {
@@ -90,7 +90,7 @@ def test_a_router_leads_by_request_and_a_splitter_by_weight() -> None:
         assert found[types.ENDPOINTS][share["name"]]["endpoints"]
 
 
-def test_those_that_take_over_have_lower_priority_and_an_identity_of_their_own() -> None:
+def test_failover_targets_have_lower_priority_and_their_own_identity() -> None:
     entries = {(RESOLVER, "web"): {"Failover": {"*": {"Service": "backup"}}}}
     found = compiled("tcp", entries)
     (name,) = found[types.ENDPOINTS]
@@ -109,7 +109,7 @@ def test_those_that_take_over_have_lower_priority_and_an_identity_of_their_own()
     assert only["lb_endpoints"][0]["endpoint"] == second["lb_endpoints"][0]["endpoint"]
 
 
-def test_without_a_plan_that_works_requests_are_answered_with_its_error() -> None:
+def test_requests_get_the_plans_error_if_it_is_invalid() -> None:
     plan = compile_plan("web", lambda kind, name: None, "dc1")
     broken = msgspec.structs.replace(upstream("web", "http"), plan=msgspec.structs.replace(plan, error="a circle"))
     found = resources(make_snapshot(upstreams=(broken,)))
@@ -119,7 +119,7 @@ def test_without_a_plan_that_works_requests_are_answered_with_its_error() -> Non
     assert list(found[types.CLUSTER]) == [types.LOCAL_APP]
 
 
-def test_when_every_check_is_critical_calls_are_made_all_the_same() -> None:
+def test_calls_are_still_attempted_when_every_check_is_critical() -> None:
     cluster = resources(make_snapshot(upstreams=(upstream("web", "tcp", "web-1"),)))[types.CLUSTER][WAY]
     assert cluster["common_lb_config"]["healthy_panic_threshold"]["value"] > 0, "0 turns Envoy's panic mode off"
     assert not cluster.get("close_connections_on_host_health_failure"), "a lost agent must not end live calls"

@@ -110,7 +110,7 @@ def test_admits_the_same_connections(intentions: list[Intention], default_allow:
 
 @settings(deadline=None, max_examples=60)
 @given(intention_lists(l7=False), st.booleans(), st.sampled_from(["web", "api", "other"]))
-def test_a_services_own_chains_admit_of_it_whom_all_policies_admit(
+def test_a_services_own_chains_admit_the_same_callers_as_the_full_policy(
     intentions: list[Intention], default_allow: bool, service: str
 ) -> None:
     revocations = (
@@ -162,7 +162,7 @@ def test_denials_are_not_repeated_for_each_later_permission() -> None:
     "target",
     ["/a/%2e%2e/b", "/a%2fb", "/a%5cb", "/%61", "/x%00", "/a/..;x/b", "/a%252e", "/a%zz", "/a%", "/a\\b", "/é"],
 )
-def test_paths_with_two_readings_are_not_admitted(target: str) -> None:
+def test_ambiguous_paths_are_not_admitted(target: str) -> None:
     intention = Intention("web", "backend", permissions=(Permission("allow", HTTPMatch(path_prefix="/")),))
     policies = rbac.access(make_snapshot(intention)).policies
     assert admits(policies, Identity("web"), Request("GET", "/a/b%20c"))
@@ -180,7 +180,7 @@ PIECES = st.one_of(
 
 @settings(deadline=None)
 @given(st.lists(PIECES, max_size=6).map("".join))
-def test_no_path_is_admitted_that_is_refused_or_read_otherwise(rest: str) -> None:
+def test_no_rejected_or_ambiguous_path_is_admitted(rest: str) -> None:
     """Envoy has merged slashes and removed dot segments before it asks."""
     intention = Intention("web", "backend", permissions=(Permission("allow", HTTPMatch(path_prefix="/")),))
     target = re.sub("/+", "/", "/" + rest.partition("?")[0])
@@ -191,7 +191,7 @@ def test_no_path_is_admitted_that_is_refused_or_read_otherwise(rest: str) -> Non
 
 
 @pytest.mark.parametrize(("commas", "admitted"), [(0, True), (1, True), (2, True), (5, True), (8, True), (9, False)])
-def test_an_expression_may_mean_a_comma_but_not_a_second_value(commas: int, admitted: bool) -> None:
+def test_a_regex_may_match_a_comma_but_not_a_second_header_value(commas: int, admitted: bool) -> None:
     """A browser's name has commas."""
     role = HTTPMatch(header=(HeaderMatch("user-agent", regex="Mozilla.*"),))
     policies = rbac.access(
@@ -210,7 +210,7 @@ def test_an_expression_may_mean_a_comma_but_not_a_second_value(commas: int, admi
     assert not admit(value, b"evil" * 4000), "more than is looked at"
 
 
-def test_an_envoy_with_an_older_bootstrap_takes_what_every_permission_adds() -> None:
+def test_an_envoy_with_an_older_bootstrap_accepts_every_permission() -> None:
     """It allows 100 instructions for an expression, counted for UTF-8 up to Envoy 1.39.0."""
     role = HTTPMatch(header=(HeaderMatch("x-role", regex="a"),), path_prefix="/v1")
     found = list(_expressions(permission_rules((Permission("allow", role),))))
@@ -250,7 +250,7 @@ def test_a_name_cannot_pass_for_an_instance() -> None:
     assert not admits(denied, Identity("web", "web-1,CN=web"))
 
 
-def test_a_policy_of_requests_meets_only_listeners_that_read_them_its_way() -> None:
+def test_a_request_policy_applies_only_to_listeners_with_matching_http_settings() -> None:
     """The policy and the listener come one after the other: the policy may reach the listener that was there."""
     by_path = Intention("web", "backend", permissions=(Permission("allow", HTTPMatch(path_prefix="/a")),))
     role = HTTPMatch(header=(HeaderMatch("x-role", exact="ops"),))
@@ -270,7 +270,7 @@ def test_a_policy_of_requests_meets_only_listeners_that_read_them_its_way() -> N
     assert new
 
 
-def test_no_revocation_takes_anothers_place() -> None:
+def test_revocations_do_not_overwrite_each_other() -> None:
     """Names may have colons: of two revocations whose names read alike, one was lost."""
     rows = (
         Revocation("instance", "b", service="a"),
@@ -295,7 +295,7 @@ def test_no_revocation_takes_anothers_place() -> None:
         (" #x= ", "UID=\\ #x=\\ ,CN=caf\\C3\\A9"),
     ],
 )
-def test_a_subject_is_what_envoy_prints(instance: str, printed: str) -> None:
+def test_a_subject_matches_envoys_format(instance: str, printed: str) -> None:
     """As Envoy 1.40 wrote them into its access log."""
     assert rbac.subject("caf\xe9", instance) == printed
     (policy,) = rbac.revoked(make_snapshot(revocations=(Revocation("instance", instance),))).values()
@@ -305,7 +305,7 @@ def test_a_subject_is_what_envoy_prints(instance: str, printed: str) -> None:
 @pytest.mark.parametrize("target", [one for one in PARAMETERS if "%" not in one])
 @pytest.mark.parametrize("rule", ["/v1", "/admin", "/a/", "/v1/read", "/"])
 @pytest.mark.parametrize("kind", ["path_prefix", "path_exact"])
-def test_parameters_of_segments_are_read_both_ways(target: str, rule: str, kind: str) -> None:
+def test_path_parameters_are_matched_in_both_interpretations(target: str, rule: str, kind: str) -> None:
     """As a Lictor sidecar reads them: an allow covers both readings, a deny either."""
     everything = Permission("allow", HTTPMatch(path_prefix="/"))
     for permissions in (

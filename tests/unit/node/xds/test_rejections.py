@@ -76,7 +76,7 @@ def envoy(clock: list[float]) -> Envoy:
     return found
 
 
-def test_whom_a_refused_filter_would_restrict_is_admitted_nowhere(envoy: Envoy) -> None:
+def test_callers_that_a_rejected_filter_would_restrict_are_denied_everywhere(envoy: Envoy) -> None:
     before = dict(envoy.has)
     envoy.refuses = lambda name, resource: name == WEB and b"/admin" in resource
     envoy.change(HALF, OTHER)
@@ -91,7 +91,7 @@ def test_whom_a_refused_filter_would_restrict_is_admitted_nowhere(envoy: Envoy) 
     assert SPIFFE not in envoy.has[WEB], "the same again"
 
 
-def test_a_refused_filter_that_takes_nothing_away_changes_nothing(envoy: Envoy) -> None:
+def test_a_rejected_filter_that_removes_no_access_changes_nothing(envoy: Envoy) -> None:
     """It gets the former one once more: Envoy takes no listener beside a filter's configuration that it refuses."""
     before = dict(envoy.has)
     envoy.change(HALF, OTHER)
@@ -103,7 +103,7 @@ def test_a_refused_filter_that_takes_nothing_away_changes_nothing(envoy: Envoy) 
     assert WEB in envoy.session.rejection_summary
 
 
-def test_a_refused_listener_is_taken_away_where_it_withdraws_something(envoy: Envoy, clock: list[float]) -> None:
+def test_a_rejected_listener_is_removed_if_it_withdraws_access(envoy: Envoy, clock: list[float]) -> None:
     envoy.refuses = lambda name, resource: name == types.MESH_LISTENER
     envoy.change(ALLOW, OTHER, Intention("till", "backend", action="allow"))
     assert types.MESH_LISTENER in envoy.has, "somebody else may come: that can wait"
@@ -132,7 +132,7 @@ def test_refused_roots_close_the_listener_until_they_are_accepted(envoy: Envoy, 
     assert types.MESH_LISTENER in envoy.has
 
 
-def test_a_listener_that_cannot_be_told_is_taken_away_alike(envoy: Envoy) -> None:
+def test_a_listener_that_cannot_be_built_is_removed_too(envoy: Envoy) -> None:
     bad = {"envoy_public_listener_json": '{"stat_prefix": 1e99}'}
     envoy.change(ALLOW, OTHER, config=bad)
     assert types.MESH_LISTENER in envoy.has
@@ -140,7 +140,7 @@ def test_a_listener_that_cannot_be_told_is_taken_away_alike(envoy: Envoy) -> Non
     assert types.MESH_LISTENER not in envoy.has
 
 
-def test_a_path_is_exposed_no_longer_though_the_change_is_refused(envoy: Envoy) -> None:
+def test_a_path_stops_being_exposed_even_if_the_change_is_rejected(envoy: Envoy) -> None:
     health, figures = ExposedPath("/health", 9000, 8080), ExposedPath("/figures", 9000, 8080)
     envoy.change(ALLOW, OTHER, exposed=(health, figures))
     assert f"{types.EXPOSED}9000" in envoy.has
@@ -150,7 +150,7 @@ def test_a_path_is_exposed_no_longer_though_the_change_is_refused(envoy: Envoy) 
     assert types.MESH_LISTENER in envoy.has
 
 
-def test_after_a_restart_of_the_agent_a_refusal_cuts_only_what_was_withdrawn_meanwhile(envoy: Envoy) -> None:
+def test_after_an_agent_restart_a_rejection_closes_only_newly_withdrawn_access(envoy: Envoy) -> None:
     version = envoy.session._versions[types.LISTENER][types.MESH_LISTENER]
     for intentions, stays in (((ALLOW, OTHER), True), ((OTHER,), False)):
         again = Envoy(Session("backend-1-sidecar-proxy"))

@@ -44,7 +44,7 @@ def priorities(assignment: dict[str, Any]) -> list[list[str]]:
     return [[one["metadata"]["filter_metadata"]["lictor"]["node"] for one in row["lb_endpoints"]] for row in rows]
 
 
-def test_what_service_defaults_says_of_an_upstream_reaches_envoy() -> None:
+def test_upstream_settings_from_service_defaults_reach_envoy() -> None:
     defaults = {
         "UpstreamConfig": {
             "Defaults": {"ConnectTimeoutMs": 900, "Limits": {"MaxConnections": 7, "MaxPendingRequests": 6}},
@@ -65,7 +65,7 @@ def test_what_service_defaults_says_of_an_upstream_reaches_envoy() -> None:
     assert cluster["connect_timeout"] == "0.9s"
 
 
-def test_a_passive_health_check_judges_answers_as_it_says() -> None:
+def test_a_passive_health_check_is_applied_as_configured() -> None:
     passive = {
         "MaxFailures": 3, "Interval": "7s", "EnforcingConsecutive5xx": 50, "MaxEjectionPercent": 20,
         "BaseEjectionTime": "9s",
@@ -79,7 +79,7 @@ def test_a_passive_health_check_judges_answers_as_it_says() -> None:
     assert made(web({}))[types.CLUSTER][WAY]["outlier_detection"]["enforcing_consecutive_5xx"] == 0
 
 
-def test_what_is_not_said_is_not_bound() -> None:
+def test_unset_limits_are_not_enforced() -> None:
     cluster = made(web({"limits": {"max_connections": -1, "max_pending_requests": True}}))[types.CLUSTER][WAY]
     (threshold,) = cluster["circuit_breakers"]["thresholds"]
     bounds = {threshold[f"max_{what}"] for what in ("connections", "pending_requests", "requests")}
@@ -88,7 +88,7 @@ def test_what_is_not_said_is_not_bound() -> None:
     assert (cluster["connect_timeout"], cluster["lb_policy"]) == ("5s", "LEAST_REQUEST")
 
 
-def test_the_apps_own_limits_are_those_of_its_cluster_and_route() -> None:
+def test_the_apps_limits_are_set_on_its_cluster_and_route() -> None:
     defaults = {"MaxInboundConnections": 2, "LocalConnectTimeoutMs": 1500, "LocalRequestTimeoutMs": 2500}
     found = made(own=sidecar_config({}, defaults, None), protocol="http")
     app = found[types.CLUSTER][types.LOCAL_APP]
@@ -100,7 +100,7 @@ def test_the_apps_own_limits_are_those_of_its_cluster_and_route() -> None:
     assert "'timeout': '0s'" in str(plain[types.LISTENER][types.MESH_LISTENER])
 
 
-def test_what_the_registration_says_goes_before_the_plan() -> None:
+def test_the_registration_takes_precedence_over_the_plan() -> None:
     entry = check_entry(
         "service-resolver",
         "web",
@@ -135,7 +135,7 @@ def test_nearer_instances_have_a_higher_priority(locality: str, expected: list[l
     assert assignment.get("policy", {}).get("overprovisioning_factor", 0) == (140 if locality else 0)
 
 
-def test_where_nobody_is_near_no_priority_is_left_empty() -> None:
+def test_no_priority_is_left_empty_when_no_instance_is_near() -> None:
     assignment = made(web({"locality": "node"}, at("n8", "c"), at("n9", "b")))[types.ENDPOINTS][WAY]
     assert priorities(assignment) == [["n8", "n9"]]
 
@@ -169,13 +169,13 @@ def test_settings_need_no_plan() -> None:
     ("protocol", "offered"),
     [("tcp", None), ("http", ["http/1.1"]), ("http2", ["h2", "http/1.1"]), ("grpc", ["h2", "http/1.1"])],
 )
-def test_the_public_listener_agrees_on_what_the_app_speaks(protocol: str, offered: list[str] | None) -> None:
+def test_the_public_listener_negotiates_the_apps_protocol(protocol: str, offered: list[str] | None) -> None:
     listener = resources(make_snapshot(protocol=protocol))[types.LISTENER][types.MESH_LISTENER]
     (chain,) = listener["filter_chains"]
     assert chain["transport_socket"]["typed_config"]["common_tls_context"].get("alpn_protocols") == offered
 
 
-def test_threads_and_handshakes_as_the_entries_say() -> None:
+def test_thread_and_handshake_settings_come_from_the_entries() -> None:
     everyone = {"Config": {"handshake_timeout_ms": 2500}}
     defaults = {
         "BalanceInboundConnections": "exact_balance",

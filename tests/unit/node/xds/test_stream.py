@@ -68,7 +68,7 @@ class First:
         id = "web-sidecar-proxy"
 
 
-async def test_a_message_that_is_on_its_way_leaves_before_the_stream_ends() -> None:
+async def test_a_pending_message_is_sent_before_the_stream_ends() -> None:
     context, over = Context(), asyncio.Event()
 
     async def withdrawn() -> str:
@@ -89,7 +89,7 @@ async def test_a_message_that_is_on_its_way_leaves_before_the_stream_ends() -> N
     assert context.sent == ["clusters"]
 
 
-async def test_an_envoy_is_said_to_note_and_to_limit_no_requests() -> None:
+async def test_an_envoy_is_reported_as_not_recording_or_limiting_requests() -> None:
     told: list[str] = []
     feed, context, over = Feed(), Context(), asyncio.Event()
     feed.mode, feed.rules = RECORD, "request-limits 'web'"

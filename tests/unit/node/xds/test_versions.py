@@ -16,7 +16,7 @@ from tests.support.promises import PATIENCE_S
 SIDECAR = {"ID": "web-1", "Name": "web", "Port": 80, "Connect": {"SidecarService": {"Port": 21999}}}
 
 
-def test_only_those_that_an_agent_names_are_supported() -> None:
+def test_only_versions_that_the_agent_lists_are_supported() -> None:
     assert not any(unsupported_envoy(tuple(map(int, one.split(".")))) for one in ENVOY_VERSIONS)
     assert [unsupported_envoy(one) for one in ((), (0, 0, 0), ENVOY_VERSION_MIN, (1, 40, 0), (2, 0, 0))] == [""] * 5
     assert unsupported_envoy((1, 38, 3)).startswith("Envoy 1.38.3 is not supported")

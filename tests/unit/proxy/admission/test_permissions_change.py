@@ -30,7 +30,7 @@ async def silent(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asy
     raise ConnectionError
 
 
-async def test_http1_is_decided_by_headers_and_only_of_those_whose_permissions_changed() -> None:
+async def test_http1_is_reauthorized_by_headers_only_for_callers_whose_permissions_changed() -> None:
     policy = policy_of(only(HTTPMatch(path_prefix="/")))
     async with rig(App(answer=silent), policy) as r:
         reader, writer = await r.connect()
@@ -48,7 +48,7 @@ async def test_http1_is_decided_by_headers_and_only_of_those_whose_permissions_c
         writer.close()
 
 
-async def test_a_path_that_the_app_may_read_in_another_way_is_not_allowed_afterwards() -> None:
+async def test_an_ambiguous_path_is_not_allowed_after_the_change() -> None:
     async with rig(App(answer=silent), policy_of(default=True)) as r:
         reader, writer = await r.connect()
         writer.write(b"GET /public/../secret/../public/a HTTP/1.1\r\nHost: db\r\n\r\n")
@@ -61,7 +61,7 @@ async def test_a_path_that_the_app_may_read_in_another_way_is_not_allowed_afterw
         writer.close()
 
 
-async def test_an_upload_under_way_is_ended_and_one_still_allowed_keeps_no_trailers() -> None:
+async def test_a_denied_upload_is_aborted_and_an_allowed_one_loses_its_trailers() -> None:
     async with rig(App(), policy_of(default=True)) as r:
         kept, dropped = await r.connect(), await r.connect()
         for target, (_, writer) in ((b"kept", kept), (b"dropped", dropped)):
@@ -82,7 +82,7 @@ async def test_an_upload_under_way_is_ended_and_one_still_allowed_keeps_no_trail
             writer.close()
 
 
-async def test_a_decision_that_fails_ends_the_request() -> None:
+async def test_an_authorization_error_aborts_the_request() -> None:
     class Broken(Exception):
         pass
 
@@ -103,7 +103,7 @@ async def test_a_decision_that_fails_ends_the_request() -> None:
         assert s.apps[0].of(h2.events.StreamReset)
 
 
-async def test_http2_streams_end_each_by_itself() -> None:
+async def test_http2_streams_are_aborted_individually() -> None:
     allowed = {"/begun", "/grpc", "/waiting", "/kept"}
 
     def decide(request: Request) -> Decision:
@@ -139,7 +139,7 @@ async def test_http2_streams_end_each_by_itself() -> None:
 
 
 @pytest.mark.parametrize("how", ["reset by the client", "reset by the app", "denied"])
-async def test_what_an_ended_stream_had_sent_is_given_back_to_the_connection(how: str) -> None:
+async def test_an_aborted_streams_window_is_returned_to_the_connection(how: str) -> None:
     """Otherwise its window shrinks with each upload that is given up, until nothing comes any more."""
     allowed = True
     async with setting(lambda _: Decision(allowed, None, "test")) as s:

@@ -21,7 +21,7 @@ from tests.support.sidecars import until
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, WEB, End, Sink
 
 
-async def test_which_http_it_is_the_first_bytes_tell() -> None:
+async def test_the_http_version_is_detected_from_the_first_bytes() -> None:
     for first, later, is_http2 in (
         (b"P", b"RI * HTTP/2.0\r\n\r\nSM\r\n\r\n", True),
         (b"PR", b"OPFIND / HTTP/1.1\r\nHost: a\r\n\r\n", False),
@@ -51,7 +51,7 @@ async def test_which_http_it_is_the_first_bytes_tell() -> None:
         await entry.close()
 
 
-async def test_what_the_app_says_before_the_client_has_said_anything_is_heard() -> None:
+async def test_data_that_the_app_sends_before_the_client_is_forwarded() -> None:
     app = End(client=False)
     app.conn.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 1_000_000})
     early = EarlyBuffer(app)
@@ -96,7 +96,7 @@ async def test_an_app_that_was_lost_before_the_first_request_is_dialed_again() -
         await entry.close()
 
 
-def test_early_bytes_are_kept_in_bounds_and_released_in_order() -> None:
+def test_early_bytes_are_bounded_and_released_in_order() -> None:
     class Source(Sink):
         reading = True
 

@@ -62,7 +62,7 @@ def test_an_instance_intention_needs_the_service_too() -> None:
 
 
 @pytest.mark.parametrize("default_allow", [True, False])
-def test_the_default_holds_when_nothing_matches(default_allow: bool) -> None:
+def test_the_default_applies_when_nothing_matches(default_allow: bool) -> None:
     decision = compile_policy([], default_allow).decide(WEB, "db", "db-1")
     assert decision.allowed is default_allow
     assert decision.intention is None
@@ -79,7 +79,7 @@ def test_permissions_admit_the_connection_and_count_as_deny_without_requests() -
     assert "L7" in policy.decide_l4(WEB, "db", "").reason
 
 
-def test_first_permission_that_covers_decides_and_none_is_deny() -> None:
+def test_the_first_matching_permission_decides_and_no_match_denies() -> None:
     rules = [l7(deny(path_exact="/admin"), allow(path_prefix="/", methods=("get",)))]
     assert ask(rules, "GET", "/x?y=/admin")
     assert not ask(rules, "GET", "/admin")
@@ -88,7 +88,7 @@ def test_first_permission_that_covers_decides_and_none_is_deny() -> None:
     assert not ask(rules, "get", "/x"), "methods are case-sensitive"
 
 
-def test_regex_covers_the_whole_path() -> None:
+def test_a_regex_must_match_the_whole_path() -> None:
     rules = [l7(allow(path_regex="/v[0-9]+/users"))]
     assert ask(rules, "GET", "/v12/users?x=1")
     assert not ask(rules, "GET", "/v12/users/7")
@@ -153,7 +153,7 @@ def test_an_underscore_does_not_hide_a_header() -> None:
         Permission(action="permit"),
     ],
 )
-def test_an_invalid_permission_denies_what_reaches_it(permission: Permission) -> None:
+def test_an_invalid_permission_denies_requests_that_reach_it(permission: Permission) -> None:
     assert check_permission(permission)
     assert not ask([l7(permission, allow())], "GET", "/anything")
     assert ask([l7(allow(path_exact="/first"), permission)], "GET", "/first")
@@ -172,7 +172,7 @@ def test_an_invalid_intention_denies() -> None:
         assert not policy.decide_request(WEB, "db", "", Request.of("GET", "/")).allowed
 
 
-def test_of_two_for_the_same_pair_the_stricter_decides() -> None:
+def test_the_stricter_of_two_intentions_for_a_pair_wins() -> None:
     yes = Intention(source_name="web", destination_name="db", action="allow")
     no = Intention(source_name="web", destination_name="db", action="deny")
     for order in ([yes, no], [no, yes]):
@@ -188,7 +188,7 @@ def test_of_two_for_the_same_pair_the_stricter_decides() -> None:
         "/public//../../admin", "/admin?x", "/public/.././/admin", "/adm%69n",
     ],
 )  # fmt: skip
-def test_no_spelling_gets_around_a_path_rule(target: str) -> None:
+def test_no_spelling_bypasses_a_path_rule(target: str) -> None:
     rules = [l7(deny(path_prefix="/admin"), allow(path_prefix="/"))]
     assert not ask(rules, "GET", target)
     assert not ask([l7(allow(path_prefix="/public"))], "GET", target)
@@ -226,7 +226,7 @@ def test_ambiguous_paths_are_denied_where_permissions_match_on_paths(target: str
         ("*", "*", "*"),
     ],
 )
-def test_normal_form(target: str, path: str, forwarded: str) -> None:
+def test_path_normalization(target: str, path: str, forwarded: str) -> None:
     request = Request("GET", target)
     assert (request.ambiguity, request.path, request.forward_target) == ("", path, forwarded)
 
@@ -244,14 +244,14 @@ def test_normal_form(target: str, path: str, forwarded: str) -> None:
         "/admin%3Bx",
     ],
 )
-def test_a_parameter_of_a_segment_gets_around_no_path_rule(target: str) -> None:
+def test_a_path_parameter_bypasses_no_path_rule(target: str) -> None:
     """Servlet containers route without what follows a ``;``, others with it: a rule holds for both readings."""
     for denied in (deny(path_prefix="/admin"), deny(path_regex="/admin(/.*)?")):
         assert not ask([l7(denied, allow(path_prefix="/"))], "GET", target)
     assert not ask([l7(allow(path_prefix="/public"))], "GET", target)
 
 
-def test_a_parameter_of_a_segment_takes_no_permission_away() -> None:
+def test_a_path_parameter_removes_no_permission() -> None:
     rules = [l7(deny(path_exact="/public/secret"), allow(path_prefix="/public"), allow(path_exact="/a;v=1/b"))]
     assert ask(rules, "GET", "/public/page;jsessionid=1")
     assert ask(rules, "GET", "/public;v=2/page")
@@ -263,7 +263,7 @@ def test_a_parameter_of_a_segment_takes_no_permission_away() -> None:
     assert Request("GET", "/a/b").bare_path == ""
 
 
-def test_rule_paths_are_read_like_request_paths() -> None:
+def test_rule_paths_are_normalized_like_request_paths() -> None:
     for written in ("/a b", "/a%20b"):
         assert ask([l7(allow(path_exact=written))], "GET", "/a%20b")
     assert ask([l7(allow(path_prefix="/café"))], "GET", "/caf%C3%A9/x")

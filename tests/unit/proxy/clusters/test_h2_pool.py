@@ -24,7 +24,7 @@ def nothing_lost(session: MuxSession, error: Exception | None) -> None:
     pass
 
 
-async def test_an_instance_that_takes_no_streams_gets_no_link_for_each_request() -> None:
+async def test_an_instance_that_accepts_no_streams_does_not_get_a_link_per_request() -> None:
     """The session has no connection, so its streams end nowhere."""
     identity = Identity("db", "db-1", "", "domain", "dc1")
     session = MuxSession(identity=identity, name="db", acceptor=None, on_lost=nothing_lost)

@@ -23,7 +23,7 @@ async def _try(mesh: Mesh, endpoint: Endpoint, leaf: Leaf | None = None) -> Prob
     return await probe_instance(leaf, [mesh.ca.root_pem], endpoint, time.time())
 
 
-async def test_the_cause_is_that_of_a_call() -> None:
+async def test_a_probe_reports_the_same_cause_as_a_call() -> None:
     async with Mesh() as mesh:
         made = await mesh.app()
         server = await mesh.member("backend", "backend-1", port=made.port)
@@ -57,9 +57,7 @@ async def test_the_cause_is_that_of_a_call() -> None:
         (b"\0\0\x06\x04\0\0\0\0\0\0\x04\0\0\xff\xff", "declare its protocol as http2 or grpc"),
     ],
 )
-async def test_an_answer_that_cannot_be_used_has_its_reason_in_the_502_and_in_the_next_trial(
-    answer: bytes, reason: str
-) -> None:
+async def test_an_invalid_response_is_explained_in_the_502_and_the_next_probe(answer: bytes, reason: str) -> None:
     answers = [answer, b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n"]
 
     async def app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -83,7 +81,7 @@ async def test_an_answer_that_cannot_be_used_has_its_reason_in_the_502_and_in_th
         assert (await _try(mesh, server.endpoint)).cause == ""
 
 
-async def test_the_cause_of_a_way_that_is_closed() -> None:
+async def test_a_probe_reports_why_a_call_is_blocked() -> None:
     async with Mesh() as mesh:
         (port,) = free_ports(1)
         assert (await _try(mesh, Endpoint("n", "127.0.0.1", port, "backend", "backend-1"))).cause == "refused"
@@ -92,7 +90,7 @@ async def test_the_cause_of_a_way_that_is_closed() -> None:
         assert found.cause in ("plain-text", "tls", "closed"), found
 
 
-async def test_the_cause_of_certificates_that_do_not_fit() -> None:
+async def test_a_probe_reports_mismatched_certificates() -> None:
     async with Mesh() as mesh:
         gone = datetime.datetime.now(datetime.UTC) - datetime.timedelta(minutes=1)
         server = await mesh.member("backend", "backend-1", port=1)

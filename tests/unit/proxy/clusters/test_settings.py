@@ -17,7 +17,7 @@ ALL = {
 }  # fmt: skip
 
 
-def test_what_is_acted_on_is_not_told() -> None:
+def test_effective_settings_are_not_logged() -> None:
     assert ignored_settings(ALL) == ignored_settings({}) == []
 
 
@@ -45,17 +45,17 @@ def test_what_is_acted_on_is_not_told() -> None:
         ({"panic_threshold": 50}, "panic_threshold: 50 must be between 0 and 1"),
     ],
 )
-def test_what_is_not_acted_on_is_told_with_the_reason(config: dict[str, Any], said: str) -> None:
+def test_ineffective_settings_are_logged_with_the_reason(config: dict[str, Any], said: str) -> None:
     (text,) = ignored_settings({**ALL, **config})
     assert text.startswith(said)
 
 
-def test_a_share_of_more_than_all_is_not_taken_for_all() -> None:
+def test_a_percentage_over_100_is_not_treated_as_100() -> None:
     assert UpstreamSettings({"panic_threshold": 50}, None).balancer.panic_threshold == 0
     assert UpstreamSettings({"panic_threshold": 1}, None).balancer.panic_threshold == 1
 
 
-async def test_it_is_told_once(caplog: pytest.LogCaptureFixture) -> None:
+async def test_each_warning_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     async with Mesh() as mesh:
         client, server, _ = await mesh.pair()
         for _ in range(3):

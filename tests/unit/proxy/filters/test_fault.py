@@ -31,7 +31,7 @@ def faults(*these: Fault, end: float = 1e12) -> FaultFilter:
     return FaultFilter(entries(*these, end=end), random.Random(1).random, time.time)
 
 
-def test_a_share_of_some_callers_requests_meets_the_first_fault_that_fits() -> None:
+def test_the_first_matching_fault_applies_to_a_share_of_the_selected_callers_requests() -> None:
     some = faults(Fault(10, status=500, callers=("web",)), Fault(100, status=503, match=Match(path_prefix="/v1")))
     met = [some.pick(Request("GET", "/"), "web") for _ in range(10_000)]
     assert 900 < sum(one is not None and one.fault.status == 500 for one in met) < 1100
@@ -49,7 +49,7 @@ def test_a_match_ignores_path_parameters(path: str, matches: bool) -> None:
     assert (exact.pick(Request("GET", path), "web") is not None) is matches
 
 
-async def test_http1_requests_are_answered_in_the_apps_place_or_later() -> None:
+async def test_http1_requests_are_aborted_or_delayed() -> None:
     async with rig(App()) as r:
         r.http.configure(tests=entries(Fault(100, status=503)))
         got = await r.exchange(GET * 2)
@@ -68,7 +68,7 @@ async def test_http1_requests_are_answered_in_the_apps_place_or_later() -> None:
         writer.close()
 
 
-async def test_a_client_that_leaves_or_loses_its_permission_meanwhile_reaches_no_app() -> None:
+async def test_a_delayed_request_is_dropped_if_its_client_leaves_or_loses_permission() -> None:
     async with rig(App()) as r:
         r.http.configure(tests=entries(Fault(100, 300.0)))
         _, gone = await r.connect()
@@ -84,7 +84,7 @@ async def test_a_client_that_leaves_or_loses_its_permission_meanwhile_reaches_no
         assert r.app.seen == []
 
 
-async def test_a_client_that_leaves_is_not_kept_until_its_delay_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_disconnected_client_is_released_before_its_delay_ends(monkeypatch: pytest.MonkeyPatch) -> None:
     loop, timers = asyncio.get_running_loop(), list[asyncio.TimerHandle]()
     later = loop.call_later
 

@@ -55,7 +55,7 @@ async def test_permissions_decide_on_the_normalized_path(case) -> None:
         assert [one.path for one in s.server.seen] == ["/a/open"]
 
 
-async def test_a_revoked_permission_ends_the_request_in_flight(case) -> None:
+async def test_a_revoked_permission_aborts_the_request_in_flight(case) -> None:
     async with stage(case) as s:
         s.server.open.clear()
         pending = asyncio.create_task(s.request("/a/held"))

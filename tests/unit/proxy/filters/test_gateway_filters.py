@@ -110,7 +110,7 @@ async def test_address_lists_use_the_address_that_a_trusted_proxy_reports(versio
 
 
 @pytest.mark.parametrize(("protocol", "denied"), [("http", 403), ("tcp", 0)])
-async def test_a_listener_has_address_lists_of_its_own(protocol: str, denied: int) -> None:
+async def test_a_listener_has_its_own_address_lists(protocol: str, denied: int) -> None:
     async with serving({}) as edge:
         endpoints = {one.service: one for targets in edge.spec.targets.values() for one in targets}
         tcp = {("tcp-route", "api"): {"Parents": PARENTS, "Services": [{"Name": "api"}]}}

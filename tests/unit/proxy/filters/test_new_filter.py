@@ -11,7 +11,7 @@ from tests.unit.proxy.filters.stage import every_role_and_version, stage
 
 
 @every_role_and_version
-async def test_a_new_filter_acts_everywhere(case, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_new_filter_runs_in_every_role_and_http_version(case, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(chain, "FILTERS", [stamp_filter.build, *chain.FILTERS])
     async with stage(case) as s:
         stamps = {f"x-stamp-{s.caller.service}", "x-stamp-api"}

@@ -51,7 +51,7 @@ async def test_a_request_whose_client_is_gone_leaves_nothing_waiting(case, silen
 
 @pytest.mark.parametrize("role", [SIDECAR, INGRESS])
 @pytest.mark.parametrize("displaced", [False, True])
-async def test_a_half_closed_client_waits_until_another_needs_its_place(role, displaced) -> None:
+async def test_a_half_closed_client_waits_until_another_needs_its_slot(role, displaced) -> None:
     async with stage((role, "http", "http")) as s:
         await s.route(config={"limits": {"max_connections": 1, "max_pending_requests": 1}})
         s.server.open.clear()

@@ -30,7 +30,7 @@ async def deny_admin(s: Stage) -> None:
 
 
 @every_role_and_version
-async def test_escaped_slashes_are_kept_if_permissions_allow_every_reading(case) -> None:
+async def test_escaped_slashes_are_kept_if_permissions_allow_every_interpretation(case) -> None:
     async with stage(case) as s:
         await deny_admin(s)
         assert await outcome(s, "/a/b%2Fc") == 400

@@ -6,7 +6,7 @@ from proxy.http.counters import GRPC_METHODS_MAX, HttpCounters
 from tests.unit.proxy.http.h2.support_inbound import setting
 
 
-def test_methods_that_nobody_registered_are_counted_as_one() -> None:
+def test_unregistered_methods_are_counted_together() -> None:
     counters = HttpCounters()
     for number in range(1000):
         counters.request(f"METHOD-{number}", 200, 0.001, "app")
@@ -17,7 +17,7 @@ def test_methods_that_nobody_registered_are_counted_as_one() -> None:
     assert counters.latency_count == 1003
 
 
-def test_grpc_methods_beyond_a_bound_are_counted_as_one() -> None:
+def test_grpc_methods_beyond_the_limit_are_counted_together() -> None:
     counters = HttpCounters()
     for number in range(1000):
         counters.grpc(b"/s/%d" % number, b"0", "app")
@@ -25,7 +25,7 @@ def test_grpc_methods_beyond_a_bound_are_counted_as_one() -> None:
     assert counters.grpc_calls["other", "0", "app"] == 1000 - GRPC_METHODS_MAX
 
 
-async def test_an_http2_client_that_makes_up_methods_fills_no_memory_with_them() -> None:
+async def test_arbitrary_http2_methods_cannot_exhaust_memory() -> None:
     async with setting() as s:
         for number in range(50):
             s.client.conn.send_headers(

@@ -42,7 +42,9 @@ HTTP1: list[tuple[Sequence[tuple[str, bytes]], dict[tuple[str, int, str], int]]]
 
 
 @pytest.mark.parametrize(("passes", "requests"), HTTP1)
-def test_requests_of_http1(passes: Sequence[tuple[str, bytes]], requests: dict[tuple[str, int, str], int]) -> None:
+def test_http1_requests_are_observed(
+    passes: Sequence[tuple[str, bytes]], requests: dict[tuple[str, int, str], int]
+) -> None:
     counters, goes_on = counted(*passes, ends=True)
     assert goes_on
     assert counters["web"].requests == requests
@@ -61,11 +63,11 @@ def test_requests_of_http1(passes: Sequence[tuple[str, bytes]], requests: dict[t
         [(ASK, b"")],
     ],
 )
-def test_what_is_no_http_is_left_alone_at_once(passes: Sequence[tuple[str, bytes]]) -> None:
+def test_non_http_traffic_is_ignored_immediately(passes: Sequence[tuple[str, bytes]]) -> None:
     assert counted(*passes) == ({}, False)
 
 
-def test_another_protocol_after_an_upgrade_is_left_alone() -> None:
+def test_another_protocol_after_an_upgrade_is_ignored() -> None:
     counters, goes_on = counted((ASK, b"GET / HTTP/1.1\r\n\r\n"), (TELL, b"HTTP/1.1 101 Switching\r\n\r\n\x81"))
     assert (goes_on, counters["web"].requests) == (False, {("GET", 101, "app"): 1})
 
@@ -106,7 +108,7 @@ TALK = conversation()
 
 
 @given(st.lists(st.integers(1, 6000), min_size=1, max_size=20))
-def test_requests_of_http2_and_grpc_in_pieces_of_any_size(sizes: list[int]) -> None:
+def test_http2_and_grpc_requests_are_observed_however_they_are_split(sizes: list[int]) -> None:
     counters: dict[str, HttpCounters] = {}
     http_counter = PassiveHttpCounter(counters, "web")
     first, *rest = TALK
@@ -125,7 +127,7 @@ def test_requests_of_http2_and_grpc_in_pieces_of_any_size(sizes: list[int]) -> N
 
 
 @given(st.lists(st.tuples(st.sampled_from([ASK, TELL]), st.binary(max_size=200)), max_size=8), st.booleans())
-def test_no_bytes_raise_an_error(passes: list[tuple[str, bytes]], http2: bool) -> None:
+def test_arbitrary_bytes_raise_no_error(passes: list[tuple[str, bytes]], http2: bool) -> None:
     begin = [(ASK, TALK[0][1])] if http2 else [(ASK, b"GET / HTTP/1.1\r\n\r\n")]
     counted(*begin, *passes, ends=True)
 

@@ -28,7 +28,7 @@ def test_identity_without_instance() -> None:
     assert identity_of(der(TestCA().leaf("web").cert_pem)).instance == ""
 
 
-def test_noise_is_not_a_certificate() -> None:
+def test_random_bytes_are_not_a_certificate() -> None:
     with pytest.raises(BadCertificate) as caught:
         identity_of(b"\x30\x03\x02\x01\x01")
     assert caught.value.cause == "malformed"
@@ -60,7 +60,7 @@ def test_revocations(revocation: Revocation, hit: bool) -> None:
         check_peer(WEB, TRUST_DOMAIN, revoked)
 
 
-def test_an_identity_without_instance_is_not_every_instance() -> None:
+def test_an_identity_without_an_instance_does_not_match_every_instance() -> None:
     assert Revoked([Revocation("instance", "")]).reason(Identity("web", "", "01", TRUST_DOMAIN)) == ""
 
 
@@ -71,7 +71,7 @@ def test_expected_instance() -> None:
             check_expected(WEB, service, instance)
 
 
-def test_bundle_knows_which_chains_lead_to_it() -> None:
+def test_a_bundle_recognizes_chains_that_end_in_its_roots() -> None:
     old, new, evil = TestCA("old"), TestCA("new"), TestCA("evil")
     crossed = der(old.cross_sign(new))
     by_new = der(new.leaf("web").cert_pem)
@@ -91,7 +91,7 @@ def test_a_leaf_does_not_certify_another() -> None:
     assert not TrustBundle([ca.root_pem]).trusts_chain([der(rogue.leaf("web").cert_pem), not_ca])
 
 
-def test_material_says_what_is_wrong_with_it() -> None:
+def test_invalid_material_reports_the_reason() -> None:
     ca = TestCA()
     leaf, other = ca.leaf("web", "web-1"), ca.leaf("web", "web-1")
     assert build_material(leaf, [ca.root_pem]).identity.instance == "web-1"
@@ -107,7 +107,7 @@ def test_material_says_what_is_wrong_with_it() -> None:
         build_material(msgspec.structs.replace(leaf, cert_pem="nonsense"), [ca.root_pem])
 
 
-def test_a_leaf_alone_is_shown_with_its_root_and_a_chain_as_it_is() -> None:
+def test_a_lone_leaf_is_presented_with_its_root_and_a_chain_unchanged() -> None:
     ca, old = TestCA("new"), TestCA("old")
     leaf = ca.leaf("web", "web-1")
     bundle = TrustBundle([old.root_pem, ca.root_pem])
@@ -119,7 +119,7 @@ def test_a_leaf_alone_is_shown_with_its_root_and_a_chain_as_it_is() -> None:
     assert presented_chain(crossed.cert_pem, bundle) == crossed.cert_pem
 
 
-def test_peers_see_the_chain_that_openssl_would_have_made() -> None:
+def test_peers_see_the_chain_that_openssl_would_have_built() -> None:
     ca = TestCA()
     ours, theirs = (build_material(ca.leaf(service, f"{service}-1"), [ca.root_pem]) for service in ("web", "db"))
     to_us, from_us = ssl.MemoryBIO(), ssl.MemoryBIO()

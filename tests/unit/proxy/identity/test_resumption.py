@@ -65,7 +65,7 @@ class Clocks:
         return self.cache.pop((key(port), http2))
 
 
-def test_a_session_is_taken_once_for_its_own_instance_and_context() -> None:
+def test_a_session_is_used_once_and_only_for_its_instance_and_context() -> None:
     c = Clocks()
     c.give(SessionSource())
     assert c.take(2) is None
@@ -76,7 +76,7 @@ def test_a_session_is_taken_once_for_its_own_instance_and_context() -> None:
     assert c.take() is None
 
 
-def test_no_more_are_kept_than_allowed() -> None:
+def test_the_session_cache_is_bounded() -> None:
     c = Clocks()
     for port in range(MAX_PEERS + 10):
         for _ in range(SESSIONS_PER_PEER + 3):
@@ -86,7 +86,7 @@ def test_no_more_are_kept_than_allowed() -> None:
     assert c.take(MAX_PEERS + 9) is not None
 
 
-def test_nothing_outlives_certificate_ticket_or_the_age_of_what_it_stems_from() -> None:
+def test_a_session_expires_with_its_certificate_ticket_or_original_handshake() -> None:
     c = Clocks()
     c.give(SessionSource(), until_s=100.0)
     c.now_s = 100.0
@@ -108,7 +108,7 @@ def test_nothing_outlives_certificate_ticket_or_the_age_of_what_it_stems_from() 
     assert c.take() is None
 
 
-def test_a_live_connection_is_asked_once_and_not_before_its_ticket_may_be_there() -> None:
+def test_a_live_connection_is_polled_once_and_not_before_its_ticket_can_arrive() -> None:
     c = Clocks()
     silent, live = SessionSource(received=0), SessionSource()
     c.cache.watch((key(), False), live, CHAIN, FOREVER, None)
@@ -121,7 +121,7 @@ def test_a_live_connection_is_asked_once_and_not_before_its_ticket_may_be_there(
     assert len(c.cache) == 1
 
 
-def test_a_peer_without_tickets_is_soon_not_asked_any_more() -> None:
+def test_polling_soon_stops_for_a_peer_without_tickets() -> None:
     c = Clocks()
     sources = [SessionSource(ticket=False) for _ in range(TICKETLESS_CONNECTIONS_MAX + 5)]
     for source in sources:
@@ -129,7 +129,7 @@ def test_a_peer_without_tickets_is_soon_not_asked_any_more() -> None:
     assert sum(source.asked for source in sources) == TICKETLESS_CONNECTIONS_MAX
 
 
-def test_what_was_withdrawn_gives_nothing_later() -> None:
+def test_a_withdrawn_connection_yields_no_session_later() -> None:
     c = Clocks()
     live = SessionSource()
     for withdraw in (c.cache.clear, lambda: c.cache.drop(key())):
@@ -141,7 +141,7 @@ def test_what_was_withdrawn_gives_nothing_later() -> None:
         assert (c.take(), live.asked) == (None, 0)
 
 
-def test_a_servers_context_is_replaced_when_it_is_old_or_full_or_told_to_forget() -> None:
+def test_a_server_context_is_replaced_when_old_full_or_invalidated() -> None:
     now_s, made = [0.0], 0
 
     class Context:

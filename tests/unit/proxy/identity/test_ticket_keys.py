@@ -45,7 +45,7 @@ def test_a_session_is_resumed_where_the_keys_are_the_same(version: str) -> None:
     assert not resumed(client, IngressCertificates(shown, ("http/1.1",), new_keys()), session)[0]
 
 
-def test_keys_rotate_alike_in_all_workers_and_end_earlier_sessions() -> None:
+def test_keys_rotate_identically_in_all_workers_and_invalidate_earlier_sessions() -> None:
     first, second = TicketSecret(b"secret", 0), TicketSecret(b"secret", 0)
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE

@@ -26,7 +26,7 @@ def admitted(one: RequestLimiter, count: int, now: float, path: str = "/") -> in
     return sum(one.check(Request("GET", path), "web", now) is None for _ in range(count))
 
 
-def test_a_burst_then_the_rate() -> None:
+def test_a_burst_is_followed_by_the_steady_rate() -> None:
     one = limiter(RequestLimit(10, 25))
     assert admitted(one, 100, 1000.0) == 25
     assert admitted(one, 100, 1000.5) == 5
@@ -34,13 +34,13 @@ def test_a_burst_then_the_rate() -> None:
     assert admitted(one, 100, 5000.0) == 25, "a pause gives no more than a burst"
 
 
-def test_without_a_burst_as_many_at_once_as_in_a_second() -> None:
+def test_the_default_burst_is_one_second_of_requests() -> None:
     assert admitted(limiter(RequestLimit(10)), 100, 1000.0) == 10
     slow = limiter(RequestLimit(0.5))
     assert [admitted(slow, 2, at) for at in (0.0, 1.9, 2.0, 3.0)] == [1, 0, 1, 0]
 
 
-def test_the_first_route_that_matches_counts_however_its_path_is_spelt() -> None:
+def test_the_first_matching_route_applies_however_the_path_is_spelled() -> None:
     one = limiter(
         RequestLimit(1, 0, Match(path_exact="/login")),
         RequestLimit(2, 0, Match(path_regex="/v[0-9]+/.*")),
@@ -54,7 +54,7 @@ def test_the_first_route_that_matches_counts_however_its_path_is_spelt() -> None
     assert admitted(one, 9, 0.0, "/") == 5
 
 
-def test_who_is_refused_learns_the_limit_and_when_to_ask_again() -> None:
+def test_a_rejected_client_gets_the_limit_and_the_retry_time() -> None:
     one = limiter(RequestLimit(0.1, 0, Match(path_prefix="/a")))
     assert one.check(Request("GET", "/a"), "web", 50.0) is None
     refused = one.check(Request("GET", "/a"), "web", 52.5)
@@ -68,7 +68,7 @@ def asking(one: RequestLimiter, count: int, caller: str = "web", client: str = "
     return sum(one.check(request, caller, 100.0, client) is None for _ in range(count))
 
 
-def test_each_client_caller_or_value_has_a_limit_of_its_own() -> None:
+def test_each_client_caller_or_value_has_its_own_limit() -> None:
     clients = limiter(RequestLimit(2, per="client"))
     assert (asking(clients, 5, client="192.0.2.1"), asking(clients, 5, client="192.0.2.2")) == (2, 2)
     callers = limiter(RequestLimit(2, per="caller"))
@@ -78,7 +78,7 @@ def test_each_client_caller_or_value_has_a_limit_of_its_own() -> None:
     assert asking(keys, 5) + asking(keys, 5, "cart") == 2, "those without the header share one"
 
 
-def test_those_who_have_the_same_claim_in_their_tokens_have_one_limit() -> None:
+def test_jwts_with_the_same_claim_share_one_limit() -> None:
     one = limiter(RequestLimit(2, per="claim", claim=("org", "name")))
 
     def passed(count: int, **claims: object) -> int:
@@ -90,12 +90,12 @@ def test_those_who_have_the_same_claim_in_their_tokens_have_one_limit() -> None:
     assert (passed(3, org={"name": ["a", 1]}), passed(3, sub="x"), passed(3)) == (2, 2, 0)
 
 
-def test_a_request_counts_for_each_limit_and_a_refused_one_for_none() -> None:
+def test_an_admitted_request_counts_for_every_limit_and_a_rejected_one_for_none() -> None:
     both = limiter(RequestLimit(3), RequestLimit(2, per="client"), shared=True)
     assert (asking(both, 9, client="a"), asking(both, 9, client="b"), asking(both, 9, client="c")) == (2, 1, 0)
 
 
-def test_the_memory_for_clients_is_bounded_and_their_values_are_not_kept() -> None:
+def test_per_client_memory_is_bounded_and_raw_values_are_not_stored() -> None:
     one = limiter(RequestLimit(1, per="header", header="x-key"), shared=True)
     for number in range(KEYS_MAX + 10):
         one.check(Request("GET", "/", headers_of([(b"x-key", b"secret%d" % number)])), "web", number / 1000)

@@ -38,7 +38,7 @@ async def ask(port: int, *targets: bytes) -> list[RawAnswer]:
         return answers
 
 
-async def test_an_exposed_path_answers_to_anybody_and_no_other_does() -> None:
+async def test_only_exposed_paths_are_served_to_any_client() -> None:
     async with Mesh() as mesh:
         own, other = await mesh.app(http), await mesh.app(http)
         member = await mesh.member("backend", "backend-1", port=own.port)
@@ -79,7 +79,7 @@ async def test_local_request_timeout_applies_to_an_exposed_path_that_is_already_
         assert [one.status for one in await asyncio.wait_for(ask(port, b"/health"), 5)] == [504]
 
 
-async def test_a_port_in_use_is_told_and_taken_once_it_is_free(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_port_in_use_is_reported_and_bound_once_it_is_free(caplog: pytest.LogCaptureFixture) -> None:
     async with Mesh() as mesh:
         app, holder = await mesh.app(http), await mesh.app()
         member = await mesh.member("backend", "backend-1", port=app.port)
@@ -110,5 +110,5 @@ def path(path: str = "/a", port: int = 1, to: int = 2, protocol: str = "http") -
         (Expose(paths=(path(),) * 33), "more than 32"),
     ],
 )
-def test_what_cannot_be_exposed_is_refused_by_name(given: Expose, problem: str) -> None:
+def test_an_invalid_exposed_path_is_rejected_by_name(given: Expose, problem: str) -> None:
     assert re.search(problem, given.problem())

@@ -34,7 +34,7 @@ def left() -> Iterator[socket.socket]:
         yield sock
 
 
-def test_what_the_last_process_has_left_is_used(left: socket.socket) -> None:
+def test_sockets_from_the_previous_process_are_reused(left: socket.socket) -> None:
     sockets = SocketStore({"upstream db": left})
     port = left.getsockname()[1]
     with pytest.raises(PortUnavailable):
@@ -42,14 +42,14 @@ def test_what_the_last_process_has_left_is_used(left: socket.socket) -> None:
     assert sockets.bind("upstream", "db", HOST, port) is left
 
 
-def test_a_socket_elsewhere_is_closed_and_another_one_bound(left: socket.socket) -> None:
+def test_a_socket_on_another_address_is_closed_and_a_new_one_bound(left: socket.socket) -> None:
     (port,) = free_ports(1)
     with SocketStore({"public": left}).bind("public", "", HOST, port) as sock:
         assert sock.getsockname()[1] == port
     assert left.fileno() < 0
 
 
-def test_the_service_manager_has_what_is_listened_on_from_the_beginning_on(left: socket.socket) -> None:
+def test_listening_sockets_are_stored_with_the_service_manager_from_the_start(left: socket.socket) -> None:
     manager = Manager()
     manager.kept["upstream old"] = left
     sockets = SocketStore({"upstream old": left}, manager.keep, manager.forget)
@@ -65,7 +65,7 @@ def test_the_service_manager_has_what_is_listened_on_from_the_beginning_on(left:
         assert manager.kept == {}
 
 
-def test_workers_get_as_many_sockets_as_they_are() -> None:
+def test_each_worker_gets_one_socket() -> None:
     made = SocketStore().bind_shared("public", "", HOST, 0, 0, 2)
     left = {stored_name("public", name): sock for name, sock in shared_names("", made).items()}
     again = SocketStore(left).bind_shared("public", "", HOST, 0, 0, 3)
@@ -76,7 +76,7 @@ def test_workers_get_as_many_sockets_as_they_are() -> None:
 
 
 @pytest.mark.parametrize("name", ["платежи", "a:b", "x" * 500, "ё" * 200])
-def test_names_are_such_as_service_managers_take(name: str) -> None:
+def test_socket_names_are_valid_for_service_managers(name: str) -> None:
     kept = stored_name("upstream", name)
     assert len(kept) <= NAME_MAX
     assert kept.isascii()

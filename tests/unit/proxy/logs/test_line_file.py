@@ -16,7 +16,7 @@ def add(file: LineFile, text: str) -> None:
     assert file.write(memoryview(text.encode())) == len(text)
 
 
-def test_lines_go_to_the_file_that_has_the_path(tmp_path: Path) -> None:
+def test_lines_go_to_the_file_currently_at_the_path(tmp_path: Path) -> None:
     path, old = tmp_path / "logs" / "a.log", tmp_path / "old"
     file = LineFile(str(path), create_directory=True)
     add(file, "1")
@@ -41,7 +41,7 @@ def test_lines_go_to_the_file_that_has_the_path(tmp_path: Path) -> None:
     file.close()
 
 
-def test_a_file_whose_successor_cannot_be_opened_goes_on_where_it_is(tmp_path: Path) -> None:
+def test_the_old_file_stays_in_use_if_the_new_one_cannot_be_opened(tmp_path: Path) -> None:
     path, old = tmp_path / "a.log", tmp_path / "old"
     file = LineFile(str(path))
     path.rename(old)
@@ -75,7 +75,7 @@ def test_a_wrong_path_is_an_error_and_a_full_disk_is_not(tmp_path: Path, monkeyp
     file.close()
 
 
-def test_a_named_pipe_without_a_reader_keeps_nobody_waiting(tmp_path: Path) -> None:
+def test_a_named_pipe_without_a_reader_does_not_block(tmp_path: Path) -> None:
     path = tmp_path / "pipe"
     os.mkfifo(path)
     file = LineFile(str(path))

@@ -47,7 +47,7 @@ def writing(disk: Disk, **options: float) -> Iterator[LineWriter]:
     assert disk.closed
 
 
-def test_lines_come_whole_and_in_order_whatever_the_place_takes_at_once() -> None:
+def test_lines_stay_complete_and_ordered_across_partial_writes() -> None:
     disk = Disk()
     disk.takes = 3
     with writing(disk) as writer:
@@ -58,7 +58,7 @@ def test_lines_come_whole_and_in_order_whatever_the_place_takes_at_once() -> Non
         assert writer.dropped == 0
 
 
-def test_a_full_disk_costs_the_lines_and_the_next_one_says_how_many(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_full_disk_drops_lines_and_the_next_line_reports_how_many(caplog: pytest.LogCaptureFixture) -> None:
     disk = Disk()
     with writing(disk) as writer:
         writer.notice = notice
@@ -79,7 +79,7 @@ def test_a_full_disk_costs_the_lines_and_the_next_one_says_how_many(caplog: pyte
         assert disk.text.endswith(b"kept\nmore\n")
 
 
-def test_the_gap_is_told_without_a_further_line(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dropped_lines_are_reported_without_waiting_for_another_line(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(line_writer, "RETRY_S", 0.01)
     disk = Disk()
     with writing(disk) as writer:
@@ -91,7 +91,7 @@ def test_the_gap_is_told_without_a_further_line(monkeypatch: pytest.MonkeyPatch)
         assert until(lambda: disk.text == b"(1 line missing here: No space left on device)\n")
 
 
-def test_where_the_lines_have_a_form_of_their_own_the_log_tells_of_the_gap(caplog: pytest.LogCaptureFixture) -> None:
+def test_drops_from_structured_output_are_reported_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
     disk = Disk()
     with writing(disk, batch_delay_s=0.01) as writer:
         disk.full = True
@@ -111,7 +111,7 @@ def until(condition: Callable[[], bool]) -> bool:
     return condition()
 
 
-def test_a_pipe_that_nobody_reads_holds_up_nobody() -> None:
+def test_an_unread_pipe_does_not_block() -> None:
     out, into = os.pipe()
     writer = LineWriter(Descriptor("pipe", into), queue_bytes_max=1000, dropped=Counter())
     writer.notice = notice
@@ -156,7 +156,7 @@ def test_a_pipe_that_another_process_has_made_non_blocking_gets_all_lines() -> N
     os.close(out)
 
 
-def test_a_host_without_room_for_threads_costs_lines_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failing_to_start_a_thread_only_loses_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(thread: threading.Thread) -> None:
         raise RuntimeError("can't start new thread")
 
@@ -199,7 +199,7 @@ def serve(tmp_path: object, redirections: str) -> subprocess.CompletedProcess[st
     [">/dev/full 2>&1", ">/dev/full 2>/dev/full", "2>&1 | head -n 1", "2> >(exec sleep 0) >&2", "| exec sleep 2"],
     ids=["full disk", "two full disks", "closed pipe", "closed pipes", "blocked pipe"],
 )
-def test_a_process_that_serves_goes_on_whatever_its_output_does(tmp_path: object, redirections: str) -> None:
+def test_a_serving_process_survives_any_output_failure(tmp_path: object, redirections: str) -> None:
     ended = serve(tmp_path, redirections)
     with open(f"{tmp_path}/served") as file:
         assert file.read() == "served", ended.stderr

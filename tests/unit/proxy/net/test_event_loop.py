@@ -81,7 +81,7 @@ async def test_another_thread_wakes_the_wait(pair: Pair) -> None:
 
 
 @on_own_loop
-async def test_signals_executors_names_and_children_work_while_a_poller_leads(pair: Pair) -> None:
+async def test_signals_executors_dns_and_subprocesses_work_while_a_poller_drives_the_loop(pair: Pair) -> None:
     loop, struck = asyncio.get_running_loop(), asyncio.Event()
     loop.add_signal_handler(signal.SIGUSR1, struck.set)
     thread = threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGUSR1))
@@ -100,7 +100,7 @@ async def test_signals_executors_names_and_children_work_while_a_poller_leads(pa
 
 
 @on_own_loop
-async def test_asyncios_own_connections_work_beside_it(pair: Pair) -> None:
+async def test_asyncio_connections_work_alongside_a_poller(pair: Pair) -> None:
     async def echo(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while data := await reader.read(1 << 16):
             writer.write(data)
@@ -123,7 +123,7 @@ async def test_asyncios_own_connections_work_beside_it(pair: Pair) -> None:
 
 
 @on_own_loop
-async def test_a_data_plane_that_never_rests_starves_neither_timers_nor_descriptors_nor_threads(pair: Pair) -> None:
+async def test_a_busy_data_plane_does_not_starve_timers_descriptors_or_threads(pair: Pair) -> None:
     """And they wait for few batches, far fewer than after which the loop gets a turn anyway."""
     loop = asyncio.get_running_loop()
     batches, busy = 0, True
@@ -157,7 +157,7 @@ async def test_a_data_plane_that_never_rests_starves_neither_timers_nor_descript
 
 
 @on_own_loop
-async def test_a_loop_that_never_rests_starves_no_data_plane(pair: Pair) -> None:
+async def test_a_busy_loop_does_not_starve_the_data_plane(pair: Pair) -> None:
     loop, stopped = asyncio.get_running_loop(), asyncio.Event()
     count = 0
 
@@ -195,7 +195,7 @@ async def test_cancelled_timers_are_forgotten_while_the_data_plane_is_busy(pair:
 
 
 @on_own_loop
-async def test_it_looks_twice_for_what_is_to_leave_together_and_once_where_nothing_is(pair: Pair) -> None:
+async def test_the_loop_polls_twice_to_batch_output_and_once_when_there_is_none(pair: Pair) -> None:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, SidecarLoop)
     host, real, due = loop.host, loop.host.poll, loop.host.next_timer_at

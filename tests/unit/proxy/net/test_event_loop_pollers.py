@@ -35,7 +35,7 @@ async def idle() -> None:
 
 
 @on_own_loop
-async def test_a_second_poller_is_nested_and_the_next_leads_once_the_first_is_closed(pair: Pair) -> None:
+async def test_a_second_poller_is_nested_and_takes_over_when_the_first_closes(pair: Pair) -> None:
     with watched_pair() as second:
         assert leads(pair.poller)
         for each in (second, pair, second):
@@ -67,7 +67,7 @@ async def test_a_closed_poller_leaves_nothing_watched(pair: Pair) -> None:
 
 
 @on_own_loop
-async def test_what_was_put_off_outside_of_a_batch_is_done_before_the_next_wait(pair: Pair) -> None:
+async def test_work_deferred_outside_a_batch_runs_before_the_next_wait(pair: Pair) -> None:
     order: list[str] = []
     ended = asyncio.Event()
 
@@ -86,7 +86,7 @@ async def test_what_was_put_off_outside_of_a_batch_is_done_before_the_next_wait(
 
 
 @on_own_loop
-async def test_a_handler_that_fails_ends_alone(pair: Pair) -> None:
+async def test_a_failing_handler_does_not_affect_others(pair: Pair) -> None:
     loop, reported, told = asyncio.get_running_loop(), list[dict[str, Any]](), asyncio.Event()
     loop.set_exception_handler(lambda _, context: reported.append(context))
 
@@ -120,7 +120,7 @@ def test_a_handler_may_stop_the_loop() -> None:
     loop.close()
 
 
-def test_an_interrupt_in_a_handler_ends_the_run_and_leaves_the_loop_whole() -> None:
+def test_an_interrupt_in_a_handler_ends_the_run_and_leaves_the_loop_usable() -> None:
     loop = SidecarLoop()
     stack = contextlib.ExitStack()
 
@@ -157,7 +157,7 @@ def test_a_poller_may_be_closed_after_its_loop() -> None:
 
 
 @on_own_loop
-async def test_readers_and_writers_come_and_go_as_asyncio_has_it(pair: Pair) -> None:
+async def test_readers_and_writers_are_added_and_removed_as_in_asyncio(pair: Pair) -> None:
     loop, readable, writable = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
     ours, theirs = socket.socketpair()
     fd = ours.fileno()
@@ -175,7 +175,7 @@ async def test_readers_and_writers_come_and_go_as_asyncio_has_it(pair: Pair) -> 
     ours.close()
 
 
-def test_the_selector_refuses_what_it_does_not_know() -> None:
+def test_the_selector_rejects_unknown_descriptors() -> None:
     loop = SidecarLoop()
     ours, theirs = socket.socketpair()
     selector = loop.selector

@@ -16,7 +16,7 @@ print(aiohttp.connector._SSL_CONTEXT_VERIFIED.cert_store_stats()["x509_ca"])
 """
 
 
-def test_the_environment_stays_and_no_authority_was_read() -> None:
+def test_the_environment_is_unchanged_and_no_ca_certificates_are_loaded() -> None:
     done = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True)
     assert done.stdout == "0\n"
 
@@ -32,6 +32,6 @@ print(sys.modules["aiohttp"].connector._SSL_CONTEXT_VERIFIED.cert_store_stats()[
 
 
 @pytest.mark.parametrize("begins", [SIDECAR, "import proxy.workers.worker", "import cli.sidecar.envoy_run"])
-def test_sidecars_and_their_workers_import_it_so(begins: str) -> None:
+def test_sidecars_and_their_workers_use_the_light_import(begins: str) -> None:
     done = subprocess.run([sys.executable, "-c", f"{begins}\n{READ}"], capture_output=True, text=True, check=True)
     assert done.stdout == "0\n"

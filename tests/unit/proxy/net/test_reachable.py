@@ -26,6 +26,6 @@ async def test_the_program_behind_an_open_port_sees_no_connection(host: str) -> 
 
 
 @all_loops
-async def test_a_name_that_is_none_is_an_error_of_the_port() -> None:
+async def test_an_invalid_hostname_is_reported_as_a_port_error() -> None:
     with pytest.raises(OSError, match="not a valid hostname"):
         await probe_port("a..b", 80)

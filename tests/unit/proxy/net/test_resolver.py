@@ -53,20 +53,20 @@ async def server(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[NameServer]:
     transport.close()
 
 
-async def test_addresses_come_with_the_time_that_the_name_server_says(server: NameServer) -> None:
+async def test_addresses_carry_the_name_servers_ttl(server: NameServer) -> None:
     addresses, valid_s = await resolve_with_ttl("db.example", 5432)
     assert sorted(address for _, address in addresses) == [("192.0.2.7", 5432), ("2001:db8::7", 5432, 0, 0)]
     assert valid_s == 20
 
 
-async def test_a_name_is_asked_for_anew_although_its_time_is_not_over(server: NameServer) -> None:
+async def test_a_name_can_be_resolved_again_before_its_ttl_expires(server: NameServer) -> None:
     await resolve_with_ttl("db.example", 5432)
     asked = server.questions
     await resolve_with_ttl("db.example", 5432)
     assert server.questions == 2 * asked
 
 
-async def test_names_that_no_name_server_knows_are_asked_of_the_system(server: NameServer) -> None:
+async def test_names_unknown_to_dns_fall_back_to_the_system_resolver(server: NameServer) -> None:
     addresses, valid_s = await resolve_with_ttl("localhost", 80)
     assert ("127.0.0.1", 80) in [address for _, address in addresses]
     assert valid_s == 0
@@ -76,7 +76,7 @@ async def test_names_that_no_name_server_knows_are_asked_of_the_system(server: N
 
 
 @pytest.mark.parametrize(("valid_s", "kept_s"), [(0.0, TTL_MIN_S), (20.0, 20.0), (86400.0, TTL_MAX_S)])
-async def test_a_name_that_is_used_is_resolved_again_when_its_time_is_over(
+async def test_a_name_in_use_is_resolved_again_when_its_ttl_expires(
     monkeypatch: pytest.MonkeyPatch, valid_s: float, kept_s: float
 ) -> None:
     async def where(_: str, port: int) -> tuple[list[Address], float]:
@@ -94,7 +94,7 @@ async def test_a_name_that_is_used_is_resolved_again_when_its_time_is_over(
     await tasks.close()
 
 
-async def test_nxdomain_is_told_apart_from_an_outage(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nxdomain_is_distinguished_from_an_outage(server: NameServer, monkeypatch: pytest.MonkeyPatch) -> None:
     async def unknown(host: str, port: int) -> list[Address]:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 

@@ -21,7 +21,7 @@ def name(text: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, text)])
 
 
-def test_a_certificate_without_an_authority_key_identifier_is_taken() -> None:
+def test_a_certificate_without_an_authority_key_identifier_is_accepted() -> None:
     """As `openssl x509 -req` makes them, and private authorities of many companies."""
     ca_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     made = []

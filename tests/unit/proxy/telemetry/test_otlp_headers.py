@@ -32,7 +32,7 @@ SECRET = "Bearer 5ecret"
         ("a=", (("a", ""),)),
     ],
 )
-def test_pairs_are_read_encoded_or_not(text: str, headers: tuple[tuple[str, str], ...]) -> None:
+def test_pairs_are_parsed_with_or_without_encoding(text: str, headers: tuple[tuple[str, str], ...]) -> None:
     assert read_headers(text) == headers
 
 
@@ -50,14 +50,14 @@ def test_pairs_are_read_encoded_or_not(text: str, headers: tuple[tuple[str, str]
         ("a=" + "5ecret" * CHARS_MAX, "longer than"),
     ],
 )
-def test_what_is_no_header_is_refused_without_its_value(text: str, why: str) -> None:
+def test_an_invalid_header_is_rejected_without_revealing_its_value(text: str, why: str) -> None:
     with pytest.raises(ValueError, match=why) as caught:
         read_headers(text)
     assert "5ecret" not in str(caught.value)
 
 
 @given(st.text())
-def test_whatever_is_read_can_be_sent(text: str) -> None:
+def test_every_parsed_header_can_be_sent(text: str) -> None:
     try:
         headers = read_headers(text)
     except ValueError:
@@ -68,14 +68,14 @@ def test_whatever_is_read_can_be_sent(text: str) -> None:
         assert not {"\r", "\n", "\0"} & set(value)
 
 
-def test_the_variable_for_traces_goes_before_the_general_one() -> None:
+def test_the_traces_variable_overrides_the_general_one() -> None:
     both = {"OTEL_EXPORTER_OTLP_HEADERS": "a=1", "OTEL_EXPORTER_OTLP_TRACES_HEADERS": "a=2"}
     assert headers_of({}) == ()
     assert headers_of(both) == (("a", "2"),)
     assert headers_of({**both, "OTEL_EXPORTER_OTLP_TRACES_HEADERS": ""}) == (("a", "1"),)
 
 
-def test_a_sidecar_does_not_begin_with_headers_that_it_cannot_read(
+def test_a_sidecar_does_not_start_with_invalid_headers(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "5ecret")
@@ -85,7 +85,7 @@ def test_a_sidecar_does_not_begin_with_headers_that_it_cannot_read(
     assert "5ecret" not in told
 
 
-async def test_a_collector_is_shown_them_and_nobody_else(
+async def test_headers_are_sent_only_to_the_collector(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr("proxy.telemetry.span_export.EXPORT_S", 0.01)
@@ -122,9 +122,7 @@ async def test_a_collector_is_shown_them_and_nobody_else(
         ({"OTEL_EXPORTER_OTLP_ENDPOINT": "http://c:4318", "OTEL_SDK_DISABLED": "true"}, ""),
     ],
 )
-def test_the_collector_is_that_of_the_environment_if_it_can_be_used(
-    environment: dict[str, str], endpoint: str
-) -> None:
+def test_the_environments_collector_is_used_if_valid(environment: dict[str, str], endpoint: str) -> None:
     assert endpoint_of(environment) == endpoint
 
 

@@ -31,7 +31,7 @@ def span(entry: Entry, of: RequestTrace | None = None) -> Span:
     return found
 
 
-def test_a_server_span_says_what_the_conventions_ask() -> None:
+def test_a_server_span_follows_the_semantic_conventions() -> None:
     made = span(INBOUND, trace(state=b"a=1,b=2"))
     assert (made.trace_id, made.span_id, made.parent_span_id, made.kind) == (TRACE, OWN, PARENT, 2)
     assert (made.name, made.trace_state) == ("GET db", "a=1,b=2")
@@ -47,7 +47,7 @@ def test_a_server_span_says_what_the_conventions_ask() -> None:
     }  # fmt: skip
 
 
-def test_a_client_span_says_what_the_conventions_ask() -> None:
+def test_a_client_span_follows_the_semantic_conventions() -> None:
     of = trace()
     of.sent_to(KEY)
     made = span(OUTBOUND._replace(protocol="h2"), of)
@@ -70,7 +70,7 @@ def test_a_span_without_a_parent_is_a_root() -> None:
     assert (made.parent_span_id, made.flags) == ("", 0x103)
 
 
-def test_what_is_not_known_is_not_said() -> None:
+def test_unknown_attributes_are_omitted() -> None:
     of = trace(host=b"")
     of.peer = None
     made = span(INBOUND, of)
@@ -87,7 +87,7 @@ def test_what_is_not_known_is_not_said() -> None:
         (503, "app-down", "app-down", "app-down"), (504, "timeout", "timeout", "timeout"), (0, "cut", "cut", "cut"),
     ],
 )  # fmt: skip
-def test_what_is_an_error_depends_on_whose_span_it_is(code: int, origin: str, server: str, client: str) -> None:
+def test_error_status_depends_on_the_span_kind(code: int, origin: str, server: str, client: str) -> None:
     for entry, error in ((INBOUND, server), (OUTBOUND, client)):
         made = span(entry._replace(code=code, origin=origin))
         assert made.status.code == (2 if error else 0)
@@ -95,7 +95,7 @@ def test_what_is_an_error_depends_on_whose_span_it_is(code: int, origin: str, se
         assert made.values.get("http.response.status_code", 0) == code
 
 
-def test_a_method_that_nobody_knows_is_no_name() -> None:
+def test_an_unknown_method_is_not_used_as_the_span_name() -> None:
     made = span(INBOUND._replace(method="BREW"))
     assert made.name == "HTTP db"
     assert made.values["http.request.method"] == "_OTHER"
@@ -111,7 +111,7 @@ def test_a_method_that_nobody_knows_is_no_name() -> None:
      (b"15", "DATA_LOSS", "DATA_LOSS", "DATA_LOSS"), (b"16", "UNAUTHENTICATED", "", "UNAUTHENTICATED"),
      (b"99", "99", "", "99")],
 )  # fmt: skip
-def test_a_grpc_call_is_told_as_one(status: bytes, name: str, server: str, client: str) -> None:
+def test_a_grpc_call_gets_rpc_attributes(status: bytes, name: str, server: str, client: str) -> None:
     of = trace()
     of.grpc, of.grpc_status = True, status
     for entry, error in ((INBOUND, server), (OUTBOUND, client)):
@@ -132,7 +132,7 @@ def test_a_grpc_call_without_a_status_has_failed(status: bytes) -> None:
     assert span(INBOUND._replace(protocol="h2", path="/test.Echo/Unary"), of).values["error.type"] == "200"
 
 
-def test_a_clock_that_is_set_back_makes_no_span_end_before_it_begins() -> None:
+def test_a_clock_step_back_gives_no_negative_duration() -> None:
     made = msgspec.json.decode(encode_span(INBOUND, trace(), BEGAN_NS - 10), type=Span)
     made.check()
     assert made.start_time_unix_nano == made.end_time_unix_nano == str(BEGAN_NS)
@@ -144,7 +144,7 @@ def test_a_span_always_has_a_name() -> None:
     assert span(INBOUND._replace(path="/"), of).name == "_OTHER"
 
 
-def test_what_a_caller_chooses_is_bounded() -> None:
+def test_caller_controlled_values_are_bounded() -> None:
     long = "x" * 70_000
     of = trace(host=long.encode())
     for entry in (INBOUND._replace(method=long, path="/" + long), OUTBOUND._replace(path="/" + long)):
@@ -158,5 +158,5 @@ def test_what_a_caller_chooses_is_bounded() -> None:
     [(b"db", "db", 0), (b"db:80", "db", 80), (b"10.0.0.1:8080", "10.0.0.1", 8080), (b"[::1]:9", "::1", 9),
      (b"[::1]", "::1", 0), (b"", "", 0), (b"a:b:c", "", 0), (b"::1", "", 0), (b":80", "", 0)],
 )  # fmt: skip
-def test_a_host_is_an_address_and_a_port(host: bytes, address: str, port: int) -> None:
+def test_a_host_is_split_into_address_and_port(host: bytes, address: str, port: int) -> None:
     assert split_host(host) == (address, port)

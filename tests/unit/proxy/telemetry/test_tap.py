@@ -30,13 +30,13 @@ def entry(method: str = "GET", path: str = "/v1/a", code: int = 200, origin: str
         (Tap("1", "api", status="204"), False),
     ],
 )
-def test_a_tap_chooses_among_the_calls(tap: Tap, seen: bool) -> None:
+def test_a_tap_filters_calls(tap: Tap, seen: bool) -> None:
     found: list[TappedCall] = []
     CallTap([tap], found.append).observe(entry())
     assert [call.path for call in found] == (["/v1/a"] if seen else [])
 
 
-def test_a_flood_is_cut_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_flood_is_truncated_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = [1_800_000_000]
     monkeypatch.setattr("proxy.telemetry.tap.time.time_ns", lambda: now_s[0] * 1_000_000_000)
     found: list[TappedCall] = []

@@ -37,25 +37,25 @@ class Dice:
         f"cc-{TRACE}-{PARENT}-01.later".encode(), f"cc-{TRACE}-{PARENT}-0".encode(), VALID * 100,
     ],
 )  # fmt: skip
-def test_what_is_no_trace_context_is_none(value: bytes) -> None:
+def test_an_invalid_trace_context_is_ignored(value: bytes) -> None:
     assert read_traceparent(value) is None
     assert trace_id_of(Headers([(b"traceparent", value)])) == ""
 
 
 @pytest.mark.parametrize("version", ["00", "01", "cc", "fe"])
 @pytest.mark.parametrize("flags", [0x00, 0x01, 0x02, 0x03, 0x08, 0x09, 0xFF])
-def test_a_trace_context_is_read(version: str, flags: int) -> None:
+def test_a_trace_context_is_parsed(version: str, flags: int) -> None:
     found = read_traceparent(f"{version}-{TRACE}-{PARENT}-{flags:02x}".encode())
     assert found is not None
     assert found == (TRACE, PARENT, flags)
     assert found.sampled is bool(flags & 1)
 
 
-def test_a_later_version_may_say_more() -> None:
+def test_a_later_version_may_have_extra_fields() -> None:
     assert read_traceparent(f"cc-{TRACE}-{PARENT}-01-what-comes-later".encode()) == (TRACE, PARENT, 1)
 
 
-def test_which_trace_is_said_once_or_not_at_all() -> None:
+def test_a_repeated_traceparent_is_ignored() -> None:
     assert trace_id_of(headers_of([(b"host", b"x"), (b"traceparent", VALID)])) == TRACE
     assert trace_id_of(headers_of([(b"traceparent", VALID), (b"traceparent", VALID)])) == ""
     assert trace_id_of(headers_of([])) == ""
@@ -74,7 +74,7 @@ FIELDS = [
 LINES = [b"Host: db:80", b"TraceParent: " + VALID, b"tracestate: a=1", b"X: y", b"TraceState: b=2"]
 
 
-def test_a_sampled_request_is_sent_on_as_our_spans_child() -> None:
+def test_a_sampled_request_is_forwarded_as_a_child_of_our_span() -> None:
     trace = Tracer(random=Dice()).begin(headers_of(FIELDS))
     assert trace is not None
     assert trace.recorded
@@ -92,25 +92,25 @@ def test_a_sampled_request_is_sent_on_as_our_spans_child() -> None:
 
 
 @pytest.mark.parametrize(("came", "sent"), [("01", "01"), ("03", "03"), ("09", "01"), ("ff", "03")])
-def test_flags_are_kept_as_far_as_they_are_known(came: str, sent: str) -> None:
+def test_known_flags_are_preserved(came: str, sent: str) -> None:
     trace = Tracer(random=Dice()).begin(headers_of([(b"traceparent", f"00-{TRACE}-{PARENT}-{came}".encode())]))
     assert trace is not None
     assert trace.traceparent() == f"00-{TRACE}-0000000000000001-{sent}".encode()
 
 
-def test_a_later_version_is_answered_in_the_version_that_we_know() -> None:
+def test_a_later_version_is_forwarded_as_the_supported_version() -> None:
     trace = Tracer(random=Dice()).begin(headers_of([(b"traceparent", f"cc-{TRACE}-{PARENT}-01-more".encode())]))
     assert trace is not None
     assert trace.traceparent() == f"00-{TRACE}-0000000000000001-01".encode()
 
 
 @pytest.mark.parametrize("ratio", [0.0, 1.0])
-def test_a_request_that_is_not_sampled_is_sent_on_as_it_came(ratio: float) -> None:
+def test_an_unsampled_request_is_forwarded_unchanged(ratio: float) -> None:
     fields = [(b"traceparent", f"00-{TRACE}-{PARENT}-00".encode()), (b"tracestate", b"a=1")]
     assert Tracer(ratio).begin(headers_of(fields)) is None
 
 
-def test_a_request_that_brings_nothing_is_sent_on_as_it_came() -> None:
+def test_a_request_without_context_is_forwarded_unchanged() -> None:
     assert Tracer().begin(headers_of([(b"host", b"db"), (b"x", b"y")])) is None
 
 
@@ -120,7 +120,7 @@ def test_a_request_that_brings_nothing_is_sent_on_as_it_came() -> None:
      [(b"traceparent", VALID), (b"traceparent", b"")]],
     ids=["malformed", "twice", "none", "one of two empty"],
 )  # fmt: skip
-def test_what_is_about_no_valid_parent_is_not_sent_on(brought: list[tuple[bytes, bytes]]) -> None:
+def test_context_without_a_valid_parent_is_not_forwarded(brought: list[tuple[bytes, bytes]]) -> None:
     fields = [(b"host", b"db"), *brought, (b"tracestate", b"a=1")]
     trace = Tracer().begin(headers_of(fields))
     assert trace is not None
@@ -129,7 +129,7 @@ def test_what_is_about_no_valid_parent_is_not_sent_on(brought: list[tuple[bytes,
     assert trace.propagate(Headers(fields)).fields() == [(b"host", b"db")]
 
 
-def test_a_tracestate_that_is_too_long_is_passed_on_and_not_exported() -> None:
+def test_an_oversized_tracestate_is_forwarded_but_not_exported() -> None:
     fields = [(b"traceparent", VALID), (b"tracestate", b"a=" + b"x" * 600)]
     trace = Tracer().begin(headers_of(fields))
     assert trace is not None
@@ -150,13 +150,13 @@ def test_a_trace_may_begin_here() -> None:
     ]
 
 
-def test_an_invalid_context_begins_the_trace_anew() -> None:
+def test_an_invalid_context_starts_a_new_trace() -> None:
     trace = Tracer(1.0, Dice()).begin(headers_of([(b"traceparent", VALID), (b"traceparent", VALID)]))
     assert trace is not None
     assert trace.trace_id == f"{1:032x}"
 
 
-def test_that_a_request_is_not_recorded_is_said_to_those_who_get_it_next() -> None:
+def test_the_unsampled_decision_is_propagated() -> None:
     half = Tracer(0.5, Dice(first=(1 << 55) - 1))
     below, above = half.begin(headers_of([])), Tracer(0.5, Dice(first=1 << 55)).begin(headers_of([]))
     assert below is not None
@@ -171,7 +171,7 @@ def test_ids_are_never_zero() -> None:
     assert trace.trace_id == f"{1:032x}"
 
 
-def test_about_so_many_are_recorded() -> None:
+def test_the_sampling_ratio_is_respected() -> None:
     tracer = Tracer(0.1)
     recorded = sum(trace.recorded for _ in range(20_000) if (trace := tracer.begin(headers_of([]))) is not None)
     assert 1_700 < recorded < 2_300  # seven standard deviations

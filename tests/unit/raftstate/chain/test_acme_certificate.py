@@ -22,7 +22,7 @@ NAMED = {"Listeners": [{"Name": "web", "Port": 443, "TLS": {"Certificates": [
 ]}}]}  # fmt: skip
 
 
-def test_keys_are_taken_in_any_spelling() -> None:
+def test_keys_are_accepted_in_any_spelling() -> None:
     given = {"hosts": "shop.example", "terms_agreed": "true", "external_account": {"key_id": "a", "hmackey": "b"}}
     assert check_new_entry("acme-certificate", "shop", given) == {
         **ENTRY,
@@ -50,7 +50,7 @@ def test_keys_are_taken_in_any_spelling() -> None:
         ({"ExternalAccount": {"KeyID": "a", "HMACKey": "$"}}, "ExternalAccount.HMACKey: is not valid base64url"),
     ],
 )
-def test_what_cannot_be_ordered_is_refused_by_name(change: dict[str, Any], said: str) -> None:
+def test_an_invalid_order_is_rejected_by_field(change: dict[str, Any], said: str) -> None:
     with pytest.raises(BadEntry, match=said):
         check_new_entry("acme-certificate", "shop", {**ENTRY, **change})
 
@@ -84,7 +84,7 @@ NOW = 1_767_225_600.0  # the beginning of 2026
         ),
     ],
 )
-def test_its_status_says_how_it_is(
+def test_the_status_describes_the_certificates_state(
     row: AcmeCertificate | None, named: bool, status: tuple[str, str], said: str
 ) -> None:
     entries = {("acme-certificate", "shop"): ENTRY, ("api-gateway", "edge"): NAMED if named else {}}
@@ -94,7 +94,7 @@ def test_its_status_says_how_it_is(
     assert condition["Message"].endswith(said)
 
 
-def test_a_failed_renewal_tells_until_when_the_old_one_is_shown() -> None:
+def test_a_failed_renewal_reports_when_the_old_certificate_expires() -> None:
     failed = AcmeCertificate(
         "shop", "PEM", expires_at=HELD.expires_at, problem="no DNS", retry_at="2026-01-01T01:00:00Z"
     )
@@ -138,6 +138,6 @@ def secure(port: int, asked: ClientValidation | None = None) -> Listener:
         ([secure(443, ClientValidation("PEM", allow_missing=True))], TLS_ALPN_01),
     ],
 )
-def test_the_listeners_say_how_hosts_are_looked_at(listeners: list[Listener], challenge: str) -> None:
+def test_the_listeners_determine_the_challenge_type(listeners: list[Listener], challenge: str) -> None:
     assert challenge_for(AcmeEntry(), listeners) == challenge
     assert challenge_for(AcmeEntry(challenge=TLS_ALPN_01), listeners) == TLS_ALPN_01

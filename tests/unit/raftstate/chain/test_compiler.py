@@ -21,7 +21,7 @@ def plan(service: str, entries: dict[tuple[str, str], dict[str, Any]]) -> Plan:
     return compile_plan(service, lambda kind, name: checked.get((kind, name)), "dc1")
 
 
-def test_without_entries_the_plan_leads_to_the_service() -> None:
+def test_without_entries_the_plan_routes_to_the_service() -> None:
     found = plan("web", {})
     assert found.default
     assert found.nodes == {"resolver:web.default.default.dc1": ResolverNode("web.default.default.dc1")}
@@ -29,7 +29,7 @@ def test_without_entries_the_plan_leads_to_the_service() -> None:
     assert plan("web", {(DEFAULTS, "web"): HTTP}).default
 
 
-def test_a_whole_chain_router_splitter_resolver_with_defaults_of_everyone() -> None:
+def test_a_full_chain_of_router_splitter_resolver_and_global_defaults() -> None:
     found = plan(
         "web",
         {
@@ -170,7 +170,7 @@ def test_failover_to_the_service_itself_keeps_the_subset(failover: dict[str, Any
         ),
     ],
 )  # fmt: skip
-def test_impossible_references_are_named(
+def test_invalid_references_are_reported(
     service: str, entries: dict[tuple[str, str], dict[str, Any]], said: str
 ) -> None:
     with pytest.raises(BadEntry) as error:
@@ -220,7 +220,7 @@ def test_impossible_references_are_named(
         ("proxy-defaults", {"Config": {"protocol": "smtp"}}, "Config.protocol"),
     ],
 )  # fmt: skip
-def test_a_bad_entry_is_refused_by_its_field(kind: str, entry: dict[str, Any], field: str) -> None:
+def test_an_invalid_entry_is_rejected_by_field(kind: str, entry: dict[str, Any], field: str) -> None:
     with pytest.raises(BadEntry) as error:
         check_entry(kind, "web", entry)
     assert error.value.field == field, str(error.value)
@@ -244,7 +244,7 @@ def test_expressions_that_do_not_compile_are_refused(kind: str, entry: dict[str,
     assert error.value.field == field
 
 
-def test_the_state_refuses_what_would_leave_a_service_without_a_way() -> None:
+def test_the_state_rejects_changes_that_would_break_a_services_chain() -> None:
     log = Log()
     log.do(c.SetConfigEntry(RESOLVER, "b", {"subsets": {"v1": {"filter": ""}}}))
     log.do(
@@ -264,7 +264,7 @@ def test_the_state_refuses_what_would_leave_a_service_without_a_way() -> None:
     assert log.ask("discovery.chain", service="a").value.default
 
 
-def test_a_chain_is_woken_by_the_entries_it_was_made_of_and_by_no_others() -> None:
+def test_a_chain_is_woken_only_by_its_own_entries() -> None:
     log = Log()
     log.do(c.SetConfigEntry(RESOLVER, "a", {"Redirect": {"Service": "b"}}))
     before = log.ask("discovery.chain", service="a")

@@ -51,7 +51,7 @@ def test_the_most_specific_match_comes_first_whatever_the_order_of_the_entries()
     assert router.routes[0].match.header[0].regex == r"(?i)(?:shop\.example)\.*(?::.*)?"
 
 
-def test_weights_are_shares_and_filters_go_along() -> None:
+def test_weights_become_shares_and_keep_their_filters() -> None:
     route = {
         "Parents": PARENTS,
         "Rules": [
@@ -75,7 +75,7 @@ def test_weights_are_shares_and_filters_go_along() -> None:
     assert (first.request_headers.set, first.request_headers.remove) == ({"x-a": "1"}, ("x-b",))
 
 
-def test_tokens_are_asked_for_by_the_listener_or_by_the_route() -> None:
+def test_a_jwt_is_required_by_the_listener_or_the_route() -> None:
     def asked(**policies: str) -> list[str]:
         listener = {"Name": "web", "Port": 80} | {
             name: {"JWT": {"Providers": [{"Name": provider}]}} for name, provider in policies.items()
@@ -98,7 +98,7 @@ def test_tokens_are_asked_for_by_the_listener_or_by_the_route() -> None:
         check_new_entry("api-gateway", "edge", {"Listeners": listeners})
 
 
-def test_what_go_clients_leave_empty_says_nothing() -> None:
+def test_empty_fields_from_go_clients_are_treated_as_unset() -> None:
     match = {"Path": {"Match": "", "Value": ""}, "Method": "", "Headers": None, "Query": None}
     empty = {"Headers": None, "URLRewrite": None, "RetryFilter": None, "TimeoutFilter": None, "JWT": None}
     route = {"Parents": PARENTS, "Rules": [{"Matches": [match], "Filters": empty, "Services": [{"Name": "site"}]}]}
@@ -108,7 +108,7 @@ def test_what_go_clients_leave_empty_says_nothing() -> None:
     assert (router.routes[0].match.path_prefix, services(plan, router.routes[0].next_node)) == ("/", {"site": 100.0})
 
 
-def test_a_service_without_weight_counts_once_and_one_of_weight_0_not_at_all() -> None:
+def test_a_missing_weight_means_1_and_weight_0_means_no_traffic() -> None:
     shares = [{"Name": "one", "Weight": 3}, {"Name": "two"}, {"Name": "none", "Weight": 0}]
     plan = plan_of("web", {("http-route", "a"): {"Parents": PARENTS, "Rules": [{"Services": shares}]}})
     router = plan.nodes[plan.start]
@@ -125,7 +125,7 @@ def test_a_rules_only_service_may_rewrite_the_path_itself() -> None:
     assert router.routes[0].prefix_rewrite == "/own"
 
 
-def test_a_route_that_leads_nowhere_stops_no_other() -> None:
+def test_a_route_without_a_destination_does_not_affect_others() -> None:
     circle = {("service-resolver", "loop"): {"Redirect": {"Service": "pool"}},
               ("service-resolver", "pool"): {"Redirect": {"Service": "loop"}}}  # fmt: skip
     route = {"Parents": PARENTS, "Rules": [rule("/loop", "loop"), rule("/", "site")]}
@@ -135,7 +135,7 @@ def test_a_route_that_leads_nowhere_stops_no_other() -> None:
     assert [list(services(plan, one.next_node)) for one in router.routes] == [["/edge/web"], ["site"], ["/edge/web"]]
 
 
-def test_a_rule_without_services_leads_nowhere_or_by_a_redirect_elsewhere() -> None:
+def test_a_rule_without_services_has_no_destination_unless_it_redirects() -> None:
     elsewhere = {"RequestRedirect": {"Scheme": "https"}}
     rules = [{"Filters": elsewhere}, {"Matches": [{"Path": {"Match": "exact", "Value": "/x"}}]}]
     plan = plan_of("web", {("http-route", "a"): {"Parents": PARENTS, "Rules": rules}})
@@ -155,14 +155,14 @@ def test_a_rule_without_services_leads_nowhere_or_by_a_redirect_elsewhere() -> N
         ({"Scheme": "https", "StatusCode": 200}, "StatusCode"),
     ],
 )
-def test_a_redirect_to_nowhere_is_refused(redirect: dict[str, Any], field: str) -> None:
+def test_a_redirect_without_a_target_is_rejected(redirect: dict[str, Any], field: str) -> None:
     route = {"Parents": PARENTS, "Rules": [{"Filters": {"RequestRedirect": redirect}}]}
     with pytest.raises(BadEntry) as refused:
         check_entry("http-route", "a", route)
     assert refused.value.field.endswith(field)
 
 
-def test_a_tcp_route_leads_a_listeners_connections() -> None:
+def test_a_tcp_route_routes_a_listeners_connections() -> None:
     parents = [{"Name": "edge", "SectionName": "db"}]
     plan = plan_of("db", {("tcp-route", "a"): {"Parents": parents, "Services": [{"Name": "postgres"}]}})
     assert services(plan, plan.start) == {"postgres": 100.0}
@@ -181,7 +181,7 @@ def test_a_tcp_route_leads_a_listeners_connections() -> None:
         ("a.example", ["b.example"], []),
     ],
 )
-def test_a_route_takes_the_hosts_that_it_has_in_common_with_the_listener(
+def test_a_route_uses_the_intersection_of_its_hosts_and_the_listeners(
     listener: str, route: list[str], hosts: list[str]
 ) -> None:
     assert common_hosts(listener, route) == hosts

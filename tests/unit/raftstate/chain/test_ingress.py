@@ -30,7 +30,7 @@ def led(plan: Plan) -> dict[str, tuple[str, ...]]:
     return {route.rules[0].backends[0].service: route.hosts for route in plan.http_routes.values()}
 
 
-def test_hosts_lead_to_their_service_and_without_any_its_name() -> None:
+def test_hosts_route_to_their_service_and_default_to_its_name() -> None:
     named = {"Name": "site", "Hosts": ["shop.example", "*.shop.example"], "RequestHeaders": {"Set": {"x-a": "1"}}}
     plan = plan_of(8080, {"Protocol": "http", "Services": [{"Name": "api"}, named]})
     assert led(plan) == {"api": ("api.ingress.*",), "site": ("*.shop.example", "shop.example")}
@@ -48,7 +48,7 @@ def test_a_wildcard_exposes_only_services_of_the_listeners_protocol(protocol: st
     assert {way.service for way in ingress_paths(entries, lambda: mesh)} == {exposed, "api"}
 
 
-def test_a_listener_of_tcp_leads_to_its_service() -> None:
+def test_a_tcp_listener_routes_to_its_service() -> None:
     plan = plan_of(5432, {"Services": [{"Name": "pg"}]})
     assert (plan.protocol, services(plan, plan.start)) == ("tcp", {"pg": 100.0})
 
@@ -68,13 +68,13 @@ def test_a_listener_of_tcp_leads_to_its_service() -> None:
         ({"Listeners": [{"Port": 1, "Protocol": "http"}]}, "Listeners[0].Services"),
     ],
 )
-def test_what_is_not_acted_on_is_refused_by_its_name(entry: dict[str, Any], field: str) -> None:
+def test_unsupported_fields_are_rejected_by_name(entry: dict[str, Any], field: str) -> None:
     with pytest.raises(BadEntry) as refused:
         check_new_entry(KIND, "edge", entry)
     assert field in refused.value.field
 
 
-def test_a_listener_with_tls_shows_the_gateways_own_certificate() -> None:
+def test_a_tls_listener_presents_the_gateways_own_certificate() -> None:
     web = {"Port": 8443, "Protocol": "http", "Services": [{"Name": "a", "Hosts": ["Shop.example"]}, {"Name": "b"}]}
     plain = {"Port": 8080, "Protocol": "http", "Services": [{"Name": "a", "Hosts": ["plain.example"]}]}
     older = {"TLSMinVersion": "TLSv1_2", "TLSMaxVersion": "TLSv1_2"}
@@ -92,6 +92,6 @@ def test_a_listener_with_tls_shows_the_gateways_own_certificate() -> None:
     assert certificate_hosts(everywhere) == ("plain.example", "shop.example")
 
 
-def test_neutral_fields_are_taken() -> None:
+def test_fields_without_effect_are_accepted() -> None:
     listener = {"Port": 8080, "Protocol": "HTTP", "Services": [{"Name": "a", "MaxConnections": 0}]}
     check_new_entry(KIND, "edge", {"TLS": {"Enabled": False}, "Defaults": {}, "Listeners": [listener]})

@@ -28,7 +28,7 @@ ROUTE: dict[str, Any] = {
 }
 
 
-def test_each_listener_route_and_match_is_a_way() -> None:
+def test_each_listener_route_and_match_is_an_ingress_path() -> None:
     entries = {
         ("api-gateway", "edge"): GATEWAY,
         ("http-route", "shop"): ROUTE,
@@ -53,7 +53,7 @@ def test_each_listener_route_and_match_is_a_way() -> None:
     assert not any(one.missing for one in ingress_paths(with_certificate, list))
 
 
-def test_the_first_host_stands_for_the_others_where_the_combinations_are_too_many() -> None:
+def test_the_first_host_represents_the_rest_when_there_are_too_many_combinations() -> None:
     def listed(host_count: int) -> list[tuple[str, str]]:
         large = route(Hostnames=hosts(host_count), Rules=rules(100))
         entries = {("api-gateway", "edge"): gateway(), ("http-route", "web"): large}

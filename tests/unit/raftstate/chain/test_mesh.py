@@ -26,13 +26,13 @@ from raftstate.chain import BadEntry
         ({"Peerings": {}}, "Peerings"),
     ],
 )
-def test_what_is_not_done_is_refused_by_its_name(entry: dict[str, Any], field: str) -> None:
+def test_unsupported_settings_are_rejected_by_name(entry: dict[str, Any], field: str) -> None:
     with pytest.raises(BadEntry) as refused:
         stored_entry({"Kind": "mesh", **entry})
     assert refused.value.field == field
 
 
-def test_what_is_done_anyway_is_taken_and_the_name_is_known() -> None:
+def test_settings_that_match_existing_behaviour_are_accepted_and_the_name_is_fixed() -> None:
     entry = {
         "TransparentProxy": {"MeshDestinationsOnly": False},
         "TLS": {"Incoming": {"TLSMinVersion": "TLSv1_2"}},

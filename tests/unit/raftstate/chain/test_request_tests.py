@@ -22,7 +22,7 @@ def stored(**fields: Any) -> dict[str, Any]:
     return stored_entry({"Kind": "request-tests", "Name": "api", **fields})[2]
 
 
-def test_faults_as_people_write_them() -> None:
+def test_faults_in_common_notations() -> None:
     faults = [
         {"percent": "10", "delay": "1500ms", "callers": "web"},
         {"Percent": 0.5, "Status": 503, "Match": {"HTTP": {"PathPrefix": "/v1"}}},
@@ -31,7 +31,7 @@ def test_faults_as_people_write_them() -> None:
     assert found.faults == (Fault(10, 1.5, 0, ("web",)), Fault(0.5, 0.0, 503, (), Match(path_prefix="/v1")))
 
 
-def test_a_duration_becomes_the_time_when_it_is_over() -> None:
+def test_a_duration_is_converted_to_an_end_time() -> None:
     entry = {"Until": "30m", "Faults": [SLOW]}
     assert with_absolute_until(entry, 1_000_000_000.0)["Until"] == "2001-09-09T02:16:40Z"
     assert (
@@ -64,12 +64,12 @@ def test_a_duration_becomes_the_time_when_it_is_over() -> None:
         ),
     ],
 )
-def test_what_is_unclear_is_refused_by_its_field(fields: dict[str, Any], field: str) -> None:
+def test_ambiguous_input_is_rejected_by_field(fields: dict[str, Any], field: str) -> None:
     with pytest.raises(BadEntry) as error:
         stored(**fields)
     assert error.value.field == field
 
 
-def test_no_test_lasts_for_months() -> None:
+def test_a_fault_or_mirror_cannot_last_for_months() -> None:
     with pytest.raises(ValueError, match="more than 30 days away"):
         stored(Until="1000h", Faults=[SLOW])

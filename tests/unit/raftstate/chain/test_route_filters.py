@@ -52,7 +52,7 @@ def test_a_parent_selects_listeners_by_port() -> None:
     assert [list(listener_plan(entries, name).http_routes) for name in "ab"] == [[], ["r"]]
 
 
-def test_rules_that_consul_would_route_otherwise_get_warnings() -> None:
+def test_rules_that_consul_would_route_differently_get_warnings() -> None:
     rules = [
         {
             "Matches": [{"Path": {"Match": "regex", "Value": "/.*"}}],

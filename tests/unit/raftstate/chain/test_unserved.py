@@ -106,7 +106,7 @@ def served(kind: str, entry: dict[str, Any]) -> None:
         (ROUTE, rules({"Name": "a", "Limits": {"MaxConnections": 5}}), "Rules[0].Services[0].Limits"),
     ],
 )  # fmt: skip
-def test_what_nothing_acts_on_is_refused_by_its_field(kind: str, entry: dict[str, Any], field: str) -> None:
+def test_unsupported_settings_are_rejected_by_field(kind: str, entry: dict[str, Any], field: str) -> None:
     with pytest.raises(BadEntry) as error:
         served(kind, entry)
     assert error.value.field == field, str(error.value)
@@ -151,5 +151,5 @@ NOTHING = {"MeshGateway": {}, "TransparentProxy": {}, "Expose": {"Checks": False
         ("service-splitter", {"Splits": [{"Weight": 100}]}),
     ],
 )
-def test_what_asks_for_nothing_or_is_acted_on_is_taken(kind: str, entry: dict[str, Any]) -> None:
+def test_supported_and_neutral_settings_are_accepted(kind: str, entry: dict[str, Any]) -> None:
     served(kind, entry)

@@ -21,7 +21,7 @@ def test_any_name_makes_a_valid_dns_name_below_its_services_domain(service: str,
 
 
 @given(st.lists(st.tuples(NAMES, NAMES), min_size=2, max_size=2, unique=True))
-def test_two_callers_have_two_names(two: list[tuple[str, str]]) -> None:
+def test_different_callers_get_different_names(two: list[tuple[str, str]]) -> None:
     assert caller_name(*two[0]) != caller_name(*two[1])
     services = {service for service, _ in two}
     assert len({service_domain(service) for service in services}) == len(services)

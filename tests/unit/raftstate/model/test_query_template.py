@@ -14,7 +14,7 @@ def template(service: ServiceQuery, regexp: str = "", *, empty: bool = False) ->
     )
 
 
-def test_texts_are_filled_in_from_the_name() -> None:
+def test_strings_are_interpolated_from_the_name() -> None:
     query = template(
         ServiceQuery(
             "${name.full}|${ name.prefix }|${name.suffix}|${agent.segment}|$${x}",

@@ -10,7 +10,7 @@ from tests.support.raft_memory import MemoryLog, MemorySnapshots
 from tests.unit.raftstate.raft.test_core import CONFIG, THREE, Lone
 
 
-def test_newest_entry_counts_until_it_is_truncated() -> None:
+def test_the_newest_entry_applies_until_it_is_truncated() -> None:
     setting = LogSetting(3, "a")
     setting.set(5, 1, "b")
     setting.set(8, 2, "c")
@@ -31,7 +31,7 @@ def test_compaction_forgets_only_what_no_kept_index_needs() -> None:
     assert [setting.at(index) for index in (6, 8)] == ["b", "c"]
 
 
-def test_forced_value_counts_until_an_entry_of_a_later_term() -> None:
+def test_a_forced_value_applies_until_an_entry_of_a_later_term() -> None:
     setting = LogSetting(0, "a")
     setting.force(4, "forced")
     setting.set(5, 4, "b")
@@ -40,7 +40,7 @@ def test_forced_value_counts_until_an_entry_of_a_later_term() -> None:
     assert (setting.value, setting.forced) == ("c", False)
 
 
-def test_installed_snapshot_replaces_what_was_known() -> None:
+def test_an_installed_snapshot_replaces_earlier_values() -> None:
     setting = LogSetting(0, "a")
     setting.set(5, 1, "b")
     setting.set(9, 1, "c")

@@ -31,7 +31,7 @@ def test_proposals_are_bounded() -> None:
         node.core.propose(b"x", lambda _value, _error: None)
 
 
-def test_snapshot_chunks_that_overtake_one_another_are_kept_within_a_bound() -> None:
+def test_buffering_of_out_of_order_snapshot_chunks_is_bounded() -> None:
     node = Lone()
     members = encode_members(THREE)
 
@@ -49,7 +49,7 @@ def test_snapshot_chunks_that_overtake_one_another_are_kept_within_a_bound() -> 
     assert node.core.install.writer._meta.chunks == [b"\0\0\0", b"\1\1\1", b"\2\2\2"]
 
 
-def test_a_snapshot_that_the_log_has_overtaken_is_not_put_in_place() -> None:
+def test_a_snapshot_older_than_the_log_is_not_installed() -> None:
     """Entries that were slow on their way came after all: the state would go back, and its readers with it."""
     node = Lone()
     members = encode_members(THREE)
@@ -67,7 +67,7 @@ def test_a_snapshot_that_the_log_has_overtaken_is_not_put_in_place() -> None:
     assert node.core.applied == 6
 
 
-def test_entries_that_come_while_a_snapshot_is_put_in_place_do_not_go_lost_behind_it() -> None:
+def test_entries_that_arrive_during_snapshot_installation_are_not_lost() -> None:
     node = Lone()
     members = encode_members(THREE)
     node.core.receive("b", InstallSnapshot(3, 3, 3, members, 0, True, 1, b"state"))
@@ -86,7 +86,7 @@ def test_entries_that_come_while_a_snapshot_is_put_in_place_do_not_go_lost_behin
     assert node.core.applied == 5
 
 
-def test_a_follower_far_behind_is_sent_what_it_can_take_in_one_turn_of_its_loop() -> None:
+def test_a_lagging_follower_is_sent_only_what_it_can_process_in_one_loop_iteration() -> None:
     config = RaftConfig(
         heartbeat_s=0.1,
         election_timeout_min_s=0.5,
@@ -126,7 +126,7 @@ def test_a_silent_follower_is_sent_a_bounded_amount() -> None:
 
 
 @pytest.mark.parametrize(("size", "kept"), [(1, 20), (100, 4)])
-def test_what_stays_behind_a_snapshot_is_bounded_in_entries_and_in_bytes(size: int, kept: int) -> None:
+def test_the_log_retained_behind_a_snapshot_is_bounded_in_entries_and_bytes(size: int, kept: int) -> None:
     config = RaftConfig(
         heartbeat_s=0.1,
         election_timeout_min_s=0.5,
@@ -144,7 +144,7 @@ def test_what_stays_behind_a_snapshot_is_bounded_in_entries_and_in_bytes(size: i
     assert node.core.last_index == 61
 
 
-def test_an_own_snapshot_that_ends_after_a_newer_one_came_takes_nothing_from_the_log() -> None:
+def test_a_local_snapshot_that_finishes_after_a_newer_one_does_not_compact_the_log() -> None:
     """The leader's snapshot was put in place while this server still wrote one of its own, of an older state."""
     config = RaftConfig(
         heartbeat_s=0.1,

@@ -32,7 +32,7 @@ class Caller:
             await self._news.wait()
 
 
-async def test_a_submitted_write_is_applied_and_told_once(tmp_path: Path) -> None:
+async def test_a_submitted_write_is_applied_and_reported_once(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         callers = [Caller() for _ in range(50)]
@@ -46,7 +46,7 @@ async def test_a_submitted_write_is_applied_and_told_once(tmp_path: Path) -> Non
         assert not leader._writes
 
 
-async def test_a_caller_may_submit_again_when_it_is_told(tmp_path: Path) -> None:
+async def test_a_caller_may_submit_again_from_its_callback(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 1) as cluster:
         leader = await cluster.leader()
         caller = Caller()
@@ -63,7 +63,7 @@ async def test_a_caller_may_submit_again_when_it_is_told(tmp_path: Path) -> None
         await caller.heard()
 
 
-async def test_what_is_not_proposed_is_refused_at_once(tmp_path: Path) -> None:
+async def test_a_write_that_cannot_be_proposed_is_rejected_immediately(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         caller = Caller()
@@ -82,7 +82,7 @@ async def test_what_is_not_proposed_is_refused_at_once(tmp_path: Path) -> None:
         assert not caller.told
 
 
-async def test_an_outcome_that_does_not_come_is_told_as_unknown(tmp_path: Path) -> None:
+async def test_a_missing_outcome_is_reported_as_unknown(tmp_path: Path) -> None:
     config = RaftConfig(heartbeat_s=0.03, election_timeout_min_s=5, election_timeout_max_s=6)
     async with ReplicaCluster(tmp_path, 2, config=config) as cluster:
         leader = await cluster.leader(timeout_s=10)
@@ -104,7 +104,7 @@ async def test_an_outcome_that_does_not_come_is_told_as_unknown(tmp_path: Path) 
         assert len(late.told) == len(stopped.told) == 1
 
 
-async def test_a_caller_that_fails_leaves_the_others_their_outcome(
+async def test_a_failing_callback_does_not_affect_other_callers(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with ReplicaCluster(tmp_path, 1) as cluster:

@@ -57,7 +57,7 @@ async def test_a_key_wakes_the_watchers_of_its_prefixes(prefix: str, wakes: bool
     assert (len(watches), watches._prefix_lengths) == (0, {})
 
 
-async def test_time_runs_out() -> None:
+async def test_a_wait_times_out() -> None:
     watches = Watches()
     assert await watches.changed([("nodes",)], 0.001) is False
     assert await watches.changed([("nodes",)], 0) is False
@@ -79,7 +79,7 @@ async def test_cancelling_leaves_nothing_behind() -> None:
     assert len(watches) == 0
 
 
-async def test_wait_goes_on_while_the_index_has_not_passed() -> None:
+async def test_a_wait_continues_until_the_index_is_passed() -> None:
     watches, index = Watches(), 5
     task = await parked(watches, watches.wait([("nodes",)], lambda: index, 5))
     watches.notify([("nodes",)])

@@ -14,7 +14,7 @@ from tests.support.state_log import Log
 SECRET = "ab" * 32
 
 
-def test_a_secret_comes_to_the_rules_of_its_policies_and_roles() -> None:
+def test_a_secret_resolves_to_the_rules_of_its_policies_and_roles() -> None:
     log = Log()
     log.do(c.UpsertPolicy(Policy("p1", "kv-read", rules='key_prefix "" { policy = "read" }')))
     log.do(c.UpsertPolicy(Policy("p2", "elsewhere", rules='operator = "read"', datacenters=("dc9",))))
@@ -38,7 +38,7 @@ def test_a_secret_comes_to_the_rules_of_its_policies_and_roles() -> None:
     assert log.ask("acl.resolve", secret_hash=SECRET, datacenter="dc1").value is None
 
 
-def test_a_token_is_looked_at_anew_only_when_one_of_its_own_rows_changes() -> None:
+def test_a_token_is_resolved_again_only_when_one_of_its_own_rows_changes() -> None:
     log = Log()
     for name in ("a", "b"):
         log.do(c.UpsertPolicy(Policy(f"p-{name}", f"policy-{name}")))
@@ -70,7 +70,7 @@ def test_a_token_is_looked_at_anew_only_when_one_of_its_own_rows_changes() -> No
     assert changes(c.UpsertToken(Token("again", SECRET)))
 
 
-def test_without_a_secret_one_is_anonymous() -> None:
+def test_no_secret_means_the_anonymous_token() -> None:
     log = Log()
     assert log.ask("acl.resolve").value.accessor_id == ANONYMOUS_ID
     assert log.ask("acl.token", accessor_id=ANONYMOUS_ID).value.description == "Anonymous Token"
@@ -82,7 +82,7 @@ def test_without_a_secret_one_is_anonymous() -> None:
     assert log.refused(c.UpsertToken(Token("other", "")))[0] == "invalid", "every other one has"
 
 
-def test_the_builtin_policies_are_there_and_stay() -> None:
+def test_builtin_policies_exist_and_cannot_be_deleted() -> None:
     log = Log()
     assert [row.name for row in log.ask("acl.policies").value] == ["builtin/global-read-only", "global-management"]
     assert log.ask("acl.policy", name="global-management").value.id == MANAGEMENT_ID
@@ -105,12 +105,12 @@ def test_the_builtin_policies_are_there_and_stay() -> None:
         c.UpsertPolicy(Policy("p", "p", rules="x" * 70_000)),
     ],
 )
-def test_what_is_not_sound_is_refused(command: c.Command) -> None:
+def test_invalid_input_is_rejected(command: c.Command) -> None:
     log = Log()
     assert log.refused(command)[0] == "invalid"
 
 
-def test_a_change_by_an_old_index_does_not_bring_a_deleted_token_back() -> None:
+def test_a_change_with_an_old_index_does_not_restore_a_deleted_token() -> None:
     log = Log()
     log.do(c.UpsertToken(Token("t", SECRET)))
     held = log.ask("acl.token", accessor_id="t").value
@@ -121,7 +121,7 @@ def test_a_change_by_an_old_index_does_not_bring_a_deleted_token_back() -> None:
     assert log.do(c.UpsertToken(changed, cas_index=0)) is True
 
 
-def test_the_first_token_is_made_once() -> None:
+def test_the_bootstrap_token_is_created_once() -> None:
     log = Log()
     assert log.ask("acl.bootstrap").value is None
     assert log.do(c.BootstrapACL(Token("a", SECRET, policies=(MANAGEMENT_ID,)))) is True
@@ -133,7 +133,7 @@ def test_the_first_token_is_made_once() -> None:
     assert log.do(c.BootstrapACL(third, reset_index=reset)) is False, "an index is good for one reset"
 
 
-def test_a_snapshot_carries_all_of_it() -> None:
+def test_a_snapshot_includes_all_acl_state() -> None:
     log = Log()
     log.do(c.UpsertPolicy(Policy("p", "p", rules='node_prefix "" { policy = "read" }')))
     log.do(c.UpsertRole(Role("r", "r", policies=("p",), node_identities=(NodeIdentity("n"),))))

@@ -17,7 +17,7 @@ SECRET = "ab" * 32
 WEB = TemplatedPolicy("builtin/service", TemplateVariables("web"))
 
 
-def test_a_method_goes_with_its_rules_and_tokens() -> None:
+def test_deleting_a_method_deletes_its_rules_and_tokens() -> None:
     log = Log()
     for name in ("ci", "sso"):
         log.do(c.UpsertAuthMethod(AuthMethod(name, "jwt")))
@@ -32,7 +32,7 @@ def test_a_method_goes_with_its_rules_and_tokens() -> None:
     assert log.do(c.DeleteBindingRule("rule-sso")) is True
 
 
-def test_what_is_wrong_is_refused() -> None:
+def test_invalid_input_is_rejected() -> None:
     log = Log()
     log.do(c.UpsertAuthMethod(AuthMethod("m", "jwt")))
     log.do(c.UpsertAuthMethod(AuthMethod("n", "jwt")))
@@ -47,7 +47,7 @@ def test_what_is_wrong_is_refused() -> None:
     assert log.do(c.UpsertAuthMethod(AuthMethod("m", "jwt", description="d"), cas_index=0)) is False
 
 
-def test_templated_policies_come_to_rules() -> None:
+def test_templated_policies_expand_to_rules() -> None:
     log = Log()
     elsewhere = TemplatedPolicy("builtin/node", TemplateVariables("n"), ("dc9",))
     log.do(c.UpsertRole(Role("r", "r", templated_policies=(WEB, elsewhere))))
@@ -63,7 +63,7 @@ def test_templated_policies_come_to_rules() -> None:
         assert "TemplatedPolicies" in log.refused(c.UpsertToken(Token("t", SECRET, templated_policies=(wrong,))))[1]
 
 
-def test_a_snapshot_brings_all_of_it_back() -> None:
+def test_a_snapshot_restores_all_auth_state() -> None:
     log = Log()
     config = MethodConfig(claim_mappings={"team": "team"}, jwks_url="http://x", clock_skew_leeway="1m")
     log.do(c.UpsertAuthMethod(AuthMethod("m", "jwt", config, max_token_ttl_s=60.0)))

@@ -44,7 +44,7 @@ def test_all_kinds_are_written_in_one_step() -> None:
     assert found == {log.index}
 
 
-def test_one_refusal_undoes_all_and_names_its_change() -> None:
+def test_one_rejected_change_rolls_back_the_batch_and_is_named() -> None:
     log = Log()
     log.do(c.KVSet("app/kept", b"1"))
     code, text = log.refused(
@@ -58,7 +58,7 @@ def test_one_refusal_undoes_all_and_names_its_change() -> None:
     assert text.startswith("intention web => api: ")
 
 
-def test_entries_are_judged_together_whatever_their_order() -> None:
+def test_entries_are_validated_together_in_any_order() -> None:
     log = Log()
     defaults = [c.SetConfigEntry("service-defaults", name, _HTTP) for name in ("web", "api")]
     router = c.SetConfigEntry("service-router", "web", _ROUTER)
@@ -89,7 +89,7 @@ def test_entries_are_judged_together_whatever_their_order() -> None:
     ],
     ids=lambda change: type(change).__name__,
 )
-def test_a_row_that_has_changed_since_it_was_read_is_left(change: object) -> None:
+def test_a_row_modified_since_it_was_read_is_not_overwritten(change: object) -> None:
     log = Log()
     log.do(
         _batch(

@@ -49,7 +49,7 @@ def test_registering_the_same_again_changes_no_index_and_touches_nothing() -> No
     assert log.ask("health.service", service="web") == before
 
 
-def test_a_change_of_another_service_leaves_the_index() -> None:
+def test_a_change_to_another_service_does_not_move_the_index() -> None:
     log = Log()
     log.node("n1")
     log.node("n2")
@@ -62,7 +62,7 @@ def test_a_change_of_another_service_leaves_the_index() -> None:
     assert log.ask("health.service", service="web").index == log.index
 
 
-def test_deregistering_a_node_takes_all_that_is_on_it() -> None:
+def test_deregistering_a_node_removes_everything_on_it() -> None:
     log = Log()
     log.node("n1")
     log.service("n1", "web-1", "web", port=80, tags=("v1",))
@@ -88,7 +88,7 @@ def test_a_service_needs_its_node_and_a_check_its_service() -> None:
     assert "'nope'" in text
 
 
-def test_a_refused_part_undoes_the_whole_registration() -> None:
+def test_a_rejected_part_rolls_back_the_whole_registration() -> None:
     log = Log()
     bad = Check("n1", "c", status="excellent")
     code, _ = log.refused(c.CatalogRegister(Node("n1", "10.0.0.1"), ServiceInstance("n1", "web-1", "web"), (bad,)))
@@ -97,7 +97,7 @@ def test_a_refused_part_undoes_the_whole_registration() -> None:
     assert log.ask("catalog.services").value == {}
 
 
-def test_skip_node_update_leaves_a_known_node_and_makes_an_unknown_one() -> None:
+def test_skip_node_update_keeps_a_known_node_and_creates_an_unknown_one() -> None:
     log = Log()
     log.do(c.CatalogRegister(Node("n1", "10.0.0.1"), skip_node_update=True))
     log.do(c.CatalogRegister(Node("n1", "10.9.9.9"), ServiceInstance("", "web-1", "web"), (), True))
@@ -133,7 +133,7 @@ def test_checks_follow_their_service_when_it_is_renamed() -> None:
     assert (check.service_name, check.service_tags) == ("db", ("new",))
 
 
-def test_services_by_port_leaves_sidecars_out() -> None:
+def test_services_by_port_excludes_sidecars() -> None:
     log = Log()
     log.node("n1")
     log.service("n1", "web-1", "web", port=20000)

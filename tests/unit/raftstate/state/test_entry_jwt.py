@@ -71,7 +71,7 @@ def test_a_later_source_gets_the_top_level_jwt(history: list[c.Command]) -> None
     assert enforced(log, "web") == requiring("people")
 
 
-def test_an_intention_for_one_instance_does_not_bypass_it() -> None:
+def test_an_intention_for_one_instance_does_not_bypass_the_entrys_jwt() -> None:
     log = Log()
     log.do(entry(APP, BATCH))
     log.do(c.UpsertIntention(Intention("web", "shop:shop-1", id="1", action="allow")))
@@ -99,14 +99,14 @@ def test_an_entry_is_read_as_it_was_written() -> None:
 
 
 @pytest.mark.parametrize("last", [c.DeleteConfigEntry(KIND, "shop"), delete("app"), batch(delete("app"))])
-def test_it_is_deleted_with_the_entry(last: c.Command) -> None:
+def test_the_jwt_requirement_is_deleted_with_the_entry(last: c.Command) -> None:
     log = Log()
     for command in (entry(APP), last, upsert("web")):
         log.do(command)
     assert enforced(log, "web") is None
 
 
-def test_below_the_level_the_state_is_that_of_older_servers() -> None:
+def test_below_the_feature_level_the_state_matches_older_servers() -> None:
     log = Log(level=1)
     for command in (entry(APP, BATCH), upsert("web")):
         log.do(command)

@@ -36,18 +36,18 @@ def test_instance_ids_are_stored_with_their_service(log: Log) -> None:
     assert value["CreateIndex"] == value["ModifyIndex"] == log.index
 
 
-def test_a_service_of_the_name_comes_before_an_instance_of_that_id(log: Log) -> None:
+def test_a_service_name_takes_precedence_over_an_instance_id(log: Log) -> None:
     log.service("n2", "echo-client", "intruder")
     value = log.do(allow("echo-client", "echo-server"))
     assert (value["SourceService"], value["SourceName"], value["Precedence"]) == ("", "echo-client", 9)
 
 
-def test_a_name_that_nothing_has_is_a_service_to_come(log: Log) -> None:
+def test_an_unknown_name_is_treated_as_a_future_service(log: Log) -> None:
     value = log.do(allow("later", "*"))
     assert (value["SourceService"], value["SourceName"], value["Precedence"]) == ("", "later", 6)
 
 
-def test_an_id_of_several_services_is_refused_and_told(log: Log) -> None:
+def test_an_id_shared_by_several_services_is_rejected_with_an_explanation(log: Log) -> None:
     log.service("n2", "echo-client-1", "intruder")
     code, text = log.refused(allow("echo-client-1", "echo-server"))
     assert code == "ambiguous"
@@ -56,7 +56,7 @@ def test_an_id_of_several_services_is_refused_and_told(log: Log) -> None:
     assert value["SourceService"] == "echo-client"
 
 
-def test_one_service_with_the_id_on_several_nodes_is_no_ambiguity(log: Log) -> None:
+def test_the_same_id_for_one_service_on_several_nodes_is_not_ambiguous(log: Log) -> None:
     log.service("n2", "echo-client-1", "echo-client")
     assert log.do(allow("echo-client-1", "echo-server"))["SourceService"] == "echo-client"
 
@@ -68,7 +68,7 @@ def test_without_resolving_a_name_is_a_service(log: Log) -> None:
     assert (value["DestinationService"], value["DestinationName"]) == ("echo-server", "echo-server-1")
 
 
-def test_upserting_the_pair_keeps_id_and_birth(log: Log) -> None:
+def test_upserting_a_pair_keeps_its_id_and_creation_time(log: Log) -> None:
     first = log.do(allow("echo-client", "echo-server", id="first"))
     log.pass_time(60)
     second = log.do(
@@ -81,7 +81,7 @@ def test_upserting_the_pair_keeps_id_and_birth(log: Log) -> None:
     assert len(log.ask("intentions.list").value) == 1
 
 
-def test_upserting_the_same_wakes_nobody(log: Log) -> None:
+def test_an_identical_upsert_wakes_no_watcher(log: Log) -> None:
     log.do(allow("echo-client", "echo-server"))
     log.pass_time(60)
     applied = log.apply(allow("echo-client", "echo-server"))
@@ -97,7 +97,7 @@ def test_create_without_replace_refuses_a_duplicate(log: Log) -> None:
     assert "duplicate intention found" in text
 
 
-def test_an_id_moves_its_intention_but_not_onto_another(log: Log) -> None:
+def test_an_update_by_id_can_move_an_intention_but_not_onto_another(log: Log) -> None:
     log.do(allow("echo-client", "echo-server", id="one"))
     log.do(allow("echo-client", "*", id="two"))
     assert log.refused(allow("echo-client", "*", id="one"))[0] == "conflict"
@@ -118,7 +118,7 @@ def test_exact_finds_the_service_first_and_an_instance_even_when_it_is_gone(log:
     assert explicit.value.id == "instances"
 
 
-def test_delete_by_id_by_pair_and_of_nothing(log: Log) -> None:
+def test_delete_by_id_by_pair_and_of_a_missing_intention(log: Log) -> None:
     log.do(allow("echo-client", "echo-server", id="one"))
     log.do(allow("echo-client-1", "echo-server-1", id="two"))
     assert log.do(c.DeleteIntention("one")) is True
@@ -137,7 +137,7 @@ def test_deleting_an_ambiguous_pair_is_refused(log: Log) -> None:
     assert log.do(c.DeleteIntention(source="b:x", destination="echo-server")) is True
 
 
-def test_match_gives_what_may_apply_by_falling_precedence(log: Log) -> None:
+def test_match_returns_candidates_in_descending_precedence(log: Log) -> None:
     for source, destination in (
         ("*", "*"),
         ("echo-client", "echo-server"),
@@ -165,7 +165,7 @@ def test_match_gives_what_may_apply_by_falling_precedence(log: Log) -> None:
     assert [row.precedence for row in sources] == sorted((row.precedence for row in sources), reverse=True)
 
 
-def test_an_instances_intention_is_not_shown_to_a_foreign_service_with_that_id(log: Log) -> None:
+def test_an_instances_intention_is_not_shown_to_another_service_with_that_id(log: Log) -> None:
     log.do(allow("echo-client-1", "echo-server"))
     assert log.ask("intentions.match", by="source", name="intruder", instance="echo-client-1").value == []
 
@@ -183,7 +183,7 @@ def test_match_of_one_service_is_not_woken_by_another(log: Log) -> None:
         assert bool(applied.touched.intersection(answer.watch)) is wakes, destination
 
 
-def test_resolve_tells_what_a_reference_means(log: Log) -> None:
+def test_resolve_reports_what_a_reference_means(log: Log) -> None:
     def told(reference: str) -> Any:
         return log.ask("intentions.resolve", reference=reference).value
 

@@ -31,7 +31,7 @@ def row(log: Log, key: str) -> Any:
     return log.ask("kv.get", key=key).value
 
 
-def test_json_is_consuls() -> None:
+def test_json_matches_consul() -> None:
     log = Log()
     log.do(c.KVSet("k", b"hello", 42))
     log.do(c.KVSet("empty"))
@@ -93,7 +93,7 @@ def test_reaped_tombstones_leave_a_floor(monkeypatch: pytest.MonkeyPatch) -> Non
         assert len(log.machine.store.kv_tombstones.rows) <= 4
 
 
-def test_keys_are_cut_at_the_separator_after_the_prefix() -> None:
+def test_keys_are_truncated_at_the_separator_after_the_prefix() -> None:
     log = Log()
     for key in ("app", "app/a/1", "app/a/2", "app/b", "apple", "other"):
         log.do(c.KVSet(key))
@@ -103,7 +103,7 @@ def test_keys_are_cut_at_the_separator_after_the_prefix() -> None:
     assert log.ask("kv.keys", separator="/").value == ["app", "app/", "apple", "other"]
 
 
-def test_many_keys_stay_in_order_while_they_come_and_go() -> None:
+def test_many_keys_stay_ordered_through_inserts_and_deletes() -> None:
     log = Log()
     keys = [f"{number * 7919 % 4001:05}" for number in range(4001)]
     for key in keys:
@@ -168,7 +168,7 @@ def test_a_leader_whose_clock_is_behind_does_not_shorten_a_delay(log: Log) -> No
     assert log.do(c.KVLock("k", b"2", "s2")) is False
 
 
-def test_delete_behaviour_removes_what_was_held(log: Log) -> None:
+def test_delete_behaviour_removes_the_locked_keys(log: Log) -> None:
     session(log, "s1", behavior="delete")
     log.do(c.KVLock("held", b"1", "s1"))
     log.do(c.KVSet("free", b"1"))
@@ -200,7 +200,7 @@ def test_a_session_ends_with_its_checks_service_or_node(log: Log, ending: c.Comm
     assert row(log, "k").session is msgspec.UNSET
 
 
-def test_sessions_that_cannot_be(log: Log) -> None:
+def test_invalid_sessions_are_rejected(log: Log) -> None:
     log.do(c.RegisterCheck(Check("n1", "bad", status="critical")))
     session(log, "taken")
     for made, code, text in (
@@ -226,7 +226,7 @@ def test_sessions_are_shown_and_renewed(log: Log) -> None:
     assert log.do(c.SessionDestroy("gone")) is True
 
 
-def test_txn_is_all_or_nothing(log: Log) -> None:
+def test_txn_is_atomic(log: Log) -> None:
     log.do(c.KVSet("k", b"1"))
     index = log.index
     good = log.do(
@@ -275,7 +275,7 @@ def test_txn_is_all_or_nothing(log: Log) -> None:
     assert [found.service.id for found in log.ask("health.service", service="web").value] == ["web"]
 
 
-def test_txn_has_a_bound() -> None:
+def test_txn_size_is_limited() -> None:
     log = Log()
     assert log.do(c.Txn((c.TxnKV("set", "k", b"1"),) * 128))["Errors"] is None
     assert log.refused(c.Txn((c.TxnKV("set", "k", b"1"),) * 129))[0] == "too-large"
@@ -293,7 +293,7 @@ def test_txn_checks_of_sessions_and_locks(log: Log) -> None:
     assert log.do(c.Txn((c.TxnKV("delete-cas", "k", index=index),))) == {"Results": [], "Errors": None}
 
 
-def test_keys_of_the_servers_own_are_listed_only_when_asked_for(log: Log) -> None:
+def test_reserved_keys_are_listed_only_on_request(log: Log) -> None:
     for key in ("_lictor/events/1", "_lictor/internal/node-ca", "a"):
         log.do(c.KVSet(key))
     for prefix in ("", "_lictor/", "_lictor/internal"):

@@ -11,14 +11,14 @@ from raftstate.state.names import NAME_MAX, is_text, require_description, requir
 from raftstate.state.refusal import Refused
 
 
-def test_no_control_character_passes_the_short_look() -> None:
+def test_no_control_character_passes_the_fast_path() -> None:
     every = [chr(code) for code in range(sys.maxunicode + 1)]
     short = [one for one in every if is_text(one)]
     assert len(short) == 95  # printable ASCII, whatever Python's Unicode tables say of the rest
     assert not [one for one in short if names._CONTROL.search(one)]
 
 
-def test_a_text_beyond_ascii_is_looked_at_by_the_rule() -> None:
+def test_non_ascii_text_is_checked_by_the_full_rule() -> None:
     require_text("größe", "tag")
     require_text("x" * NAME_MAX, "tag")
     for bad in ("a\x00", "a\x7f", "a\x85", "a\u2028", "a\u202e", "x" * (NAME_MAX + 1), "ü" * (NAME_MAX + 1)):

@@ -72,7 +72,7 @@ def show_later_rows_in_a_snapshot(patch: pytest.MonkeyPatch) -> None:
             leave_no_tombstone,
             test_state_laws.test_indexes_grow_watchers_wake_exactly_and_the_naive_twin_agrees,
         ),
-        (skip_wakes_of_health, test_state_catalog.test_a_change_of_another_service_leaves_the_index),
+        (skip_wakes_of_health, test_state_catalog.test_a_change_to_another_service_does_not_move_the_index),
         (
             skip_wakes_of_health,
             test_state_laws.test_indexes_grow_watchers_wake_exactly_and_the_naive_twin_agrees,

@@ -59,7 +59,7 @@ def test_a_query_is_found_by_id_by_name_and_by_the_longest_template(state: State
     assert state.resolved("") is None
 
 
-def test_names_are_unique_and_no_ids(state: State) -> None:
+def test_names_are_unique_and_cannot_be_ids(state: State) -> None:
     state.apply(c.UpsertPreparedQuery(PreparedQuery(ID, WEB, "web")))
     state.apply(template("all", ""))
     assert "aliases an existing query name" in state.refused(template("other", "WEB"))
@@ -70,7 +70,7 @@ def test_names_are_unique_and_no_ids(state: State) -> None:
     assert (state.resolved("new"), state.resolved("web")) == (ID, "all")
 
 
-def test_what_is_not_there_cannot_be_changed(state: State) -> None:
+def test_a_missing_query_cannot_be_updated(state: State) -> None:
     told = "Cannot modify non-existent prepared query: 'x'"
     assert state.refused(c.UpsertPreparedQuery(PreparedQuery("x", WEB, "x"), new=False)) == told
     assert state.refused(c.DeletePreparedQuery("x")) == told

@@ -41,7 +41,7 @@ def answers(log: Log) -> Any:
     return json.loads(json.dumps(found).replace('"new"', '"old"'))
 
 
-def test_what_is_on_a_node_stays_with_it() -> None:
+def test_a_renamed_node_keeps_its_services_and_checks() -> None:
     log = cluster()
     before = answers(log)
     applied = log.apply(c.RenameNode("old", "new", ID))

@@ -17,7 +17,7 @@ def send(machine: StateMachine, index: int, request_id: str, at: str, command: c
     return applied.refusal.code if applied.refusal else (applied.index, applied.value)
 
 
-def test_the_same_command_again_is_answered_alike_whenever_it_comes() -> None:
+def test_a_repeated_command_always_gets_the_same_result() -> None:
     machine = StateMachine()
     put = c.KVSet("k", b"1")
     assert send(machine, 10, "one-write", "2026-01-01T00:00:00+00:00", put) == (10, True)
@@ -71,7 +71,7 @@ def older(chunk: bytes) -> bytes:
     return msgspec.msgpack.encode([name, body])
 
 
-def test_a_snapshot_of_the_version_before_is_read_and_its_requests_are_still_remembered() -> None:
+def test_a_snapshot_from_the_previous_version_keeps_its_request_ids() -> None:
     machine, again = StateMachine(), StateMachine()
     at = "2026-01-01T00:00:00+00:00"
     send(machine, 10, "r1", at, c.KVSet("k", b"1"))

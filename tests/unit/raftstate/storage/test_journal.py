@@ -62,7 +62,7 @@ def test_durable_index_moves_only_with_the_sync() -> None:
     assert (log.durable_index, log.dirty) == (5, False)
 
 
-def test_conflict_found_during_a_sync_takes_the_claim_back() -> None:
+def test_a_conflict_during_a_sync_lowers_the_durable_index() -> None:
     log = filled(SimDisk(), 3)
     log.add(b"old", 4, 1)
     pending = log.take_pending()
@@ -89,7 +89,7 @@ def test_term_and_vote_are_durable_with_the_sync() -> None:
     assert not again.dirty
 
 
-def test_commit_index_is_a_hint_that_never_asks_for_a_sync() -> None:
+def test_the_commit_index_is_a_hint_that_never_triggers_a_sync() -> None:
     disk = SimDisk()
     log = filled(disk, 3)
     log.setRaftCommitIndex(3)
@@ -141,7 +141,7 @@ def test_compaction_drops_whole_segments_and_keeps_the_base() -> None:
     assert state_of(journal(disk)) == state_of(log)
 
 
-def test_compaction_above_the_log_is_an_error_and_below_the_base_nothing() -> None:
+def test_compaction_above_the_log_is_an_error_and_below_the_base_is_a_no_op() -> None:
     log = filled(SimDisk(), 3)
     with pytest.raises(ValueError, match="the log ends at 3"):
         log.compact_to(4)
@@ -163,7 +163,7 @@ def test_reset_restarts_the_log_behind_a_snapshot() -> None:
     assert state_of(journal(disk)) == state_of(log)
 
 
-def test_failed_sync_ends_the_journal_for_good() -> None:
+def test_a_failed_sync_disables_the_journal_permanently() -> None:
     disk = SimDisk()
     log = filled(disk, 3)
     log.add(b"lost", 4, 1)
@@ -182,7 +182,7 @@ def test_failed_sync_ends_the_journal_for_good() -> None:
     assert disk.syncs == syncs  # it is never tried again
 
 
-def test_what_a_failed_sync_left_in_the_cache_is_not_believed() -> None:
+def test_cached_data_from_a_failed_sync_is_not_trusted() -> None:
     """After a failed fsync the kernel calls the pages clean: a restart reads them, and a power cut loses them."""
     disk = SimDisk()
     log = filled(disk, 3)
@@ -209,7 +209,7 @@ def test_full_disk_stops_the_journal_and_a_restart_finds_what_was_synced() -> No
     assert journal(disk).last_index == 3
 
 
-def test_room_ahead_is_no_torn_write_and_goes_when_closed(tmp_path: Path) -> None:
+def test_preallocated_space_is_not_a_torn_write_and_is_trimmed_on_close(tmp_path: Path) -> None:
     directory = str(tmp_path / "raft")
     path = tmp_path / "raft" / segment_name(1)
     log = Journal(RealDisk(), directory)
@@ -241,7 +241,7 @@ def test_crash_during_opening_loses_nothing() -> None:
         assert journal(disk).last_index == 20
 
 
-def test_real_disk_behaves_as_the_simulated_one(tmp_path: Path) -> None:
+def test_a_real_disk_behaves_like_the_simulated_one(tmp_path: Path) -> None:
     rng = random.Random(5)
     disk = RealDisk()
     run = JournalRun(disk, rng=rng, directory=str(tmp_path / "deep" / "raft"))  # type: ignore[arg-type]
@@ -258,7 +258,7 @@ def test_real_disk_behaves_as_the_simulated_one(tmp_path: Path) -> None:
     assert stat.S_IMODE(os.stat(run.directory).st_mode) == 0o700
 
 
-def test_the_loop_goes_on_while_a_group_is_synced(tmp_path: Path) -> None:
+def test_the_loop_keeps_running_while_a_group_is_synced(tmp_path: Path) -> None:
     log = Journal(RealDisk(), str(tmp_path / "raft"), segment_bytes=4000)
     failures: list[BaseException] = []
 

@@ -54,7 +54,7 @@ def test_newest_two_are_kept_and_found_after_a_restart() -> None:
     assert latest.index == 30
 
 
-def test_inspect_tells_what_is_inside() -> None:
+def test_inspect_describes_the_contents() -> None:
     disk = SimDisk()
     save(store(disk), 7, [b"ab", b"cde"])
     summary = inspect(disk, path(disk, 7))
@@ -96,7 +96,7 @@ def test_damaged_one_does_not_count_as_kept() -> None:
     assert [int(name[:20]) for name in disk.listdir("/snapshots")] == [30, 40]
 
 
-def test_snapshot_being_read_outlives_its_turn() -> None:
+def test_a_snapshot_being_read_is_not_pruned() -> None:
     disk = SimDisk()
     snapshots = store(disk)
     first = save(snapshots, 1, [b"a", b"b"])
@@ -138,7 +138,7 @@ def test_aborted_and_abandoned_snapshots_leave_nothing() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_crash_at_any_step_leaves_the_old_or_the_new_one_whole(seed: int) -> None:
+def test_a_crash_at_any_step_leaves_the_old_or_new_snapshot_intact(seed: int) -> None:
     for steps in range(12):
         disk = SimDisk(seed * 100 + steps)
         save(store(disk), 10, [b"old" * 1000])
@@ -157,7 +157,7 @@ def test_crash_at_any_step_leaves_the_old_or_the_new_one_whole(seed: int) -> Non
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_what_a_start_finds_is_there_for_good(seed: int) -> None:
+def test_a_snapshot_found_at_startup_is_made_durable(seed: int) -> None:
     """A process is killed before the new name is durable, and the power goes after the next start.
 
     By then the journal may have been cut behind the snapshot that this start found.
@@ -194,7 +194,7 @@ def test_full_disk_leaves_the_older_snapshot() -> None:
     assert latest.index == 10
 
 
-def test_every_damaged_byte_and_every_cut_is_found() -> None:
+def test_every_damaged_byte_and_truncation_is_detected() -> None:
     encoder = SnapshotEncoder(SnapshotHeader(1, 2, {"a": 1}, 0.0))
     whole = encoder.start() + encoder.chunk(b"first chunk") + encoder.chunk(b"second") + encoder.finish()
     for offset in range(len(whole)):
@@ -218,7 +218,7 @@ def test_decoding_in_any_pieces_gives_the_chunks(chunks: list[bytes], step: int)
 
 @settings(max_examples=100, deadline=None)
 @given(st.binary(max_size=200), st.booleans())
-def test_rubbish_is_refused(data: bytes, led: bool) -> None:
+def test_garbage_is_rejected(data: bytes, led: bool) -> None:
     with pytest.raises(SnapshotDamaged):
         decode(b"LICTORS\n\x01\x00" + data if led else data)
 
@@ -240,7 +240,7 @@ def test_real_files(tmp_path: object) -> None:
     assert b"".join(again.open(meta)) == b"z" * 5_000_000
 
 
-def test_what_cannot_be_read_once_is_not_taken_for_damaged(tmp_path: Path) -> None:
+def test_a_transient_read_error_is_not_treated_as_damage(tmp_path: Path) -> None:
     """A directory stands in the file's place: nobody can read it as a file, root included."""
     older, newest = (save(SnapshotStore(RealDisk(), str(tmp_path)), index) for index in (10, 20))
     aside = (tmp_path / newest.name).rename(tmp_path / "aside")

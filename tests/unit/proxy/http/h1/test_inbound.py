@@ -24,7 +24,7 @@ ONLY_PUBLIC = policy_of(
 )
 
 
-async def test_requests_are_forwarded_on_one_kept_connection() -> None:
+async def test_requests_are_forwarded_on_one_keep_alive_connection() -> None:
     async with rig() as r:
         reader, writer = await r.connect()
         for _ in range(3):
@@ -40,7 +40,7 @@ async def test_requests_are_forwarded_on_one_kept_connection() -> None:
         await wait_for(lambda: not r.http.connections)
 
 
-async def test_the_identity_is_set_and_what_came_from_outside_is_stripped() -> None:
+async def test_the_identity_header_is_set_and_client_supplied_values_are_stripped() -> None:
     async with rig() as r:
         await r.exchange(
             b"GET / HTTP/1.1\r\nHost: db\r\nX-Forwarded-Client-Cert: URI=spiffe://evil\r\nConnection: "
@@ -79,7 +79,7 @@ async def test_a_denied_request_gets_a_403_and_never_reaches_the_app() -> None:
         assert r.stats.requests[("GET", 400, "malformed")] == 1
 
 
-async def test_the_path_that_was_decided_on_is_the_path_that_is_sent() -> None:
+async def test_the_authorized_path_is_the_forwarded_path() -> None:
     async with rig(policy=ONLY_PUBLIC) as r:
         await r.exchange(b"GET /x/..//public/%61?q=/../ HTTP/1.1\r\nHost: db\r\n\r\n")
         assert r.app.seen[0].target == "/public/a?q=/../"
@@ -102,7 +102,7 @@ async def test_pipelined_requests_are_answered_in_order() -> None:
         assert r.app.connections == 1
 
 
-async def test_the_next_request_is_decided_by_the_new_policy() -> None:
+async def test_the_next_request_is_authorized_by_the_new_policy() -> None:
     async with rig() as r:
         reader, writer = await r.connect()
         writer.write(GET)
@@ -283,7 +283,7 @@ async def test_websocket_passes_raw_after_101() -> None:
         await wait_for(lambda: not r.http.connections)
 
 
-async def test_a_websocket_can_be_cut() -> None:
+async def test_a_websocket_can_be_aborted() -> None:
     ended = asyncio.Event()
 
     async def answer(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -305,7 +305,7 @@ async def test_a_websocket_can_be_cut() -> None:
         writer.close()
 
 
-async def test_an_upgrade_that_is_declined_leaves_http() -> None:
+async def test_a_declined_upgrade_stays_on_http() -> None:
     async with rig() as r:
         data = await r.exchange(
             b"GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n" + GET
@@ -314,7 +314,7 @@ async def test_an_upgrade_that_is_declined_leaves_http() -> None:
         assert [seen.target for seen in r.app.seen] == ["/ws", "/x"]
 
 
-async def test_a_client_that_wants_the_connection_closed_after_a_declined_upgrade_gets_it() -> None:
+async def test_connection_close_is_honoured_after_a_declined_upgrade() -> None:
     ask = b"GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade, close\r\nUpgrade: websocket\r\n\r\n"
     async with rig() as r:
         ((status, headers, _),) = replies(await r.exchange(ask + GET))
@@ -346,7 +346,7 @@ async def test_an_app_may_set_hundreds_of_cookies() -> None:
         assert answered.count(b"Set-Cookie: ") == 500
 
 
-async def test_a_denied_upgrade_leaves_http() -> None:
+async def test_a_denied_upgrade_stays_on_http() -> None:
     async with rig(policy=ONLY_PUBLIC) as r:
         data = await r.exchange(
             b"GET /ws HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
@@ -356,7 +356,7 @@ async def test_a_denied_upgrade_leaves_http() -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"abc"])
-async def test_h2c_is_not_asked_for(body: bytes) -> None:
+async def test_an_h2c_upgrade_is_not_forwarded(body: bytes) -> None:
     """After such an upgrade requests would go past the permissions."""
     async with rig() as r:
         data = await r.exchange(
@@ -369,7 +369,7 @@ async def test_h2c_is_not_asked_for(body: bytes) -> None:
         assert r.app.seen[1].target == "/x"
 
 
-async def test_http10_closes_unless_asked_to_keep() -> None:
+async def test_http10_closes_unless_keep_alive_is_requested() -> None:
     async def unsized(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n3\r\nabc\r\n0\r\n\r\n")
 
@@ -386,7 +386,7 @@ async def test_http10_closes_unless_asked_to_keep() -> None:
         assert undated(data) == b"HTTP/1.1 200 OK\r\nconnection: close\r\n\r\nabc"
 
 
-async def test_a_head_that_trickles_is_a_408_and_an_idle_connection_ends() -> None:
+async def test_a_slow_head_gets_a_408_and_an_idle_connection_closes() -> None:
     async with rig(head_timeout_s=0.3) as r:
         reader, writer = await r.connect()
         writer.write(b"GET / HT")
@@ -422,7 +422,7 @@ async def test_limits(data: bytes) -> None:
         assert r.app.seen == []
 
 
-async def test_draining_lets_requests_end_and_closes() -> None:
+async def test_draining_lets_requests_finish_and_then_closes() -> None:
     go_on = asyncio.Event()
 
     async def wait(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -447,7 +447,7 @@ async def test_draining_lets_requests_end_and_closes() -> None:
         await busy_and_idle(r)
 
 
-async def test_a_decision_that_fails_is_a_refusal() -> None:
+async def test_an_authorization_error_rejects_the_request() -> None:
     async with rig() as r:
         r.policy = None  # type: ignore[assignment]
         data = await r.exchange(GET)

@@ -42,7 +42,7 @@ async def test_an_app_that_closes_between_requests_is_dialled_again() -> None:
         assert len(r.app.seen) == 5
 
 
-async def test_an_app_that_says_it_closes_gets_no_other_request() -> None:
+async def test_an_app_connection_is_not_reused_after_connection_close() -> None:
     async def closing(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: 0\r\n\r\n")
 
@@ -53,7 +53,7 @@ async def test_an_app_that_says_it_closes_gets_no_other_request() -> None:
         assert r.app.connections == 3
 
 
-async def test_only_a_repeatable_request_is_sent_again_when_a_kept_connection_breaks() -> None:
+async def test_only_a_replayable_request_is_retried_when_a_pooled_connection_breaks() -> None:
     async def die_on_second(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if len(app.seen) == 2:
             writer.transport.abort()
@@ -91,7 +91,7 @@ async def test_a_slow_app_is_a_504() -> None:
         never.set()
 
 
-async def test_a_response_that_never_ends_is_cut_but_a_long_upload_is_not() -> None:
+async def test_an_endless_response_times_out_but_a_long_upload_does_not() -> None:
     async def trickle(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n")
         while True:
@@ -132,7 +132,7 @@ async def test_a_response_that_never_ends_is_cut_but_a_long_upload_is_not() -> N
         b"",
     ],
 )
-async def test_an_unusable_answer_is_a_502(answer: bytes) -> None:
+async def test_an_invalid_response_is_a_502(answer: bytes) -> None:
     async def broken(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(answer)
         await writer.drain()
@@ -144,7 +144,7 @@ async def test_an_unusable_answer_is_a_502(answer: bytes) -> None:
         assert b"nodebug" not in data
 
 
-async def test_a_cut_response_is_cut_for_the_client_too() -> None:
+async def test_a_truncated_response_is_aborted_for_the_client_too() -> None:
     async def half(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\nabc")
         await writer.drain()
@@ -160,7 +160,7 @@ async def test_a_cut_response_is_cut_for_the_client_too() -> None:
         assert r.stats.requests == {("GET", 0, "cut"): 1}
 
 
-async def test_what_the_app_sends_unasked_is_not_the_next_answer() -> None:
+async def test_unsolicited_app_data_is_not_used_as_the_next_response() -> None:
     async def double(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\naHTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nevil")
 
@@ -199,7 +199,7 @@ async def test_an_app_learns_at_once_that_its_client_is_gone(how: str, begun: by
         await wait_for(lambda: not r.http.connections)
 
 
-async def test_a_client_that_sends_no_more_still_gets_its_answers() -> None:
+async def test_a_half_closed_client_still_gets_its_responses() -> None:
     """The end of what it sends comes to the app after its last request."""
 
     async def after_the_end(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -212,7 +212,7 @@ async def test_a_client_that_sends_no_more_still_gets_its_answers() -> None:
         assert r.app.connections == 1
 
 
-async def test_an_early_answer_ends_the_upload() -> None:
+async def test_an_early_response_ends_the_upload() -> None:
     async def too_large(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 413 Content Too Large\r\ncontent-length: 0\r\n\r\n")
 
@@ -224,7 +224,7 @@ async def test_an_early_answer_ends_the_upload() -> None:
         await wait_for(lambda: not r.http.connections)
 
 
-async def test_a_client_that_reads_only_after_its_upload_gets_an_early_answer() -> None:
+async def test_a_client_that_reads_only_after_its_upload_gets_an_early_response() -> None:
     """Many HTTP libraries do so, and would see a broken connection in place of the 413."""
 
     async def too_large(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -258,7 +258,7 @@ async def test_an_event_stream_ends_with_its_client_whatever_the_app_does() -> N
         over.set()
 
 
-async def test_a_client_that_has_ended_its_side_gets_a_response_that_goes_on() -> None:
+async def test_a_half_closed_client_keeps_receiving_a_streaming_response() -> None:
     async def events(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n0")
         assert await reader.read() == b""

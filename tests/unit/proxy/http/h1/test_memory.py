@@ -91,7 +91,7 @@ class Filter:
         return self.apps[-1]
 
 
-async def test_thousands_of_slow_heads_take_no_more_than_the_budget() -> None:
+async def test_thousands_of_slow_heads_stay_within_the_budget() -> None:
     limit = 4 << 20
     made = Filter(limit)
     clients = [made.connect() for _ in range(3000)]
@@ -114,7 +114,7 @@ async def test_thousands_of_slow_heads_take_no_more_than_the_budget() -> None:
     await made.side.close()
 
 
-async def test_a_request_is_refused_at_its_beginning_while_memory_is_scarce() -> None:
+async def test_a_new_request_is_rejected_while_memory_is_low() -> None:
     made = Filter(100_000)
     _, filling = made.connect()
     filling.write(HEAD + b"a: " + b"x" * 12_000)
@@ -132,7 +132,7 @@ async def test_a_request_is_refused_at_its_beginning_while_memory_is_scarce() ->
     assert made.memory.used == 60_000
 
 
-async def test_what_counts_is_what_it_takes() -> None:
+async def test_accounted_memory_matches_actual_use() -> None:
     """The shortest fields take the most beside their bytes."""
     made = Filter(64 << 20)
     clients = [made.connect() for _ in range(200)]
@@ -151,7 +151,7 @@ async def test_what_counts_is_what_it_takes() -> None:
     await made.side.close()
 
 
-async def test_more_headers_than_may_be_are_refused_before_the_head_is_whole() -> None:
+async def test_too_many_headers_are_rejected_before_the_head_is_complete() -> None:
     made = Filter(64 << 20, header_count_max=10, response_header_count_max=10)
     wire, connection = made.connect()
     connection.write(HEAD)
@@ -189,7 +189,7 @@ REQUEST_ENDS: dict[str, tuple[bytes, End]] = {
 
 
 @pytest.mark.parametrize("case", list(REQUEST_ENDS))
-async def test_a_request_gives_back_what_it_held_however_it_ends(case: str) -> None:
+async def test_a_request_releases_its_memory_however_it_ends(case: str) -> None:
     begun, end = REQUEST_ENDS[case]
     made = Filter(1 << 20)
     wire, connection = made.connect()
@@ -204,7 +204,7 @@ async def test_a_request_gives_back_what_it_held_however_it_ends(case: str) -> N
 
 
 @pytest.mark.parametrize("at", range(1, len(HEAD) + 2))
-async def test_a_head_split_anywhere_is_served_and_counted_no_more(at: int) -> None:
+async def test_a_head_split_anywhere_is_served_and_its_memory_released(at: int) -> None:
     whole = HEAD + b"\r\n"
     made = Filter(1 << 20)
     _, connection = made.connect()
@@ -216,7 +216,7 @@ async def test_a_head_split_anywhere_is_served_and_counted_no_more(at: int) -> N
     await made.side.close()
 
 
-async def test_the_side_closing_gives_back_everything() -> None:
+async def test_closing_the_side_releases_all_memory() -> None:
     made = Filter(1 << 20)
     for _ in range(10):
         made.connect()[1].write(HEAD)
@@ -255,7 +255,7 @@ RESPONSE_ENDS: dict[str, tuple[bytes, ResponseEnd]] = {
 
 
 @pytest.mark.parametrize("case", list(RESPONSE_ENDS))
-async def test_a_response_gives_back_what_it_held_however_it_ends(case: str) -> None:
+async def test_a_response_releases_its_memory_however_it_ends(case: str) -> None:
     begun, end = RESPONSE_ENDS[case]
     made = Filter(1 << 20)
     client, app = await made.asked()
@@ -268,7 +268,7 @@ async def test_a_response_gives_back_what_it_held_however_it_ends(case: str) -> 
     assert made.memory.used == 0
 
 
-async def test_a_switch_of_protocols_gives_back_what_its_head_held() -> None:
+async def test_an_upgrade_releases_its_heads_memory() -> None:
     made = Filter(1 << 20)
     ask = b"GET /x HTTP/1.1\r\nHost: db\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
     client, app = await made.asked(ask)
@@ -280,7 +280,7 @@ async def test_a_switch_of_protocols_gives_back_what_its_head_held() -> None:
     await made.side.close()
 
 
-async def test_slow_responses_take_no_more_than_the_budget_and_callers_are_told() -> None:
+async def test_slow_responses_stay_within_the_budget_and_callers_get_an_error() -> None:
     limit = 1 << 20
     made = Filter(limit)
     pairs = [await made.asked() for _ in range(200)]
@@ -301,7 +301,7 @@ async def test_slow_responses_take_no_more_than_the_budget_and_callers_are_told(
     await made.side.close()
 
 
-async def test_a_head_that_arrives_whole_needs_no_budget() -> None:
+async def test_a_head_that_arrives_in_one_read_needs_no_budget() -> None:
     made = Filter(0)
     client, app = await made.asked()
     app.peer.write(ANSWER + b"\r\nok")
@@ -313,7 +313,7 @@ async def test_a_head_that_arrives_whole_needs_no_budget() -> None:
     await made.side.close()
 
 
-async def test_a_kept_connection_holds_nothing_between_responses() -> None:
+async def test_a_pooled_connection_holds_no_memory_between_responses() -> None:
     """A response whose request was given up is lost with its connection, and what it held."""
 
     class Nobody:

@@ -20,7 +20,7 @@ from tests.support.sidecars import until
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, setting
 
 
-async def test_an_app_that_leaves_finishes_what_it_has_and_is_dialled_again() -> None:
+async def test_an_app_that_sends_goaway_finishes_its_streams_and_is_redialled() -> None:
     async with setting() as s:
         s.request()
         await s.step()
@@ -37,7 +37,7 @@ async def test_an_app_that_leaves_finishes_what_it_has_and_is_dialled_again() ->
         assert app.ended, "the old connection ends with its last stream"
 
 
-async def test_what_a_leaving_app_did_not_look_at_goes_to_its_next_connection_or_back() -> None:
+async def test_streams_unprocessed_at_goaway_are_retried_or_returned_to_the_caller() -> None:
     async with setting() as s:
         short, long = s.request(end=False), s.request(end=False)
         s.client.conn.send_data(short, b"x" * 100)
@@ -57,7 +57,7 @@ async def test_what_a_leaving_app_did_not_look_at_goes_to_its_next_connection_or
         assert s.client.of(h2.events.ResponseReceived)[0].stream_id == short
 
 
-async def test_an_app_that_always_leaves_gets_a_request_so_often_and_no_more() -> None:
+async def test_retries_to_an_app_that_always_sends_goaway_are_limited() -> None:
     async with setting() as s:
         s.request()
         for _ in range(20):
@@ -68,7 +68,7 @@ async def test_an_app_that_always_leaves_gets_a_request_so_often_and_no_more() -
 
 
 @pytest.mark.parametrize("limit", [1, 4, 10, 100])
-async def test_requests_beyond_an_apps_stream_limit_take_further_connections(limit: int) -> None:
+async def test_requests_beyond_an_apps_stream_limit_use_more_connections(limit: int) -> None:
     async with setting(streams_max=limit) as s:
         for _ in range(104):
             s.request()
@@ -90,7 +90,7 @@ async def test_requests_beyond_an_apps_stream_limit_take_further_connections(lim
         assert len(s.apps) <= -(-104 // limit) + 1, "the connections are kept"
 
 
-async def test_an_app_that_takes_no_streams_is_left_to_the_caller() -> None:
+async def test_an_app_that_accepts_no_streams_is_left_to_the_caller_to_retry() -> None:
     async with setting(streams_max=0) as s:
         s.request()
         await s.step()
@@ -101,7 +101,7 @@ async def test_an_app_that_takes_no_streams_is_left_to_the_caller() -> None:
         assert (reset.stream_id, reset.error_code) == (3, 7), "REFUSED_STREAM, once the app's settings are known"
 
 
-async def test_requests_wait_until_the_app_tells_its_limit() -> None:
+async def test_requests_wait_until_the_app_sends_its_stream_limit() -> None:
     async with setting() as s:
         await s.step()  # our settings are known
         for _ in range(20):
@@ -132,7 +132,7 @@ async def test_a_refused_stream_goes_to_another_connection_while_others_are_serv
         assert not s.client.of(h2.events.StreamReset)
 
 
-async def test_requests_wait_for_a_free_stream_when_the_app_takes_no_further_connection() -> None:
+async def test_requests_wait_for_a_free_stream_when_the_app_accepts_no_more_connections() -> None:
     async with setting(streams_max=1, connections_max=1) as s:
         for path in ("/a", "/b", "/c"):
             s.request(path)
@@ -146,7 +146,7 @@ async def test_requests_wait_for_a_free_stream_when_the_app_takes_no_further_con
         assert s.counters.requests == {("POST", 200, "app"): 3}
 
 
-async def test_requests_that_wait_for_an_app_and_are_given_up_are_let_go_of() -> None:
+async def test_cancelled_requests_that_wait_for_an_app_are_released() -> None:
     def decide(request: Request) -> Decision:
         return DENIED if request.path == "/denied" else ALLOWED
 
@@ -166,7 +166,7 @@ async def test_requests_that_wait_for_an_app_and_are_given_up_are_let_go_of() ->
         assert len(s.connection._waiting) == 1
 
 
-async def test_a_connection_to_the_app_whose_ids_are_used_up_is_followed_by_another() -> None:
+async def test_an_app_connection_that_runs_out_of_stream_ids_is_replaced() -> None:
     async with setting() as s:
         s.request()
         await s.step()
@@ -182,7 +182,7 @@ async def test_a_connection_to_the_app_whose_ids_are_used_up_is_followed_by_anot
         assert first.ended
 
 
-async def test_the_end_of_the_app_is_a_502_or_a_reset() -> None:
+async def test_losing_the_app_causes_a_502_or_a_reset() -> None:
     async with setting() as s:
         s.request("/begun")
         s.request("/not-begun")

@@ -89,7 +89,7 @@ WRONG: dict[str, tuple[bytes, ErrorCodes]] = {
 
 
 @pytest.mark.parametrize("name", WRONG)
-def test_what_ends_the_connection(name: str) -> None:
+def test_connection_errors(name: str) -> None:
     wrong, code = WRONG[name]
     core = server()
     with pytest.raises(Http2Error) as caught:
@@ -121,7 +121,7 @@ def test_a_malformed_message_ends_its_stream_and_no_other(name: str) -> None:
     assert [event.stream_id for event in core.receive(head(3, ASK))] == [3]
 
 
-def test_what_a_malformed_message_took_of_the_connection_s_window_is_given_back() -> None:
+def test_a_malformed_messages_share_of_the_connection_window_is_returned() -> None:
     core = server()
     for at in range(1, 401, 2):  # fifteen times the window
         core.receive(head(at, [*ASK, (b"content-length", b"3")]) + data(at, bytes(16000)))
@@ -139,7 +139,7 @@ def test_a_header_list_beyond_64_KiB_ends_its_stream() -> None:
     assert isinstance(event, RequestReceived)
 
 
-def test_a_field_that_is_malformed_spoils_none_but_those_that_refer_to_it() -> None:
+def test_a_malformed_header_affects_only_messages_that_reference_it() -> None:
     """Both tables go on alike, so that what was put there is there; and it is no better for that."""
     core, encoder = server(), Encoder()
 
@@ -155,7 +155,7 @@ def test_a_field_that_is_malformed_spoils_none_but_those_that_refer_to_it() -> N
     assert isinstance(ask(9, (b"x-a", b"good"))[0], RequestReceived)
 
 
-def test_what_comes_first_must_be_settings() -> None:
+def test_the_first_frame_must_be_settings() -> None:
     for first, said in ((frame(6, 0, 0, b"12345678"), "SETTINGS"), (ACK, "SETTINGS"), (OPEN, "SETTINGS")):
         core = Http2Core(client=False, streams_max=4, stream_window=100_000, list_bytes_max=65536)
         with pytest.raises(Http2Error, match=said) as caught:
@@ -167,7 +167,7 @@ def test_what_comes_first_must_be_settings() -> None:
     assert caught.value.code == E.PROTOCOL_ERROR
 
 
-def test_what_is_no_http2_is_found_at_the_first_octet_that_differs() -> None:
+def test_a_bad_preface_is_detected_at_the_first_wrong_byte() -> None:
     for junk in (b"GET", b"PRI * HTTP/1", b"\x16\x03"):
         core = Http2Core(client=False, streams_max=1, stream_window=1, list_bytes_max=1)
         with pytest.raises(Http2Error):
@@ -201,7 +201,7 @@ def test_a_call_from_its_request_to_its_trailers() -> None:
     assert caught.value.code == E.STREAM_CLOSED
 
 
-def test_what_ends_a_stream_and_no_more() -> None:
+def test_stream_errors() -> None:
     after_end = head(1, ASK, end=True)
     too_wide = frame(8, 0, 1, number((1 << 31) - 1))
     for wrong, code in (
@@ -236,7 +236,7 @@ def test_streams_beyond_the_limit_are_refused(known: bool) -> None:
     assert caught.value.code == E.ENHANCE_YOUR_CALM
 
 
-def test_the_window_opens_again_as_bytes_are_dealt_with_and_for_those_that_nobody_takes() -> None:
+def test_the_window_reopens_as_bytes_are_consumed_or_discarded() -> None:
     core = server()
     core.receive(OPEN)
     for _ in range(50):
@@ -249,7 +249,7 @@ def test_the_window_opens_again_as_bytes_are_dealt_with_and_for_those_that_nobod
         core.receive(data(1, bytes(16000)))  # four times the connection's window
 
 
-def test_a_long_header_list_is_sent_in_pieces() -> None:
+def test_a_long_header_list_is_split_across_frames() -> None:
     core = server()
     core.receive(OPEN)
     core.take_output()
@@ -266,7 +266,7 @@ def test_a_long_header_list_is_sent_in_pieces() -> None:
     assert Decoder(max_header_list_size=100_000).decode(block, raw=True) == fields
 
 
-def test_cookies_in_pieces_are_one_and_secret_if_one_of_them_is() -> None:
+def test_split_cookies_are_joined_and_sensitive_if_any_part_is() -> None:
     core = server()
     fields = [*ASK[:4], (b"cookie", b"a=1"), (b"x", b"y"), (b"cookie", b"b=2")]
     (event,) = core.receive(head(1, fields))
@@ -278,7 +278,7 @@ def test_cookies_in_pieces_are_one_and_secret_if_one_of_them_is() -> None:
     assert is_never_indexed(event.head.headers.fields()[-1])
 
 
-def test_ids_are_used_once_and_run_out() -> None:
+def test_stream_ids_are_used_once_and_can_be_exhausted() -> None:
     core = Http2Core(client=True, streams_max=1, stream_window=1, list_bytes_max=1)
     assert [core.open() for _ in range(3)] == [1, 3, 5]
     core._next_id = (1 << 31) - 1
@@ -286,7 +286,7 @@ def test_ids_are_used_once_and_run_out() -> None:
     assert core.open() == core.open() == 0
 
 
-def test_what_is_unknown_is_ignored() -> None:
+def test_unknown_extensions_are_ignored() -> None:
     core = server()
     assert core.receive(frame(99, 255, 5, b"junk") + frame(10, 0, 0, b"") + setting(99, 7)[:0]) == []
     assert core.receive(frame(2, 0, 77, number(3) + b"\x00") + frame(6, 1, 0, b"12345678")) == []

@@ -124,11 +124,11 @@ def test_what_a_server_must_not_send(frames: bytes) -> None:
         head(1, [(b":status", b"304"), (b"content-length", b"5")]) + data(1, b"hello"),
     ],
 )
-def test_what_a_server_must_not_answer(frames: bytes) -> None:
+def test_responses_that_a_server_must_not_send(frames: bytes) -> None:
     assert reset_of(client(), frames) == E.PROTOCOL_ERROR
 
 
-def test_responses_without_a_body_may_say_how_long_it_would_be() -> None:
+def test_a_bodyless_response_may_have_a_content_length() -> None:
     length = (b"content-length", b"5")
     for method, status in ((b"HEAD", b"200"), (b"GET", b"304")):
         for ending in (True, False):

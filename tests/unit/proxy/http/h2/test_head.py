@@ -22,7 +22,7 @@ def read_request(fields: Fields) -> request.Http2Request:
     return request.read_request(FieldList(fields))
 
 
-def test_fields_that_could_forge_identity_or_framing_are_dropped() -> None:
+def test_headers_that_could_forge_identity_or_framing_are_dropped() -> None:
     assert read_request([*ASK, *DROPPED, *OWN]).headers.fields() == [(b"host", b"a"), *OWN]
     response, trailers = FieldList([OK, *DROPPED, *OWN]), FieldList([*DROPPED, *OWN])
     response.check_response()
@@ -34,7 +34,7 @@ def test_fields_that_could_forge_identity_or_framing_are_dropped() -> None:
 @pytest.mark.parametrize(
     "name", [b"connection", b"keep-alive", b"proxy-connection", b"upgrade", b"transfer-encoding", b"te", b":other"]
 )
-def test_forbidden_fields_make_any_message_malformed(name: bytes) -> None:
+def test_forbidden_headers_make_any_message_malformed(name: bytes) -> None:
     with pytest.raises(StreamError):
         read_request([*ASK, (name, b"x")])
     with pytest.raises(StreamError):
@@ -43,7 +43,7 @@ def test_forbidden_fields_make_any_message_malformed(name: bytes) -> None:
         FieldList([(name, b"x")]).check_trailers()
 
 
-def test_host_stands_in_for_a_missing_authority() -> None:
+def test_host_is_used_when_authority_is_missing() -> None:
     head = read_request([*ASK[:2], ASK[3], *OWN, (b"host", b"a")])
     assert (head.authority, head.headers.fields()) == (b"a", [(b"host", b"a"), *OWN])
 
@@ -63,7 +63,7 @@ def test_well_formed_requests_that_are_not_served(fields: Fields, status: int) -
     assert rejection.reply().status == status
 
 
-def test_the_value_of_a_field() -> None:
+def test_header_value_lookup() -> None:
     fields = FieldList([(b"a", b"1"), (b"b", b"2"), (b"b", b"3")])
     assert fields.value(b"b") == b"2"
     assert fields.value(b"c") == b""

@@ -27,7 +27,7 @@ from tests.support.sidecars import until
 from tests.unit.proxy.http.h2.support_inbound import ALLOWED, DENIED, WEB, Sink, frames, setting
 
 
-async def test_a_request_and_its_answer() -> None:
+async def test_a_request_and_its_response() -> None:
     async with setting() as s:
         forged = [
             (name, "forged") for name in ("x-forwarded-client-cert", "x_forwarded_client-cert", "content_length")
@@ -50,7 +50,7 @@ async def test_a_request_and_its_answer() -> None:
         assert s.counters.requests == {("POST", 200, "app"): 1}
 
 
-async def test_trailers_of_a_request_pass_unless_permissions_decided_on_it() -> None:
+async def test_request_trailers_are_forwarded_unless_permissions_applied() -> None:
     decided = Decision(True, None, "test", (Permission("allow"),))
     for decision, passed in ((ALLOWED, True), (decided, False)):
         async with setting(lambda _, decision=decision: decision) as s:
@@ -63,7 +63,7 @@ async def test_trailers_of_a_request_pass_unless_permissions_decided_on_it() -> 
             assert app.of(h2.events.StreamEnded)
 
 
-async def test_denied_for_grpc_and_for_others() -> None:
+async def test_denial_responses_for_grpc_and_plain_http2() -> None:
     async with setting(lambda _: DENIED, linger_s=0.02) as s:
         s.request("/a", ("content-type", "application/grpc+proto"), end=False)
         s.request("/a")
@@ -75,7 +75,7 @@ async def test_denied_for_grpc_and_for_others() -> None:
         assert s.apps == []
 
 
-async def test_bytes_are_acknowledged_only_when_they_have_gone_on() -> None:
+async def test_bytes_are_acknowledged_only_after_they_are_forwarded() -> None:
     async with setting() as s:
         s.request(end=False)
         await s.step()
@@ -100,7 +100,7 @@ async def test_bytes_are_acknowledged_only_when_they_have_gone_on() -> None:
         assert app.of(h2.events.DataReceived)[-1].data == b"x"
 
 
-async def test_a_client_that_takes_nothing_stops_its_own_answers_only() -> None:
+async def test_a_stalled_client_blocks_only_its_own_responses() -> None:
     async with setting() as s:
         s.request()
         await s.step()
@@ -119,7 +119,7 @@ async def test_a_client_that_takes_nothing_stops_its_own_answers_only() -> None:
         assert s.client.sent - before > 60_000
 
 
-async def test_pings_from_a_client_that_reads_nothing_are_not_answered_for_ever() -> None:
+async def test_ping_replies_to_a_client_that_never_reads_are_bounded() -> None:
     async with setting() as s:
         await s.step()
         s.connection.receiver.pause_reading()
@@ -131,7 +131,7 @@ async def test_pings_from_a_client_that_reads_nothing_are_not_answered_for_ever(
         assert s.client.sent < 100 * 100 * 17
 
 
-async def test_an_answer_before_the_end_of_the_request_ends_both() -> None:
+async def test_a_response_before_the_end_of_the_request_ends_both() -> None:
     async with setting(linger_s=0.02) as s:
         s.request(end=False)
         await s.step()
@@ -144,7 +144,7 @@ async def test_an_answer_before_the_end_of_the_request_ends_both() -> None:
         assert app.of(h2.events.StreamReset)
 
 
-async def test_a_client_may_end_or_reset_a_request_after_its_early_answer() -> None:
+async def test_a_client_may_end_or_reset_a_request_after_an_early_response() -> None:
     async with setting() as s:
         for number in range(250):
             stream_id = s.request(end=False)
@@ -188,7 +188,7 @@ async def test_an_upload_that_is_abandoned_after_its_response_is_not_reported(ca
         assert "malformed" not in caplog.text
 
 
-async def test_what_came_as_never_to_be_indexed_is_sent_on_as_such_both_ways() -> None:
+async def test_never_indexed_headers_stay_never_indexed_in_both_directions() -> None:
     secret: Any = NeverIndexedHeaderTuple("x-token", "secret")
     async with setting() as s:
         s.request("/a", secret)
@@ -204,7 +204,7 @@ async def test_what_came_as_never_to_be_indexed_is_sent_on_as_such_both_ways() -
             assert [type(field) for field in came.headers if field[0] == "x-token"] == [NeverIndexedHeaderTuple]
 
 
-async def test_an_answer_of_ours_whose_body_finds_no_room_does_not_declare_it() -> None:
+async def test_a_local_reply_declares_no_body_if_the_window_has_no_room_for_it() -> None:
     async with setting(lambda _: DENIED) as s:
         s.client.conn.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
         await s.step()
@@ -216,7 +216,7 @@ async def test_an_answer_of_ours_whose_body_finds_no_room_does_not_declare_it() 
         assert s.client.of(h2.events.StreamEnded)
 
 
-async def test_an_answer_to_a_request_that_the_app_stopped_ends_the_clients_stream_too() -> None:
+async def test_a_response_to_a_request_that_the_app_stopped_ends_the_clients_stream_too() -> None:
     async with setting(linger_s=0.02) as s:
         stream_id = s.request(end=False)
         s.client.conn.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
@@ -235,7 +235,7 @@ async def test_an_answer_to_a_request_that_the_app_stopped_ends_the_clients_stre
         assert s.counters.requests == {("POST", 200, "app"): 1}
 
 
-async def test_a_whole_answer_is_kept_though_the_app_then_says_that_it_did_not_look() -> None:
+async def test_a_complete_response_is_kept_even_if_the_app_then_refuses_the_stream() -> None:
     async with setting() as s:
         stream_id = s.request(end=False)
         s.client.conn.update_settings({h2.settings.SettingCodes.INITIAL_WINDOW_SIZE: 0})
@@ -251,7 +251,7 @@ async def test_a_whole_answer_is_kept_though_the_app_then_says_that_it_did_not_l
         assert s.counters.requests == {("POST", 200, "app"): 1}
 
 
-async def test_a_streams_time_begins_at_its_requests_end_and_is_over_at_its_responses_end() -> None:
+async def test_the_stream_timeout_runs_from_the_end_of_the_request_to_the_end_of_the_response() -> None:
     loop = asyncio.get_running_loop()
     async with setting(response_timeout_s=0.1) as s:
         grpc = s.request("/p.S/M", ("content-type", "application/grpc"), end=False)
@@ -308,12 +308,12 @@ async def fuzz(pieces: list[bytes]) -> Sink:
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.one_of(frames, st.binary(max_size=60)), max_size=12))
-def test_any_frames_end_in_good_order(pieces: list[bytes]) -> None:
+def test_arbitrary_frames_are_handled_cleanly(pieces: list[bytes]) -> None:
     """No frames make the filter raise, hang or keep the connection once the client has gone."""
     asyncio.run(fuzz(pieces))
 
 
-async def test_an_end_that_stays_open_after_ours_is_cut_after_a_while() -> None:
+async def test_a_peer_that_stays_open_after_our_close_is_aborted_after_a_timeout() -> None:
     async with setting(linger_s=0.02) as s:
         s.request()
         await s.step()
@@ -325,7 +325,7 @@ async def test_an_end_that_stays_open_after_ours_is_cut_after_a_while() -> None:
         assert not s.client.aborted  # it had ended before us
 
 
-async def test_a_request_that_crosses_the_notice_of_a_drain_is_served() -> None:
+async def test_a_request_that_races_the_drain_goaway_is_served() -> None:
     async with setting() as s:
         await s.step()
         s.request()
@@ -340,13 +340,13 @@ async def test_a_request_that_crosses_the_notice_of_a_drain_is_served() -> None:
         assert s.client.ended
 
 
-async def test_a_client_that_does_not_acknowledge_a_drain_is_left_after_a_while() -> None:
+async def test_a_client_that_does_not_acknowledge_a_drain_is_closed_after_a_timeout() -> None:
     async with setting(linger_s=0.02) as s:
         s.connection.drain()
         await until(lambda: s.client.ended)
 
 
-async def test_an_end_that_ends_in_time_is_not_cut() -> None:
+async def test_a_peer_that_closes_in_time_is_not_aborted() -> None:
     async with setting(linger_s=0.02) as s:
         s.connection.drain()
         assert not s.client.ended, "the client may have sent a request meanwhile"

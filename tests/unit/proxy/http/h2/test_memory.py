@@ -22,7 +22,7 @@ def upload(s: Setting, size: int = STREAM_WINDOW_BYTES) -> int:
     return stream_id
 
 
-async def test_what_is_held_is_counted_and_given_back() -> None:
+async def test_buffered_memory_is_counted_and_released() -> None:
     async with setting() as s:
         memory = s.side.memory
         first = upload(s)
@@ -49,7 +49,7 @@ async def test_what_is_held_is_counted_and_given_back() -> None:
         assert memory.used == 0
 
 
-async def test_streams_beyond_the_budget_are_dropped_and_new_ones_refused_while_it_is_scarce() -> None:
+async def test_streams_over_the_budget_are_dropped_and_new_ones_refused_while_memory_is_low() -> None:
     async with setting() as s:
         memory = s.side.manager.memory = MemoryBudget(300_000)
         ids = [upload(s) for _ in range(12)]
@@ -62,7 +62,7 @@ async def test_streams_beyond_the_budget_are_dropped_and_new_ones_refused_while_
         assert memory.used == 0
 
 
-async def test_a_stream_that_goes_over_the_budget_is_dropped_and_no_other() -> None:
+async def test_only_the_stream_that_exceeds_the_budget_is_dropped() -> None:
     async with setting() as s:
         memory = s.side.manager.memory = MemoryBudget(200_000)
         first, second, third = (s.request("/up", end=False) for _ in range(3))
@@ -79,7 +79,7 @@ async def test_a_stream_that_goes_over_the_budget_is_dropped_and_no_other() -> N
         assert s.apps[0].of(h2.events.StreamReset)
 
 
-async def test_large_heads_count() -> None:
+async def test_large_heads_count_against_the_budget() -> None:
     async with setting() as s:
         for _ in range(4):
             s.request("/a", ("x-large", "h" * 10_000))
@@ -92,7 +92,7 @@ async def test_large_heads_count() -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1])
-async def test_many_small_frames_are_few_objects(size: int) -> None:
+async def test_many_small_frames_are_coalesced_into_few_objects(size: int) -> None:
     async with setting() as s:
         stream_id = upload(s, 65535)
         await s.step()  # the app's window is used up
@@ -106,7 +106,7 @@ async def test_many_small_frames_are_few_objects(size: int) -> None:
         assert len(exchange.replay.parts) <= 8
 
 
-def test_joined_pieces_keep_bytes_window_and_end() -> None:
+def test_coalescing_preserves_bytes_window_and_end_of_stream() -> None:
     parts: list[Part] = []
     for n in range(5):
         add_data(parts, b"%d" % n, 3, end=False)
@@ -124,7 +124,7 @@ def test_joined_pieces_keep_bytes_window_and_end() -> None:
     assert replay.size == 0
 
 
-async def test_an_app_that_makes_us_answer_but_reads_nothing_is_cut() -> None:
+async def test_an_app_that_provokes_replies_but_never_reads_is_disconnected() -> None:
     for frame in (PingFrame(0, b"12345678"), SettingsFrame(0)):
         async with setting() as s:
             s.request()

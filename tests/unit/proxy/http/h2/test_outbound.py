@@ -23,7 +23,7 @@ from tests.unit.proxy.http.h2.support_outbound import Aim, Links, setting
 GRPC = (("content-type", "application/grpc"), ("te", "trailers"))
 
 
-async def test_what_a_plan_says_is_done_to_request_and_response() -> None:
+async def test_the_plan_is_applied_to_request_and_response() -> None:
     async with setting(aim=Aim()) as s:
         await s.request(("x-forwarded-client-cert", "forged"))
         seen = s.fleet.ends["a"].of(h2.events.RequestReceived)[0].headers
@@ -35,7 +35,7 @@ async def test_what_a_plan_says_is_done_to_request_and_response() -> None:
         assert s.fleet.statuses == [("a", 200)]
 
 
-async def test_what_nobody_looked_at_goes_to_another_instance_with_all_that_was_sent() -> None:
+async def test_an_unprocessed_request_is_replayed_on_another_instance() -> None:
     async with setting() as s:
         stream_id = await s.request(end=False)
         s.client.conn.send_data(stream_id, b"one")
@@ -54,7 +54,7 @@ async def test_what_nobody_looked_at_goes_to_another_instance_with_all_that_was_
         assert s.fleet.retries._tokens == 100, "it cost nobody anything"
 
 
-async def test_a_goaway_that_leaves_a_request_out_is_no_loss_and_the_others_go_on() -> None:
+async def test_a_request_excluded_by_goaway_is_not_lost_and_others_continue() -> None:
     async with setting() as s:
         await s.request()
         await s.request()
@@ -67,7 +67,7 @@ async def test_a_goaway_that_leaves_a_request_out_is_no_loss_and_the_others_go_o
         assert s.fleet.ends["a"].ended, "the link ended with its last stream"
 
 
-async def test_what_is_too_long_to_be_kept_is_given_back_as_not_looked_at() -> None:
+async def test_a_request_too_large_to_buffer_is_returned_as_unprocessed() -> None:
     async with setting() as s:
         stream_id = await s.request(end=False)
         for _ in range(6):
@@ -85,7 +85,7 @@ async def test_what_is_too_long_to_be_kept_is_given_back_as_not_looked_at() -> N
 
 
 @pytest.mark.parametrize(("method", "again"), [("GET", True), ("POST", False)])
-async def test_what_an_app_may_have_seen_is_sent_again_if_it_is_idempotent(method: str, again: bool) -> None:
+async def test_a_request_that_an_app_may_have_seen_is_retried_if_idempotent(method: str, again: bool) -> None:
     async with setting() as s:
         await s.request(method=method)
         s.fleet.ends["a"].peer.abort(ConnectionResetError("gone"))
@@ -96,7 +96,7 @@ async def test_what_an_app_may_have_seen_is_sent_again_if_it_is_idempotent(metho
         assert ("b" in s.fleet.ends) is again
 
 
-async def test_a_route_may_ask_for_attempts_after_resets_statuses_and_grpc_statuses() -> None:
+async def test_a_route_can_retry_on_resets_statuses_and_grpc_statuses() -> None:
     async with setting(aim=Aim(retry_resets=True)) as s:
         await s.request()
         s.fleet.ends["a"].conn.reset_stream(1, ErrorCodes.INTERNAL_ERROR)
@@ -119,7 +119,7 @@ async def test_a_route_may_ask_for_attempts_after_resets_statuses_and_grpc_statu
         assert s.fleet.statuses == [("a", 503), ("b", 200)]
 
 
-async def test_codes_of_resets_are_carried_both_ways() -> None:
+async def test_reset_codes_are_propagated_both_ways() -> None:
     async with setting() as s:
         await s.request()
         s.fleet.ends["a"].conn.reset_stream(1, ErrorCodes.ENHANCE_YOUR_CALM)
@@ -132,7 +132,7 @@ async def test_codes_of_resets_are_carried_both_ways() -> None:
         assert s.side.in_flight == 0
 
 
-async def test_a_link_that_is_lost_within_a_response_ends_a_grpc_call_by_a_status() -> None:
+async def test_losing_a_link_mid_response_ends_a_grpc_call_with_a_status() -> None:
     async with setting() as s:
         for extra in (GRPC, ()):
             await s.request(*extra, end=False)
@@ -147,7 +147,7 @@ async def test_a_link_that_is_lost_within_a_response_ends_a_grpc_call_by_a_statu
         assert (reset.stream_id, reset.error_code) == (3, ErrorCodes.INTERNAL_ERROR)
 
 
-async def test_a_whole_response_is_delivered_though_its_link_is_gone() -> None:
+async def test_a_complete_response_is_delivered_after_its_link_is_lost() -> None:
     async with setting() as s:
         s.client.conn.update_settings({SettingCodes.INITIAL_WINDOW_SIZE: 0})
         stream_id = await s.request()
@@ -163,7 +163,7 @@ async def test_a_whole_response_is_delivered_though_its_link_is_gone() -> None:
         assert s.client.of(h2.events.StreamEnded)
 
 
-async def test_instances_that_cannot_be_reached_or_refuse_are_passed_over() -> None:
+async def test_unreachable_and_refusing_instances_are_skipped() -> None:
     async with setting("abc") as s:
         s.fleet.down.add("a")
         await s.request()
@@ -178,7 +178,7 @@ async def test_instances_that_cannot_be_reached_or_refuse_are_passed_over() -> N
         assert s.statuses() == ["200", "403"]
 
 
-async def test_a_response_that_does_not_begin_and_a_stream_that_is_silent_are_ended() -> None:
+async def test_a_missing_response_and_an_idle_stream_time_out() -> None:
     async with setting("a", response_timeout_s=0.02) as s:
         await s.request()
         async with asyncio.timeout(5):
@@ -223,7 +223,7 @@ async def test_a_response_that_does_not_begin_and_a_stream_that_is_silent_are_en
         assert dict(s.client.of(h2.events.TrailersReceived)[0].headers)["grpc-status"] == "4"
 
 
-async def test_the_time_of_a_request_passes_while_a_connection_is_made(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_request_timeout_includes_connection_time(monkeypatch: pytest.MonkeyPatch) -> None:
     made = asyncio.Event()
     connect = Links.connect
 
@@ -244,7 +244,7 @@ async def test_the_time_of_a_request_passes_while_a_connection_is_made(monkeypat
         await s.step()
 
 
-async def test_bytes_are_acknowledged_only_when_they_have_gone_on() -> None:
+async def test_bytes_are_acknowledged_only_after_they_are_forwarded() -> None:
     async with setting("a") as s:
         stream_id = await s.request(end=False)
         sent = 0
@@ -260,7 +260,7 @@ async def test_bytes_are_acknowledged_only_when_they_have_gone_on() -> None:
         assert s.statuses() == ["200"]
 
 
-async def test_draining_ends_with_the_last_stream_and_names_what_it_has_not_looked_at() -> None:
+async def test_draining_ends_with_the_last_stream_and_reports_unprocessed_streams() -> None:
     async with setting("a") as s:
         await s.request()
         s.side.drain()
@@ -293,6 +293,6 @@ async def fuzz(pieces: list[tuple[bool, bytes]]) -> None:
 
 @settings(max_examples=300, deadline=None)
 @given(st.lists(st.tuples(st.booleans(), st.one_of(frames, st.binary(max_size=60))), max_size=14))
-def test_any_frames_of_either_side_end_in_good_order(pieces: list[tuple[bool, bytes]]) -> None:
+def test_arbitrary_frames_from_either_side_are_handled_cleanly(pieces: list[tuple[bool, bytes]]) -> None:
     """No frames make the filter raise, hang, or keep a lease once the client has gone."""
     asyncio.run(fuzz(pieces))

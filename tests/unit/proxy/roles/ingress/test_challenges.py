@@ -33,7 +33,7 @@ async def mesh() -> AsyncIterator[Mesh]:
         yield made
 
 
-async def test_a_path_is_answered_before_any_route(mesh: Mesh) -> None:
+async def test_a_challenge_path_takes_precedence_over_routes(mesh: Mesh) -> None:
     async with gateway(mesh) as edge:
         await edge.serve(TO_HTTPS, {}, GatewayListener(challenges=(ASKED,)))
         status, _, body = await edge.curl(f"{PATH}token-1")
@@ -69,7 +69,7 @@ def answered(certificate: x509.Certificate) -> bytes:
 
 
 @pytest.mark.parametrize("has_certificate", [True, False])
-async def test_an_authority_gets_its_answer_by_tls_and_clients_the_site(mesh: Mesh, has_certificate: bool) -> None:
+async def test_the_ca_gets_the_tls_challenge_and_clients_get_the_site(mesh: Mesh, has_certificate: bool) -> None:
     site = certificate_for("shop.example")
     tls = https(site).tls if has_certificate else ListenerTls()
     async with gateway(mesh, secure=True) as edge:

@@ -30,7 +30,7 @@ def specs() -> dict[str, SidecarUpstream]:
     return found
 
 
-async def test_one_change_costs_the_same(specs: dict[str, SidecarUpstream]) -> None:
+async def test_the_cost_of_one_change_does_not_depend_on_size(specs: dict[str, SidecarUpstream]) -> None:
     calls: dict[int, list[int]] = {FEW: [], MANY: []}
     async with Mesh() as mesh, gateway(mesh) as edge:
         for count, costs in calls.items():

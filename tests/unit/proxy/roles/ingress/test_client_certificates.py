@@ -20,7 +20,7 @@ SHOP, PARTNER, STRANGER = (
 )
 
 
-async def test_clients_show_certificates_of_the_authorities_that_the_listener_names(tmp_path: Path) -> None:
+async def test_client_certificates_must_come_from_the_listeners_cas(tmp_path: Path) -> None:
     shown = {}
     for name, certificate in (("partner", PARTNER), ("stranger", STRANGER)):
         (folder := tmp_path / name).mkdir()
@@ -62,7 +62,7 @@ async def test_clients_show_certificates_of_the_authorities_that_the_listener_na
 
 
 @pytest.mark.parametrize("content", [None, "no certificate", "é"])
-def test_without_the_authorities_nobody_is_served(tmp_path: Path, content: str | None) -> None:
+def test_no_client_is_served_if_the_cas_are_missing(tmp_path: Path, content: str | None) -> None:
     file = tmp_path / "ca.pem"
     if content is not None:
         file.write_text(content)

@@ -60,7 +60,7 @@ async def answer(edge: Gateway, sent: bytes) -> bytes:
     return got
 
 
-async def test_slow_heads_idle_connections_and_huge_heads_end(edge: Gateway) -> None:
+async def test_slow_heads_idle_connections_and_huge_heads_are_closed(edge: Gateway) -> None:
     assert b" 408 " in await answer(edge, b"GET / HTTP/1.1\r\nHost: a")
     assert b" 431 " in await answer(edge, b"GET / HTTP/1.1\r\nHost: a\r\nX: " + b"x" * 100_000)
     for silent in (b"", b"P", b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\4\0\0\0\0\0"):
@@ -81,11 +81,11 @@ async def test_slow_heads_idle_connections_and_huge_heads_end(edge: Gateway) -> 
         b"CONNECT a:1 HTTP/1.1\r\nHost: a:1\r\n\r\n",
     ],
 )
-async def test_what_servers_read_in_two_ways_is_refused(edge: Gateway, head: bytes) -> None:
+async def test_ambiguous_requests_are_rejected(edge: Gateway, head: bytes) -> None:
     assert (await answer(edge, head)).split()[1] in (b"400", b"405")
 
 
-def test_a_client_has_no_more_than_is_left_for_others() -> None:
+def test_a_client_gets_no_more_than_remains_for_others() -> None:
     shares = FairShares(8)
     assert [shares.acquire("a") for _ in range(6)].count(True) == 4
     assert [shares.acquire("b") for _ in range(4)].count(True) == 2
@@ -128,7 +128,7 @@ BIG_ASKED = {
 
 
 @pytest.mark.parametrize("version", SLOW_BODY)
-async def test_a_body_that_trickles_in_ends(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_slow_body_times_out(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_clients, "MIN_RATE_WINDOW_S", 0.5)
     reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
     writer.write(SLOW_BODY[version])
@@ -142,7 +142,7 @@ async def test_a_body_that_trickles_in_ends(edge: Gateway, version: str, monkeyp
 
 
 @pytest.mark.parametrize("version", BIG_ASKED)
-async def test_an_answer_that_is_not_taken_ends(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_unread_response_times_out(edge: Gateway, version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(slow_clients, "MIN_RATE_WINDOW_S", 0.5)
     reader, writer = await asyncio.open_connection("127.0.0.1", edge.port)
     writer.write(BIG_ASKED[version])
@@ -151,7 +151,7 @@ async def test_an_answer_that_is_not_taken_ends(edge: Gateway, version: str, mon
     writer.close()
 
 
-async def test_while_memory_is_short_who_keeps_most_waiting_loses_it(
+async def test_the_client_with_the_most_buffered_data_is_dropped_when_memory_is_low(
     edge: Gateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("proxy.listeners.slow_clients.CLIENT_WAIT_S", 0.0)
@@ -184,7 +184,7 @@ async def test_while_memory_is_short_who_keeps_most_waiting_loses_it(
     [PING, SETTINGS, priority(3, 0), window(1, 0), data(stream=1)],
     ids=["pings", "settings", "priorities", "windows", "empty data"],
 )
-async def test_a_flood_of_frames_for_nothing_ends_the_connection(edge: Gateway, frame: bytes) -> None:
+async def test_a_flood_of_useless_frames_closes_the_connection(edge: Gateway, frame: bytes) -> None:
     begun = BEGIN + headers(CUT + b"\x04" + string(b"/") + HOST)
     goaway = (await answer(edge, begun + frame * 5000)).rpartition(b"\0\0\x08\x07\0\0\0\0\0")[2]
     assert goaway[4:8] == b"\0\0\0\x0b", "ENHANCE_YOUR_CALM"

@@ -58,7 +58,7 @@ async def serve(edge: Gateway, site: Member, listener: GatewayListener) -> None:
     await edge.serve({("http-route", "site"): to_all("site")}, {"site": site}, listener)
 
 
-async def test_the_certificate_is_chosen_by_name_and_requests_for_another_one_get_421(
+async def test_sni_selects_the_certificate_and_requests_for_another_host_get_421(
     site: tuple[Mesh, Member],
 ) -> None:
     mesh, member = site
@@ -79,7 +79,7 @@ async def test_the_certificate_is_chosen_by_name_and_requests_for_another_one_ge
             assert (await edge.curl("/", version, "-H", "Host: x.b.example", host="b.example"))[0] == 200
 
 
-async def test_tls_versions_are_bounded_as_the_listener_says(site: tuple[Mesh, Member]) -> None:
+async def test_tls_versions_are_limited_as_the_listener_specifies(site: tuple[Mesh, Member]) -> None:
     mesh, member = site
     one, old = certificate_for("a.example"), ssl.TLSVersion.TLSv1_2
     async with gateway(mesh, secure=True) as edge:
@@ -104,7 +104,7 @@ async def test_a_listener_whose_certificate_is_missing_serves_nobody(site: tuple
 
 
 @pytest.mark.parametrize("kept", ["in a file", "in the entry"])
-async def test_a_replaced_certificate_is_taken_and_no_request_is_lost(
+async def test_a_replaced_certificate_is_loaded_without_losing_requests(
     site: tuple[Mesh, Member], tmp_path: Path, kept: str
 ) -> None:
     mesh, member = site
@@ -131,7 +131,7 @@ async def test_a_replaced_certificate_is_taken_and_no_request_is_lost(
         assert set(statuses) == {200}
 
 
-def test_files_that_are_half_written_change_nothing(tmp_path: Path) -> None:
+def test_partially_written_files_change_nothing(tmp_path: Path) -> None:
     one, other = certificate_for("a.example"), certificate_for("b.example")
     paths = stored(one, tmp_path)
     held = IngressCertificates(ListenerTls((paths,)), ())
@@ -152,7 +152,7 @@ def test_files_that_are_half_written_change_nothing(tmp_path: Path) -> None:
     ("age", "days", "said"),
     [(60, 30, ""), (83, 6, "expires on"), (91, -1, "expired on"), (3, 3, ""), (5, 1, "expires on")],
 )
-def test_a_certificate_that_ends_soon_is_told_of(age: float, days: float, said: str) -> None:
+def test_an_expiring_certificate_is_reported(age: float, days: float, said: str) -> None:
     held = IngressCertificates(ListenerTls((certificate_for("b.example", "a.example", days=days, age=age),)), ())
     told = held.warnings(time.time())
     assert [text[: text.index(said) + len(said)] for text in told] == [
@@ -168,7 +168,7 @@ def test_a_certificate_that_ends_soon_is_told_of(age: float, days: float, said: 
         (ListenerCertificate(certificate_for("a").certificate, certificate_for("a").private_key), "another"),
     ],
 )
-def test_a_certificate_that_cannot_be_shown_is_named_and_stops_no_other(
+def test_an_unusable_certificate_is_reported_and_does_not_affect_others(
     certificate: ListenerCertificate, said: str
 ) -> None:
     good = certificate_for("a.example")
@@ -179,7 +179,7 @@ def test_a_certificate_that_cannot_be_shown_is_named_and_stops_no_other(
     assert [name for name, _ in held.expiries] == ["a.example"]
 
 
-async def test_tls_in_front_of_a_service_of_tcp() -> None:
+async def test_tls_termination_for_a_tcp_service() -> None:
     async with Mesh() as mesh:
         app = await mesh.app()
         member = await mesh.member("db", "db-1", port=app.port)

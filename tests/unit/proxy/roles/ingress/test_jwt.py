@@ -22,7 +22,7 @@ ROUTE = {"Parents": PARENTS, "Rules": [ADMIN, {"Services": [{"Name": "site"}]}]}
 
 
 @pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
-async def test_a_route_asks_for_tokens(version: str) -> None:
+async def test_a_route_requires_a_jwt(version: str) -> None:
     with serving_http(Mirror) as port:
         async with Mesh() as mesh, gateway(mesh) as edge:
             site = await mesh.member("site", "site-1", port=port)

@@ -80,7 +80,7 @@ async def edge() -> AsyncIterator[Gateway]:
                 yield edge
 
 
-async def test_browsers_of_http2_get_the_pages_of_apps_that_speak_http1(edge: Gateway) -> None:
+async def test_http2_browsers_get_pages_from_http1_apps(edge: Gateway) -> None:
     assert await edge.curl("/pages/big", "--http2") == (200, "2", "x" * BIG)
     assert await edge.curl("/pages/until-end", "--http2") == (200, "2", "all of it")
     assert await edge.curl("/pages/chunked", "--http2") == (200, "2", "abcde")
@@ -91,19 +91,19 @@ async def test_browsers_of_http2_get_the_pages_of_apps_that_speak_http1(edge: Ga
     assert "content-length: 1234" in head
 
 
-async def test_what_a_route_does_to_one_answer_is_not_done_to_the_next(edge: Gateway) -> None:
+async def test_a_routes_edits_to_one_response_do_not_leak_into_the_next(edge: Gateway) -> None:
     for path, version, times in (("/once", "--http1.1", 1), ("/once", "--http2", 1), ("/mirror", "--http2", 0)):
         _, _, said = await edge.curl(path, version, "-i")
         assert said.lower().count("x-once: 1") == times, (path, version)
 
 
 @pytest.mark.parametrize("options", [(), ("-H", "Expect: 100-continue"), ("-H", "Content-Length:")])
-async def test_uploads_by_http2_reach_apps_that_speak_http1(edge: Gateway, options: tuple[str, ...]) -> None:
+async def test_http2_uploads_reach_http1_apps(edge: Gateway, options: tuple[str, ...]) -> None:
     code, _, said = await edge.curl("/mirror", "--http2", "-d", "y" * 100_000, *options)
     assert (code, json.loads(said)["body"]) == (200, 100_000)
 
 
-async def test_a_grpc_client_calls_at_the_port_of_the_website(edge: Gateway) -> None:
+async def test_grpc_and_a_website_share_a_port(edge: Gateway) -> None:
     credentials = grpc.ssl_channel_credentials(CERTIFICATE.certificate.encode())
     options = [("grpc.ssl_target_name_override", "shop.example")]
     async with grpc.aio.secure_channel(f"127.0.0.1:{edge.port}", credentials, options) as channel:
@@ -123,7 +123,7 @@ async def test_http1_clients_reach_services_that_speak_http2(edge: Gateway, tmp_
             assert (code, version, said.encode()) == (200, "1.1", asked.read_bytes())
 
 
-async def test_http1_clients_of_a_grpc_service_are_told_what_it_speaks(edge: Gateway) -> None:
+async def test_http1_clients_of_a_grpc_service_get_an_error_naming_the_protocol(edge: Gateway) -> None:
     code, _, said = await edge.curl("/test.Echo/Unary", "--http1.1")
     assert code == 505
     assert "HTTP/2" in said

@@ -13,7 +13,7 @@ from tests.support.sidecars import Mesh
 
 
 @pytest.mark.parametrize("version", ["--http1.1", "--http2-prior-knowledge"])
-async def test_each_client_has_a_limit_of_its_own_whatever_it_claims(version: str) -> None:
+async def test_each_client_has_its_own_limit_despite_spoofed_headers(version: str) -> None:
     limit = RequestLimit(0.0001, 2, Match(path_prefix="/shop"), per="client")
     with serving_http(Mirror) as port:
         async with Mesh() as mesh:

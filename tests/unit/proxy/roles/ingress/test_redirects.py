@@ -31,14 +31,14 @@ def route(**redirect: Any) -> dict[str, Any]:
         (Redirect(hostname="a.example"), (b"http", b"A.example"), "http://a.example/x?y=1"),
     ],
 )
-def test_the_url_is_that_of_the_request_with_what_the_route_says(
+def test_the_redirect_url_combines_the_request_and_the_route(
     to: Redirect, came: tuple[bytes, bytes], leads: str
 ) -> None:
     assert location(to, *came, b"/x?y=1") == leads
 
 
 @pytest.mark.parametrize("version", ["--http1.1", "--http2"])
-async def test_clients_are_sent_on(version: str) -> None:
+async def test_clients_are_redirected(version: str) -> None:
     async with Mesh() as mesh, gateway(mesh, secure=True) as edge:
         shown = https(certificate_for("shop.example"))
         await edge.serve({("http-route", "away"): route(Hostname="new.example", StatusCode=301)}, {}, shown)
@@ -49,7 +49,7 @@ async def test_clients_are_sent_on(version: str) -> None:
         assert (await edge.curl("/a", version))[0] == 308
 
 
-async def test_plain_requests_are_sent_to_https() -> None:
+async def test_plain_http_is_redirected_to_https() -> None:
     async with Mesh() as mesh, gateway(mesh) as edge:
         await edge.serve({("http-route", "safe"): route(Scheme="https", Port=8443)}, {})
         code, _, head = await edge.curl("/a", "--include", "-d", "body")

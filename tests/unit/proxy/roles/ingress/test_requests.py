@@ -31,7 +31,7 @@ ROUTES = {"site": "/shop", "empty": "/empty"}
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_without_a_route_the_answer_is_404_and_without_an_instance_503(edge: Gateway, version: str) -> None:
+async def test_no_route_gives_404_and_no_instance_gives_503(edge: Gateway, version: str) -> None:
     for path, status in (("/shop/1", 200), ("/elsewhere", 404), ("/empty/1", 503)):
         code, spoken, body = await edge.curl(path, version)
         assert (code, spoken) == (status, version[len("--http") :]), body
@@ -48,7 +48,7 @@ async def test_a_denied_request_names_no_service(edge: Gateway, version: str) ->
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_apps_are_told_of_the_client_by_the_gateway_alone(edge: Gateway, version: str) -> None:
+async def test_only_the_gateway_sets_client_information_for_apps(edge: Gateway, version: str) -> None:
     claims = ["X-Forwarded-For: 10.9.9.9", "X_Forwarded_For: 10.9.9.9", "X-Forwarded-Client-Cert: URI=spiffe://x"]
     claims += ["X-Replaced-Path: /10.9.9.9", "X-Original-Forwarded-For: 10.9.9.9"]
     options = [part for claim in (*claims, "X-Real-IP: 1.1.1.1", "X-Kept: yes") for part in ("-H", claim)]
@@ -76,6 +76,6 @@ async def test_apps_are_told_of_the_client_by_the_gateway_alone(edge: Gateway, v
         ("/shop/..;/admin", ""),
     ],
 )
-async def test_route_and_app_read_the_same_path(edge: Gateway, version: str, asked: str, sent: str) -> None:
+async def test_route_and_app_see_the_same_path(edge: Gateway, version: str, asked: str, sent: str) -> None:
     code, _, body = await edge.curl(asked, version)
     assert (code, json.loads(body).get("path", "")) == ((200, sent) if sent else (400, ""))

@@ -160,7 +160,7 @@ async def test_sni_selects_certificates_and_client_validation(site: Site, tmp_pa
                 await shown(edge.port, name)
 
 
-async def test_requiring_client_certificates_ends_the_connections_that_have_none(site: Site) -> None:
+async def test_requiring_client_certificates_closes_connections_without_one(site: Site) -> None:
     mesh, services = site
     certificates = {"shop": [certificate_for("shop.example")]}
     validated = {**TLS, "ClientValidation": {"CACert": certificate_for("partner").certificate}}

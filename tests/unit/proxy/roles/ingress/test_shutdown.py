@@ -40,7 +40,7 @@ async def slow() -> AsyncIterator[tuple[Gateway, SlowApp]]:
             yield edge, slow
 
 
-async def test_a_gateway_that_ends_lets_requests_finish_and_takes_no_more(slow: tuple[Gateway, SlowApp]) -> None:
+async def test_a_stopping_gateway_lets_requests_finish_and_accepts_no_more(slow: tuple[Gateway, SlowApp]) -> None:
     edge, app = slow
     calls = [asyncio.create_task(edge.curl("/", version)) for version in ("--http1.1", "--http2")]
     await until(lambda: app.asked == 2)
@@ -52,7 +52,7 @@ async def test_a_gateway_that_ends_lets_requests_finish_and_takes_no_more(slow: 
     assert [await call for call in calls] == [(200, "1.1", "first-last"), (200, "2", "first-last")]
 
 
-async def test_a_deleted_intention_ends_live_requests_within_a_second(slow: tuple[Gateway, SlowApp]) -> None:
+async def test_deleting_an_intention_aborts_in_flight_requests_within_a_second(slow: tuple[Gateway, SlowApp]) -> None:
     edge, app = slow
     calls = [asyncio.create_task(edge.curl("/", version)) for version in ("--http1.1", "--http2")]
     await until(lambda: app.asked == 2)
@@ -63,7 +63,7 @@ async def test_a_deleted_intention_ends_live_requests_within_a_second(slow: tupl
     assert not any("last" in body for _, _, body in answers)
 
 
-async def test_a_deleted_intention_ends_live_connections_of_tcp_and_websockets() -> None:
+async def test_deleting_an_intention_closes_tcp_and_websocket_connections() -> None:
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if (await reader.readline()).startswith(b"GET"):
             await reader.readuntil(b"\r\n\r\n")

@@ -101,7 +101,7 @@ async def test_http2_clients_get_the_hints_and_trailers_of_an_http1_app(body: st
             assert output.endswith(f"\r\n\r\n{body}x-sum: 1\r\n")
 
 
-async def test_an_http1_app_cannot_send_hints_without_end() -> None:
+async def test_an_http1_app_cannot_send_unlimited_hints() -> None:
     async with in_front_of(http1_app(HINT * 200), "http") as edge:
         assert (await edge.curl("/", "--http2-prior-knowledge", "-X", "POST"))[0] == 502
 

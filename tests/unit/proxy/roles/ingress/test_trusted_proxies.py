@@ -32,11 +32,11 @@ VERSIONS = ["--http1.1", "--http2-prior-knowledge"]
         ([b"10.0.0.3, 10.0.0.2"], "10.0.0.3"),
     ],
 )
-def test_only_what_trusted_proxies_appended_is_believed(said: list[bytes], client: str) -> None:
+def test_only_addresses_appended_by_trusted_proxies_are_trusted(said: list[bytes], client: str) -> None:
     assert TrustedProxies(("10.0.0.0/8",)).client(said, "10.0.0.1") == client
 
 
-def test_networks_are_taken_as_people_write_them() -> None:
+def test_networks_are_accepted_in_common_notations() -> None:
     trusted = TrustedProxies(("10.1.2.3/8", "2001:db8::/32", "192.0.2.1"))
     assert "10.9.9.9" in trusted
     assert "::ffff:10.9.9.9" in trusted
@@ -50,7 +50,7 @@ def test_networks_are_taken_as_people_write_them() -> None:
 
 
 @pytest.mark.parametrize("version", VERSIONS)
-async def test_a_load_balancer_speaks_for_its_clients_and_the_log_names_them(version: str, tmp_path: Path) -> None:
+async def test_a_load_balancers_client_addresses_are_used_and_logged(version: str, tmp_path: Path) -> None:
     log = tmp_path / "calls.log"
     with serving_http(Mirror) as port:
         async with Mesh() as mesh:
@@ -73,7 +73,7 @@ async def test_a_load_balancer_speaks_for_its_clients_and_the_log_names_them(ver
     assert [bool(line["reason"]) for line in lines] == [False, False, True]
 
 
-async def test_the_log_names_clients_of_tcp(tmp_path: Path) -> None:
+async def test_the_log_has_tcp_client_addresses(tmp_path: Path) -> None:
     log = tmp_path / "calls.log"
     with serving_http(Mirror) as port:
         async with Mesh() as mesh:
