@@ -61,7 +61,7 @@ class LogSetting(Generic[T]):
 
     def reset(self, index: int, term: int, value: T, *, keep_later: bool) -> None:
         """Replace the history with an installed snapshot's value. Later entries are kept if the log keeps them."""
-        later = [kept for kept in self._values if kept[0] > index] if keep_later else []
+        later = [item for item in self._values if item[0] > index] if keep_later else []
         self._values = [(index, value), *later]
         self._update(term)
 

@@ -114,7 +114,7 @@ class Journal:
             self.clear()  # an empty log may start at any index
         elif entryFrom < len(self._state.entries):
             self._mark_not_durable_from(self._state.entries[entryFrom][1])
-            self._append_record(Record(Kind.CUT, 0, self._state.entries[entryFrom][1]))
+            self._append_record(Record(Kind.TRUNCATE, 0, self._state.entries[entryFrom][1]))
 
     def deleteEntriesTo(self, entryTo: int) -> None:
         """Remove the entries before this position, because a snapshot covers them."""

@@ -34,7 +34,7 @@ class Kind(IntEnum):
     """The type of a record. Zero is unused, so that a run of zero bytes never parses."""
 
     ENTRY = 1  # append (payload, index, term)
-    CUT = 2  # remove the entries from `index` on: they conflicted
+    TRUNCATE = 2  # remove the entries from `index` on: they conflicted
     COMPACT = 3  # remove the entries below `index`; payload: number of the first segment still needed
     RESET = 4  # a snapshot was installed: the log is the one empty entry (b"", index, term)
     CLEAR = 5  # the log is empty

@@ -49,7 +49,7 @@ class LogState:
             if entries and index != entries[-1][1] + 1:
                 raise ValueError(f"entry {index} does not follow entry {entries[-1][1]}")
             entries.append((payload, index, term))
-        elif kind is Kind.CUT:
+        elif kind is Kind.TRUNCATE:
             if entries:
                 del entries[max(0, index - entries[0][1]) :]
         elif kind is Kind.COMPACT:
@@ -81,7 +81,7 @@ class SegmentMap:
         """Account for one record written to the newest segment."""
         if record.kind is Kind.ENTRY:
             self._next_index = record.idx + 1
-        elif record.kind is Kind.CUT:
+        elif record.kind is Kind.TRUNCATE:
             # Entries from here on will be written again, to the newest segment.
             self._first_index = [min(first, record.idx) for first in self._first_index]
             self._next_index = record.idx
