@@ -67,7 +67,7 @@ async def renew(*members: Member) -> None:
     await until(lambda: not any(session.core.draining for m in members for session in m.sidecar.context.pool._live))
 
 
-def test_what_is_told_apart() -> None:
+def test_the_leak_check_detects_a_reference_cycle() -> None:
     class Cycle:
         def __init__(self) -> None:
             self.me = self

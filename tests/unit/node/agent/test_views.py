@@ -94,7 +94,7 @@ async def test_unchanged_rows_are_not_rebuilt() -> None:
     await views.close()
 
 
-async def test_holding_reports_when_no_data_is_available() -> None:
+async def test_acquiring_a_view_fails_when_no_data_is_available() -> None:
     views = Views(Feed())  # type: ignore[arg-type]
     with pytest.raises(NodeError, match="No cluster leader"):
         async with views.acquired("catalog.nodes", timeout_s=0.01):

@@ -59,7 +59,7 @@ async def test_addresses_carry_the_name_servers_ttl(server: NameServer) -> None:
     assert valid_s == 20
 
 
-async def test_a_name_can_be_resolved_again_before_its_ttl_expires(server: NameServer) -> None:
+async def test_each_lookup_queries_the_name_server_despite_the_ttl(server: NameServer) -> None:
     await resolve_with_ttl("db.example", 5432)
     asked = server.questions
     await resolve_with_ttl("db.example", 5432)
