@@ -1,8 +1,8 @@
-"""What the HTTP listener costs a request, without sockets: its fast lane and aiohttp's own protocol, in one process.
+"""Measure the HTTP listener's CPU time per request without sockets: its fast path and aiohttp's protocol.
 
     .venv/bin/python -m benchmarks.http_front
 
-The best of a few batches, in µs of this thread's CPU. `status` has a handler that does next to nothing.
+Prints the best of a few batches, in µs of thread CPU time. `status` has a trivial handler.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class Sink(asyncio.Transport):
 
 
 async def cost_us(factory: Any, request: bytes) -> float:
-    """Return the CPU of one request on a connection made by ``factory``."""
+    """Return the CPU time of one request on a connection created by ``factory``."""
     sink, protocol = Sink(), factory()
     protocol.connection_made(sink)
     best_s = float("inf")

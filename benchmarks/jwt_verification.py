@@ -44,7 +44,7 @@ request = function() next = next %% #requests + 1 return requests[next] end
 
 
 class Called(Target):
-    """A called sidecar, whose CPU counts, behind several calling ones."""
+    """An inbound sidecar, whose CPU time is measured, and several sidecars that call it."""
 
     def __init__(self, name: str, ports: list[int], protocol: str, processes: list[subprocess.Popen[bytes]]) -> None:
         super().__init__(name, ports[0], processes[:1], protocol, beside=processes[1:])
@@ -52,7 +52,7 @@ class Called(Target):
 
 
 def called(directory: Path, ca: TestCA, app_port: int, *, signer: Signer, name: str, callers: int) -> Called:
-    """Run a called sidecar and so many that call it."""
+    """Run an inbound sidecar and the given number of callers."""
     public, *ports = free_ports(1 + callers)
     protocol = HTTP2 if name.endswith(HTTP2) else HTTP
     intention = Intention(source_name="web", destination_name="backend", action="allow")
@@ -83,7 +83,7 @@ def called(directory: Path, ca: TestCA, app_port: int, *, signer: Signer, name: 
 
 
 def load(target: Called, script: Path, token: str, seconds: int) -> tuple[float, float]:
-    """Return requests per second, and CPU of one in µs."""
+    """Return requests per second, and the CPU time per request in µs."""
     before = target.cpu_s()
     command = ["wrk", "-t1", "-c32", f"-d{seconds}s", "-s", str(script)]
     if target.protocol == HTTP2:

@@ -1,11 +1,11 @@
-"""How long a large state keeps a server's event loop from other work: at snapshots, and when a server joins.
+"""Measure how long a large state blocks a server's event loop during snapshots and when a server joins.
 
     python -m benchmarks.loop_stalls [--rows 1000000] [--seconds 5]
 
-Two real servers as processes: `server-1` begins with a snapshot of so many keys and serves writes without pause;
-it makes another snapshot and compacts its log; then `server-2`, with an empty disk, joins and is fed that snapshot.
-A task of each loop that sleeps one millisecond notes how late it wakes: by the wall clock, which counts whatever
-else runs on the machine, and in CPU time of the loop's thread, which counts what the loop itself did meanwhile.
+Runs two real server processes. `server-1` starts from a snapshot with the given number of keys, serves continuous
+writes, takes another snapshot and compacts its log. Then `server-2` joins with an empty disk and receives that
+snapshot. On each loop, a task sleeps for a millisecond and records how late it wakes, both in wall-clock time (which
+includes other load on the machine) and in the loop thread's CPU time.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ WRITERS = 4
 
 
 class Watch:
-    """Notes how late a sleeping task of this loop wakes."""
+    """Records how late a sleeping task on this loop wakes."""
 
     def __init__(self) -> None:
         self.wall_ms: list[float] = []
@@ -63,7 +63,7 @@ class Watch:
             self.cpu_ms.append((time.thread_time() - cpu) * 1000)
 
     def take(self) -> dict[str, Any]:
-        """Return the worst since the last call."""
+        """Return the worst delay since the last call."""
         wall, cpu = sorted(self.wall_ms), sorted(self.cpu_ms)
         collecting, self.wall_ms, self.cpu_ms, self.collecting_ms = self.collecting_ms, [], [], 0.0
         if not wall:
@@ -73,7 +73,7 @@ class Watch:
 
 
 async def serve(config: ClusterConfig, name: str) -> None:
-    """Run one server and do what each line on stdin says, answering with one line of JSON."""
+    """Run one server, executing each line on stdin as a command and replying with one line of JSON."""
     server = ServerNode(config, config.node(name))
     watch = Watch()
     tasks = [asyncio.create_task(watch.run())]

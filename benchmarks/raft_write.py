@@ -1,10 +1,10 @@
-"""What one write costs the raft core, its driver and the journal in Python, on the leader and on its followers.
+"""Measure the Python cost of one write in the Raft core, driver and journal, on the leader and its followers.
 
     .venv/bin/python -m benchmarks.raft_write [--writes 3000] [--rounds 5] [--calls]
 
-Three servers in one process hand over encoded messages in memory; disks take everything at once, and no clock but the
-benchmark's own moves. So there is no socket, no TLS, no wait: what is left is ours. Times are the CPU's, of the best
-round; `--calls` counts function calls instead, which no other work on the machine disturbs.
+Three servers in one process exchange encoded messages in memory, with instant disks and a simulated clock. There are
+no sockets, TLS or waits, so only Lictor's code is measured. Times are CPU times from the best round. `--calls` counts
+function calls instead, which other load on the machine does not affect.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ GAP_S = 0.0008
 
 
 class _File:
-    """A file that has always room and keeps nothing."""
+    """A file that discards writes and never fills up."""
 
     def append(self, data: bytes) -> None: ...
     def sync(self) -> None: ...
@@ -81,7 +81,7 @@ class _Timer:
 
 
 class _Server:
-    """One server: its driver's loop and the ends of its syncs are the benchmark's queues."""
+    """One server, whose event loop and sync completions are driven by the benchmark's queues."""
 
     def __init__(self, name: str, bench: Bench) -> None:
         self.name, self.bench = name, bench
@@ -146,7 +146,7 @@ class _Server:
 
 
 class Bench:
-    """The three, and a world in which everything happens at once but in order."""
+    """The three servers, in a simulation where events are instantaneous but ordered."""
 
     def __init__(self) -> None:
         self.now = 100.0
@@ -168,7 +168,7 @@ class Bench:
         return self.now
 
     def settle(self) -> None:
-        """Let happen what is due; a sync ends when nothing else is left to do."""
+        """Run all pending events. A sync completes only when nothing else is left to do."""
         while self.due or self.syncs:
             server, action = (self.due or self.syncs).popleft()
             began = time.thread_time()
@@ -176,7 +176,7 @@ class Bench:
             server.seconds += time.thread_time() - began
 
     def write(self) -> None:
-        """Replicate one command and see it applied."""
+        """Replicate one command and wait until it is applied."""
         self._count += 1
         self.now += GAP_S
         command = KVSet(f"bench/{self._count}", b"v" * 256)
@@ -192,7 +192,7 @@ class Bench:
         assert outcome == [None]
 
     def round(self, writes: int) -> list[float]:
-        """Return what a write took each server, in microseconds."""
+        """Return each server's time per write in microseconds."""
         for server in self.servers.values():
             server.seconds = 0.0
         for _ in range(writes):

@@ -1,10 +1,10 @@
-"""What an open web page costs an agent with many sidecars.
+"""Measure what an open web UI costs an agent with many sidecars.
 
     python -m benchmarks.watching [--sidecars 100] [--seconds 30]
 
-Each sidecar is a connection that reports the calls of three services, one of which goes on calling. The page is a
-reader of ``/v1/mesh/traffic`` that asks again as soon as it is answered. The agent is a server too (``agent -dev``):
-its CPU is that of everything between the sidecars and the page, shown as a part of a core.
+Each sidecar is a connection that reports calls from three services, one of which keeps calling. The web UI is
+simulated by polling ``/v1/mesh/traffic`` continuously. The agent is also the server (``agent -dev``), so its CPU
+time, shown as a fraction of a core, covers everything between the sidecars and the UI.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class Counts:
 
 
 async def sidecar(api: Api, number: int) -> None:
-    """Register a service and its sidecar, and follow the stream for good."""
+    """Register a service and its sidecar, and follow the stream indefinitely."""
     name = f"service-{number}"
     definition = {
         "ID": f"{name}-proxy",
@@ -84,7 +84,7 @@ async def sidecar(api: Api, number: int) -> None:
 
 
 async def page(address: str) -> None:
-    """Read the traffic as the web page does."""
+    """Poll the traffic as the web UI does."""
     index = 0
     async with aiohttp.ClientSession() as session:
         while True:
@@ -94,7 +94,7 @@ async def page(address: str) -> None:
 
 
 async def measure(address: str, agent: psutil.Process, options: argparse.Namespace) -> None:
-    """Print the agent's CPU without a page, with one, and without again."""
+    """Print the agent's CPU use without the web UI, with it, and without it again."""
     running = [asyncio.create_task(sidecar(Api(address, wait_s=60.0), n)) for n in range(options.sidecars)]
     await asyncio.sleep(SETTLE_S + options.sidecars / 10)
     for open_page in (False, True, False, True):

@@ -1,8 +1,8 @@
-"""What one change of a service of many instances costs: a server, an agent that follows it, and a sidecar there.
+"""Measure what one change to a service with many instances costs a server, an agent and a sidecar.
 
     python -m benchmarks.wide_service [-instances 3000] [-changes 50]
 
-All three run in this process, one after the other for each change. Printed is the CPU time of each, per change.
+All three run in this process and handle each change in sequence. Prints each one's CPU time per change.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class Costs(NamedTuple):
 
 
 class AtHand(SigningBackend):
-    """A backend whose view of the wide service is passed on by hand, so that each side's work can be told apart."""
+    """A backend whose view of the wide service is delivered manually, so that each side can be timed separately."""
 
     def __init__(self) -> None:
         super().__init__(TestCa())
@@ -80,7 +80,9 @@ class Follower:
 
 
 async def measure(instances: int, changes: int, *, whole: bool = False) -> Costs:
-    """Return what a change costs each of the three. ``whole``: for a sidecar that takes whole sections alone."""
+    """Return the cost of a change for each of the three. ``whole`` simulates a sidecar that does not support
+    deltas.
+    """
     backend = AtHand()
     await backend.use_root()
     for number in range(100):

@@ -1,7 +1,7 @@
-"""A server with a bug on purpose: ``python -P planted_server.py BUG agent -config FILE -node NAME``.
+"""A server with a planted bug: ``python -P planted_server.py BUG agent -config FILE -node NAME``.
 
-Its disk, with or without the bug, is one that a power cut finds unready: what was written but not synced is held in
-this process, so that ``kill -9`` loses it, as a power cut would what the kernel held.
+With or without the bug, unsynced writes are buffered in this process, so ``kill -9`` loses them just as a power
+failure would lose the kernel's cache.
 """
 
 from __future__ import annotations

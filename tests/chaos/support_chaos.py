@@ -1,4 +1,4 @@
-"""Clusters of real server processes for directed chaos tests, and a witness who records what it is answered."""
+"""Clusters of real server processes for scripted chaos tests, and a client that records its history."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A server whose disk is full stops and says so, acknowledges nothing it has not stored, and comes back."""
+"""A server with a full disk stops with an error, acknowledges nothing that it has not stored, and recovers."""
 
 from __future__ import annotations
 
@@ -90,7 +90,7 @@ def _keys(supervisor: Supervisor, node: str, mode: str) -> set[str]:
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize(("means", "role"), [("tmpfs", "leader"), ("rlimit", "follower")])
-def test_a_server_with_a_full_disk_stops_and_comes_back(means: str, role: str, tmp_path: Path) -> None:
+def test_a_server_with_a_full_disk_stops_and_recovers(means: str, role: str, tmp_path: Path) -> None:
     if means == "tmpfs" and not _may_mount(tmp_path / "mount"):
         pytest.skip("mounting a small tmpfs needs root and CAP_SYS_ADMIN; the rlimit variant runs anywhere")
     with _cluster(tmp_path / "c", mounts=means == "tmpfs") as (cluster, disks):

@@ -1,4 +1,4 @@
-"""Servers whose clocks are minutes apart: leases, sessions and linearizability do not rest on the time of day."""
+"""Leases, sessions and linearizability are unaffected by minutes of clock skew between servers."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def _prefixes() -> dict[str, tuple[str, ...]]:
 
 
 @pytest.mark.timeout(240)
-async def test_clocks_that_are_minutes_apart_break_no_promise(tmp_path: Path) -> None:
+async def test_minutes_of_clock_skew_break_no_guarantee(tmp_path: Path) -> None:
     with server_processes(tmp_path / "c", prefixes=_prefixes()) as cluster:
         for name, skew_s in SKEWS_S.items():
             assert abs(_ahead_s(cluster, name) - skew_s) < 30

@@ -1,4 +1,4 @@
-"""One cluster for each file of tests: starting its processes for every test would take longer than the tests."""
+"""One cluster per test file, since starting one for every test would take longer than the tests."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 @pytest.fixture
 def lictor(cluster: Mesh) -> Iterator[Mesh]:
-    """The module's cluster; what a test stood up on it is ended after the test."""
+    """The module's cluster. Processes that a test starts on it are stopped after the test."""
     yield cluster
     for one in reversed(cluster.backgrounds):
         one.stop()
@@ -30,7 +30,7 @@ def lictor(cluster: Mesh) -> Iterator[Mesh]:
 
 @pytest.fixture
 def stage(lictor: Mesh) -> Iterator[Mesh]:
-    """The same for tests with Envoys, with no rule that an earlier test wrote."""
+    """The module's cluster for Envoy tests, cleared of rules from earlier tests."""
     need_envoy()
     with cleaned(lictor) as stage:
         yield stage

@@ -1,4 +1,4 @@
-"""A real cluster of processes for the end-to-end tests, driven by the ``lictor`` command alone."""
+"""A real multi-process cluster for end-to-end tests, driven only by the ``lictor`` command."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CLIENTS = 2
 
 
 def need(*programs: str) -> None:
-    """Skip, with a reason that pytest prints, where a program is missing; in CI that is a failure."""
+    """Skip the test if a program is missing. In CI, fail instead."""
     missing = [name for name in programs if shutil.which(name) is None]
     if missing and os.environ.get("CI"):
         pytest.fail(f"CI must have {', '.join(missing)}; see .ci/run")
@@ -67,11 +67,11 @@ class Mesh(DemoRunner):
         return Api(self.hosts[host], wait_s=wait_s)
 
     def status(self) -> dict[str, NodeStatus]:
-        """Return what every node tells of itself."""
+        """Return each node's own status report."""
         return {one.name: one for one in self.supervisor.status()}
 
     def revive(self) -> None:
-        """Have all nodes run, as the next test expects it; one that failed may have left some dead or paused."""
+        """Make sure that all nodes are running, since a failed test may have left some dead or paused."""
         supervisor = self.supervisor
         for name in supervisor.names:
             if supervisor.state(name) == PAUSED:
@@ -86,7 +86,7 @@ class Mesh(DemoRunner):
         return leader
 
     def wait_caught_up(self) -> None:
-        """Wait until every server has applied as much as the one that has applied most."""
+        """Wait until every server has caught up with the highest applied index."""
 
         def level() -> bool:
             applied = [one.applied for one in self.status().values() if one.role == "server"]
@@ -95,13 +95,13 @@ class Mesh(DemoRunner):
         assert wait_until(level, PATIENCE_S), self.status()
 
     def environment(self, more: Mapping[str, str] | None = None) -> dict[str, str]:
-        """Return the environment of a shell in which ``lictor`` is typed on host A."""
+        """Return the environment for running ``lictor`` on host A."""
         inherited = super().environment(more)
         path = f"{Path(sys.executable).parent}:{inherited.get('PATH', '')}"
         return {"LICTOR_HTTP_ADDR": self.hosts[0], **inherited, "PATH": path}
 
     def home(self, name: str, services: Sequence[Mapping[str, Any]] = ()) -> Path:
-        """Make a directory to stand in, with a ``proxy.json``."""
+        """Create a working directory with a ``proxy.json``."""
         home = self.directory / name
         home.mkdir(exist_ok=True)
         if services:
@@ -119,7 +119,7 @@ class Mesh(DemoRunner):
         command: Sequence[str] = (),
         **more: Any,
     ) -> None:
-        """Register a service and stand its sidecar before it, by one command."""
+        """Register a service and start its sidecar with one command."""
         self.home(instance, [{"name": name, "port": port, **more}])
         arguments = ["-proxy", "./proxy.json", "-register", "-name", name, "-service-id", instance]
         if upstreams:
@@ -135,7 +135,7 @@ class Mesh(DemoRunner):
         return variables[f"{name}_ADDR"]
 
     def end_background(self, name: str) -> None:
-        """End one of the processes that the test started."""
+        """Stop one of the processes that the test started."""
         for one in [one for one in self.backgrounds if one.name == name]:
             one.stop()
             self.backgrounds.remove(one)
@@ -143,7 +143,7 @@ class Mesh(DemoRunner):
 
 @contextmanager
 def mesh(directory: Path, servers: int = 3) -> Iterator[Mesh]:
-    """Run a cluster on ports of its own; everything is ended by pid when the test is over, however it ends."""
+    """Run a cluster on its own ports, and always stop its processes by pid when the test ends."""
     stage = Mesh(directory, free_offset(servers, CLIENTS))
     stage.servers = servers
     try:
@@ -161,7 +161,7 @@ def mesh(directory: Path, servers: int = 3) -> Iterator[Mesh]:
 
 @contextmanager
 def cleaned(lictor: Mesh) -> Iterator[Mesh]:
-    """Give a mesh from which what a test, even one that failed, has written is gone afterwards."""
+    """Yield a mesh, and afterwards remove whatever the test wrote, even if it failed."""
     yield lictor
     for one in reversed(lictor.backgrounds):
         one.stop()
@@ -190,7 +190,7 @@ def cleaned(lictor: Mesh) -> Iterator[Mesh]:
 
 
 class Writer:
-    """Writes without end through one agent, in a thread, and remembers what was acknowledged."""
+    """Writes continuously through one agent in a thread, and records the acknowledged writes."""
 
     def __init__(self, api: Api, name: str) -> None:
         self.api = api
@@ -227,7 +227,7 @@ class Writer:
             time.sleep(0.02)
 
     def lost(self, api: Api) -> list[str]:
-        """Return what was acknowledged and is not there."""
+        """Return the acknowledged writes that are missing."""
         services = api.get("/v1/catalog/services", {"consistent": ""}).json()
         rows = api.get("/v1/connect/intentions", {"consistent": ""}).json()
         pairs = {(row["SourceName"], row["DestinationName"]) for row in rows}

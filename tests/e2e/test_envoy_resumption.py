@@ -1,4 +1,4 @@
-"""The real Envoy, without xDS, as any foreign peer: TLS sessions are resumed both ways."""
+"""TLS session resumption in both directions with a real, statically configured Envoy."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def handshakes(member: Member, direction: str) -> dict[str, int]:
     }
 
 
-async def test_we_resume_sessions_that_envoy_gave_us(tmp_path: Path) -> None:
+async def test_a_sidecar_resumes_sessions_issued_by_envoy(tmp_path: Path) -> None:
     need_envoy()
     async with Mesh() as mesh:
         app = await mesh.app()
@@ -61,7 +61,7 @@ async def test_we_resume_sessions_that_envoy_gave_us(tmp_path: Path) -> None:
         assert handshakes(client, "outbound") == {"no": 2, "yes": 10}
 
 
-async def test_envoy_resumes_sessions_that_we_gave_it(tmp_path: Path) -> None:
+async def test_envoy_resumes_sessions_issued_by_a_sidecar(tmp_path: Path) -> None:
     need_envoy()
     async with Mesh() as mesh:
         _, server, _ = await mesh.pair()

@@ -1,4 +1,4 @@
-"""What servers' deaths may not do: lose what was acknowledged, or break a call that runs through sidecars."""
+"""Server failures must not lose acknowledged writes or break calls between sidecars."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_killing_any_server_loses_nothing_and_breaks_no_call(lictor: Mesh, echo:
     _no_call_broke(load, holding)
 
 
-def test_killing_all_servers_at_once_brings_everything_back(lictor: Mesh, echo: str) -> None:
+def test_everything_recovers_after_all_servers_are_killed_at_once(lictor: Mesh, echo: str) -> None:
     holding, load = lictor.client("hold", echo), lictor.client("load", echo)
     holding.wait_line("holding", PATIENCE_S)
     servers = [name for name, one in lictor.status().items() if one.role == "server"]
@@ -101,7 +101,7 @@ def test_without_a_leader_a_command_waits_a_bounded_time(lictor: Mesh) -> None:
     assert lictor.lictor("kv", "put", "a", "b", host=0).returncode == 0
 
 
-def test_one_server_of_three_starts_and_says_what_is_missing(lictor: Mesh) -> None:
+def test_one_server_of_three_starts_and_reports_the_missing_ones(lictor: Mesh) -> None:
     servers = [name for name, one in lictor.status().items() if one.role == "server"]
     lictor.cluster("kill", *servers)
     try:
@@ -146,7 +146,7 @@ def test_a_paused_server_returns_without_deposing_the_leader(lictor: Mesh) -> No
     assert (now.raft, now.term) == ("leader", term)
 
 
-def test_an_agents_death_and_return_break_no_call(lictor: Mesh, echo: str) -> None:
+def test_an_agent_crash_and_restart_break_no_call(lictor: Mesh, echo: str) -> None:
     holding, load = lictor.client("hold", echo), lictor.client("load", echo)
     holding.wait_line("holding", PATIENCE_S)
     lictor.cluster("kill", "client-1", "client-2")
@@ -164,7 +164,7 @@ def test_an_agents_death_and_return_break_no_call(lictor: Mesh, echo: str) -> No
     assert wait_until(lambda: lictor.call(echo).returncode == 0, PATIENCE_S)
 
 
-def test_a_stopped_sidecar_leaves_the_catalogs_healthy_ones_until_it_goes_on(lictor: Mesh) -> None:
+def test_a_paused_sidecar_is_unhealthy_until_it_resumes(lictor: Mesh) -> None:
     def healthy() -> list[str]:
         rows = lictor.api(0).get("/v1/health/connect/halted", {"passing": "true"}).json()
         return [row["Service"]["Proxy"]["DestinationServiceID"] for row in rows]
@@ -181,7 +181,7 @@ def test_a_stopped_sidecar_leaves_the_catalogs_healthy_ones_until_it_goes_on(lic
         assert wait_until(lambda: healthy() == ["halted-1"], PATIENCE_S)
 
 
-def test_plain_text_gets_nowhere_and_leaves_one_line(lictor: Mesh, echo: str) -> None:
+def test_plaintext_is_rejected_and_logged_once(lictor: Mesh, echo: str) -> None:
     (public,) = {
         row["Service"]["Port"] for row in lictor.api().get("/v1/health/connect/echo-server").json()
     }  # fmt: skip

@@ -1,4 +1,4 @@
-"""gRPC through a real cluster: a configuration entry and a withdrawn method are in force at sidecars at once."""
+"""gRPC through a real cluster: config entry changes and revoked methods apply at sidecars immediately."""
 
 from __future__ import annotations
 
@@ -107,9 +107,7 @@ def channel(lictor: Mesh, one: int, two: int) -> Iterator[grpc.Channel]:
         yield made
 
 
-def test_a_splitters_change_and_a_methods_withdrawal_are_in_force_at_once(
-    lictor: Mesh, channel: grpc.Channel
-) -> None:
+def test_a_splitter_change_and_a_revoked_method_apply_immediately(lictor: Mesh, channel: grpc.Channel) -> None:
     caller = Caller(channel)
     try:
         assert wait_until(lambda: len(caller.calls) > 20, PATIENCE_S), caller.failures[:3]

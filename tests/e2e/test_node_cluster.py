@@ -1,4 +1,4 @@
-"""Three servers and agents in one loop, over real TLS and disks: what the backends promise."""
+"""Backend guarantees, with three servers and agents on one event loop over real TLS and disks."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def test_a_retry_with_the_same_request_id_is_applied_once(tmp_path: Path) 
         assert (again.index, again.value) == (first.index, True)
 
 
-async def test_refusals_and_bad_requests_keep_their_kind_over_rpc(tmp_path: Path) -> None:
+async def test_rejections_and_bad_requests_keep_their_type_over_rpc(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1) as running:
         follower = await running.follower()
         for backend in (running.clients["client-1"].backend, follower.backend):
@@ -100,7 +100,7 @@ async def test_refusals_and_bad_requests_keep_their_kind_over_rpc(tmp_path: Path
             await running.clients["client-1"].backend.query("internal.ca_signing_material")
 
 
-async def test_leaves_are_signed_for_what_is_registered_on_the_asking_node(tmp_path: Path) -> None:
+async def test_leaves_are_signed_for_services_registered_on_the_requesting_node(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=2) as running:
         await running.follower()
         one, two = (running.clients[name].backend for name in ("client-1", "client-2"))
@@ -119,7 +119,7 @@ async def test_leaves_are_signed_for_what_is_registered_on_the_asking_node(tmp_p
         assert refused.value.http_status == 403
 
 
-async def test_a_leaf_asked_for_before_its_registration_arrives_waits_for_it(tmp_path: Path) -> None:
+async def test_a_leaf_request_waits_for_its_registration(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1) as running:
         client = running.clients["client-1"].backend
         domain = await trust_domain(client)
@@ -133,7 +133,7 @@ async def test_a_leaf_asked_for_before_its_registration_arrives_waits_for_it(tmp
         assert "BEGIN CERTIFICATE" in await asked
 
 
-async def test_the_root_is_made_once_sealed_and_rotated_without_a_gap(tmp_path: Path) -> None:
+async def test_the_root_is_created_once_encrypted_and_rotated_without_a_gap(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1) as running:
         leader = await running.leader()
         client = running.clients["client-1"].backend
@@ -160,7 +160,7 @@ async def test_the_root_is_made_once_sealed_and_rotated_without_a_gap(tmp_path: 
             assert secrets not in data
 
 
-async def test_operators_see_and_move_leadership(tmp_path: Path) -> None:
+async def test_operators_can_view_and_transfer_leadership(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1) as running:
         leader = await running.leader()
         client = running.clients["client-1"].backend
@@ -204,7 +204,7 @@ async def test_a_server_leaves_and_another_joins(tmp_path: Path) -> None:
         assert result.value["Value"] == b"1"
 
 
-async def test_a_new_server_joins_by_itself_and_votes(tmp_path: Path) -> None:
+async def test_a_new_server_joins_automatically_and_votes(tmp_path: Path) -> None:
     port = free_ports(1)[0]
     extra = f'[nodes.server-9]\nrole = "server"\njoin = true\nrpc_port = {port}\nhttp_port = 0\ndns_port = 0\n'
     async with cluster(tmp_path, extra=extra) as running:
@@ -219,7 +219,7 @@ async def test_a_new_server_joins_by_itself_and_votes(tmp_path: Path) -> None:
         assert result.value["Value"] == b"1"
 
 
-async def test_an_agent_cannot_plant_a_root_of_its_own(tmp_path: Path) -> None:
+async def test_an_agent_cannot_install_its_own_root(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1) as running:
         await running.leader()
         client = running.clients["client-1"].backend
@@ -230,7 +230,7 @@ async def test_an_agent_cannot_plant_a_root_of_its_own(tmp_path: Path) -> None:
             await client.apply(RetireCARoot("aa"))
 
 
-async def test_parked_readers_of_an_agent_share_one_place_on_the_server(tmp_path: Path) -> None:
+async def test_an_agents_blocking_readers_share_one_slot_on_the_server(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=1, clients=1) as running:
         server = await running.leader()
         client = running.clients["client-1"].backend
@@ -251,7 +251,7 @@ async def test_parked_readers_of_an_agent_share_one_place_on_the_server(tmp_path
             assert (result.index, len(result.decode(tuple[InstanceHealth, ...]))) == (second, 2)
 
 
-async def test_stale_reads_of_an_agent_are_answered_locally_and_never_go_back(tmp_path: Path) -> None:
+async def test_an_agents_stale_reads_are_local_and_monotonic(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=1, clients=1) as running:
         await running.leader()
         client = running.clients["client-1"].backend
@@ -272,7 +272,7 @@ async def test_stale_reads_of_an_agent_are_answered_locally_and_never_go_back(tm
         assert (len(result.value), result.known_leader) == (6, False)
 
 
-async def test_following_ends_with_a_bad_query(tmp_path: Path) -> None:
+async def test_a_subscription_with_an_invalid_query_ends(tmp_path: Path) -> None:
     async with cluster(tmp_path, servers=1, clients=1) as running:
         await running.leader()
         client = running.clients["client-1"].backend
@@ -282,7 +282,7 @@ async def test_following_ends_with_a_bad_query(tmp_path: Path) -> None:
         await eventually(lambda: len(client.cache) == 0)
 
 
-async def test_a_restore_goes_on_while_the_agent_moves_to_another_server(tmp_path: Path) -> None:
+async def test_a_restore_continues_while_the_agent_switches_servers(tmp_path: Path) -> None:
     async with cluster(tmp_path, clients=1) as running:
         await running.leader()
         client = running.clients["client-1"]

@@ -1,4 +1,4 @@
-"""What happens in the moments between: an attempt that is given up, a peer that stops, a change in mid-handshake."""
+"""Races in the proxy: abandoned attempts, stalled peers, and changes in the middle of a handshake."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def call_of(member: Member, name: str = "backend") -> TcpCall:
 
 @pytest.mark.parametrize("second", ["lictor", "foreign"])
 @with_mesh
-async def test_a_call_that_moves_on_from_an_instance_that_took_nothing_is_read_on(mesh: Mesh, second: str) -> None:
+async def test_reading_resumes_when_a_call_moves_away_from_a_stalled_instance(mesh: Mesh, second: str) -> None:
     """The app was told to pause for the first instance's sake; the second one is not slow."""
     client, first, app = await mesh.pair()
     other = await mesh.member("backend", "backend-2", port=app.port)
@@ -88,9 +88,7 @@ def stream_is_full(member: Member) -> bool:
 
 @pytest.mark.parametrize("sent", [False, True])
 @with_mesh
-async def test_a_request_of_which_nothing_was_sent_is_made_elsewhere_whatever_its_method(
-    mesh: Mesh, sent: bool
-) -> None:
+async def test_an_unsent_request_is_retried_elsewhere_whatever_its_method(mesh: Mesh, sent: bool) -> None:
     """As a connection is. One that was sent may have been served."""
     apps = [HttpApp(answer=simple(b"b%d" % number)) for number in (1, 2)]
     client, first, _ = await mesh.pair(apps[0].handle)
@@ -116,7 +114,7 @@ async def test_a_request_of_which_nothing_was_sent_is_made_elsewhere_whatever_it
 
 
 @with_mesh
-async def test_a_slow_foreign_peer_makes_us_hold_little_though_much_had_waited_for_it(
+async def test_buffering_for_a_slow_third_party_peer_stays_small_after_a_backlog(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """What the app sends before the handshake is over goes out in one piece, and may fill the connection."""
@@ -185,7 +183,7 @@ async def test_a_slow_foreign_peer_makes_us_hold_little_though_much_had_waited_f
 
 @pytest.mark.parametrize("protocol", ["http", "grpc", "tcp"])
 @with_mesh
-async def test_a_caller_sends_no_more_than_a_little_while_our_app_is_being_connected(
+async def test_a_caller_can_send_only_a_little_while_the_local_app_is_being_connected(
     mesh: Mesh, protocol: str
 ) -> None:
     """An app that does not take connections for now must not make us hold what its callers have to say meanwhile."""
@@ -240,7 +238,7 @@ async def filled(address: tuple[str, int]) -> socket.socket:
 
 
 @with_mesh
-async def test_the_clock_of_all_timeouts_survives_one_that_fails(
+async def test_the_shared_timeout_clock_survives_a_failing_callback(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     client, _, _ = await mesh.pair()
@@ -257,7 +255,7 @@ async def test_the_clock_of_all_timeouts_survives_one_that_fails(
 
 @pytest.mark.parametrize("wrong", ["data", "end"])
 @with_mesh
-async def test_what_comes_before_the_admission_ends_that_stream_and_no_other(mesh: Mesh, wrong: str) -> None:
+async def test_a_frame_before_admission_ends_only_that_stream(mesh: Mesh, wrong: str) -> None:
     """The stream is given up, so it must not stay open, and what comes on it still is not the next attempt's."""
     client, server, _ = await mesh.pair()
     await server.allow("web")

@@ -38,7 +38,7 @@ async def foreign_server(mesh: Mesh) -> tuple[asyncio.Server, int]:
 
 
 @with_mesh
-async def test_foreign_upstream_is_dialed_once_for_each_connection(mesh: Mesh) -> None:
+async def test_a_third_party_upstream_is_dialled_once_per_connection(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     listener, port = await foreign_server(mesh)
     await client.route("backend", msgspec.structs.replace(server.endpoint, port=port))
@@ -79,7 +79,7 @@ class Foreign(SocketChannel):
 
 
 @with_mesh
-async def test_each_direction_of_a_call_to_a_foreign_peer_ends_by_itself(mesh: Mesh) -> None:
+async def test_a_call_to_a_third_party_peer_supports_half_close(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     poller = Poller()
     loop = asyncio.get_running_loop()
@@ -133,7 +133,7 @@ async def test_each_direction_of_a_call_to_a_foreign_peer_ends_by_itself(mesh: M
 
 
 @with_mesh
-async def test_each_direction_of_a_foreign_peers_call_ends_by_itself(mesh: Mesh) -> None:
+async def test_a_call_from_a_third_party_peer_supports_half_close(mesh: Mesh) -> None:
     heard: list[bytes] = []
 
     async def app(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -181,7 +181,7 @@ async def test_each_direction_of_a_foreign_peers_call_ends_by_itself(mesh: Mesh)
 
 
 @with_mesh
-async def test_foreign_upstream_is_cut_when_it_is_deregistered(mesh: Mesh) -> None:
+async def test_a_third_party_upstream_is_disconnected_when_it_is_deregistered(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     listener, port = await foreign_server(mesh)
     await client.route("backend", msgspec.structs.replace(server.endpoint, port=port))
@@ -196,7 +196,9 @@ async def test_foreign_upstream_is_cut_when_it_is_deregistered(mesh: Mesh) -> No
 
 @pytest.mark.parametrize("gone", [True, False])
 @with_mesh
-async def test_a_request_under_way_to_a_foreign_instance_ends_when_it_is_deregistered(mesh: Mesh, gone: bool) -> None:
+async def test_an_in_flight_request_to_a_third_party_instance_is_aborted_on_deregistration(
+    mesh: Mesh, gone: bool
+) -> None:
     """And goes on when another one is."""
     client, server, _ = await mesh.pair()
     ended = asyncio.Event()
@@ -232,7 +234,7 @@ async def test_a_request_under_way_to_a_foreign_instance_ends_when_it_is_deregis
 
 
 @with_mesh
-async def test_admin_endpoint_shows_all_but_keys(mesh: Mesh) -> None:
+async def test_the_admin_endpoint_shows_everything_except_keys(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
     base = f"http://127.0.0.1:{client.ports.admin_port}"
@@ -282,7 +284,7 @@ async def test_not_ready_without_intentions(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_nobody_is_let_in_or_called_before_it_is_known_who_is_revoked(mesh: Mesh) -> None:
+async def test_no_calls_are_accepted_or_made_until_revocations_are_known(mesh: Mesh) -> None:
     """An agent that can't find out about one thing in time says the rest."""
     client, server, _ = await mesh.pair()
     for member, direction in ((client, "outbound"), (server, "inbound")):

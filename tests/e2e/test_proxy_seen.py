@@ -1,4 +1,4 @@
-"""What a sidecar shows of the calls between two services, and the sessions that it opens ahead of them."""
+"""A sidecar's metrics for calls between two services, and the sessions that it opens in advance."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def test_a_retry_an_ejection_and_a_refusal_are_counted_for_the_pair(mesh: 
 
 
 @with_mesh
-async def test_a_request_without_another_instance_to_try_is_no_retry(mesh: Mesh) -> None:
+async def test_a_request_with_no_other_instance_to_try_is_not_counted_as_a_retry(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair(App().handle)
     dead = msgspec.structs.replace(server.endpoint, port=1)
     await client.route("backend", dead, protocol="http")
@@ -81,7 +81,7 @@ async def test_a_request_without_another_instance_to_try_is_no_retry(mesh: Mesh)
 
 
 @with_mesh
-async def test_latencies_are_a_histogram_to_prometheus(mesh: Mesh) -> None:
+async def test_latencies_are_exported_as_a_prometheus_histogram(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair(App().handle)
     me = server.sidecar.config.self
     assert me is not None
@@ -104,7 +104,7 @@ async def test_latencies_are_a_histogram_to_prometheus(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_the_certificates_age_and_what_is_left_of_it(mesh: Mesh) -> None:
+async def test_certificate_age_and_remaining_lifetime_are_exported(mesh: Mesh) -> None:
     client, server, _ = await mesh.pair()
     assert value(client, "lictor_certificate_issued_seconds") <= time.time()
     assert value(client, "lictor_certificate_expiry_seconds") > time.time()
@@ -113,13 +113,13 @@ async def test_the_certificates_age_and_what_is_left_of_it(mesh: Mesh) -> None:
     assert value(server, "lictor_handshake_failures_total") == -1
 
 
-def test_of_several_workers_the_oldest_certificate_counts() -> None:
+def test_the_oldest_certificate_among_workers_is_reported() -> None:
     one, two = (Snapshot(gauges=[("lictor_certificate_issued_seconds", (), at)]) for at in (200.0, 100.0))
     assert merged([one, two]).gauges == [("lictor_certificate_issued_seconds", (), 100.0)]
 
 
 @with_mesh
-async def test_a_renewed_certificates_sessions_are_opened_before_calls_need_them(mesh: Mesh) -> None:
+async def test_sessions_are_opened_in_advance_after_a_certificate_renewal(mesh: Mesh) -> None:
     client, _, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
     opened = value(client, "lictor_sessions_opened_total", direction="outbound")
@@ -131,7 +131,9 @@ async def test_a_renewed_certificates_sessions_are_opened_before_calls_need_them
 
 
 @with_mesh
-async def test_only_those_to_where_calls_went_lately(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sessions_are_opened_in_advance_only_to_recently_called_instances(
+    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
+) -> None:
     client, _, _ = await mesh.pair()
     assert await client.ask() == b"hi\n"
     monkeypatch.setattr(pool, "RECENTLY_USED_S", -1.0)

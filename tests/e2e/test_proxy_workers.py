@@ -49,7 +49,7 @@ async def stats(member: Member, path: str = "stats") -> str:
             return await answer.text()
 
 
-async def test_the_workers_run_before_anybody_is_told_of_the_sidecar() -> None:
+async def test_workers_start_before_the_sidecar_is_advertised() -> None:
     group = WorkerGroup(SidecarOptions(public_port=free_ports(1)[0]), 2)
     await group.bind()
     processes = [worker.process for worker in group.pool._spare.values()]
@@ -87,7 +87,7 @@ async def test_workers_share_an_upstreams_port_and_are_counted_as_one(mesh: Mesh
 
 
 @with_mesh
-async def test_workers_that_die_are_replaced_by_ones_that_know_all_and_drain_ends_them(mesh: Mesh) -> None:
+async def test_dead_workers_are_replaced_with_fully_configured_ones_and_stop_on_drain(mesh: Mesh) -> None:
     client, server = await group_pair(mesh, server_workers=2)
     group = server.group
     assert group is not None
@@ -138,9 +138,7 @@ async def test_workers_that_die_are_replaced_by_ones_that_know_all_and_drain_end
     assert [pid for pid in pids if os.path.exists(f"/proc/{pid}")] == []  # noqa: ASYNC240
 
 
-async def test_a_worker_that_dies_takes_its_own_connections_alone_and_the_next_one_knows_what_changed_meanwhile() -> (
-    None
-):
+async def test_a_dead_worker_loses_only_its_own_connections_and_its_replacement_is_up_to_date() -> None:
     async with Mesh() as mesh:
         client, server = await group_pair(mesh, client_workers=2)
         group = client.group
@@ -177,9 +175,7 @@ async def test_a_worker_that_dies_takes_its_own_connections_alone_and_the_next_o
 
 
 @with_mesh
-async def test_a_worker_that_is_started_as_a_drain_begins_does_not_hold_it_up(
-    mesh: Mesh, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_worker_started_during_a_drain_does_not_delay_it(mesh: Mesh, monkeypatch: pytest.MonkeyPatch) -> None:
     client, _ = await group_pair(mesh, client_workers=2)
     group = client.group
     assert group is not None
@@ -196,7 +192,7 @@ async def test_a_worker_that_is_started_as_a_drain_begins_does_not_hold_it_up(
 
 
 @with_mesh
-async def test_a_worker_ends_with_its_parent(mesh: Mesh) -> None:
+async def test_a_worker_exits_with_its_parent(mesh: Mesh) -> None:
     server = await mesh.member("backend", "backend-1", workers=1)
     group = server.group
     assert group is not None
@@ -207,7 +203,7 @@ async def test_a_worker_ends_with_its_parent(mesh: Mesh) -> None:
     assert worker.process.returncode == 0
 
 
-def test_a_shared_port_is_spread_and_closed_to_strangers() -> None:
+def test_a_shared_port_is_load_balanced_and_closed_to_other_processes() -> None:
     ours = share([bind("127.0.0.1", 0)], 2)
     port = ours[0].getsockname()[1]
     with pytest.raises(PortUnavailable):
@@ -237,7 +233,7 @@ def test_a_shared_port_is_spread_and_closed_to_strangers() -> None:
             share([bind("127.0.0.1", stranger.getsockname()[1])], 2)
 
 
-def test_counters_of_processes_are_added_and_survive_them() -> None:
+def test_worker_counters_are_summed_and_survive_worker_exits() -> None:
     first, second = Metrics(), Metrics()
     for metrics, calls in ((first, 2), (second, 3)):
         metrics.count("lictor_refused_total", calls, reason="denied")
@@ -254,6 +250,6 @@ def test_counters_of_processes_are_added_and_survive_them() -> None:
     assert {name: value for name, _, value in after.gauges} == {"lictor_ready": 1, "lictor_sessions": 4}
 
 
-def test_a_number_of_workers_that_cannot_be_is_refused() -> None:
+def test_an_invalid_worker_count_is_rejected() -> None:
     with pytest.raises(ProxyError, match="from 1 to"):
         WorkerGroup(SidecarOptions(), 0)

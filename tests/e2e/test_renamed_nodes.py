@@ -1,4 +1,4 @@
-"""Nodes are started under other names: the cluster, their services and their locks go on."""
+"""Nodes restarted under new names keep their cluster membership, services and locks."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ async def test_a_renamed_client_keeps_its_services_and_locks(tmp_path: Path) -> 
         await server.stop()
 
 
-async def test_a_client_goes_on_under_its_old_name_until_the_servers_know_how(
+async def test_a_client_keeps_its_old_name_until_the_servers_support_renaming(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     older = True
@@ -146,7 +146,7 @@ async def test_a_renamed_server_keeps_its_id_in_raft(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["server-1", "client-2"])
-async def test_a_client_takes_no_name_that_another_node_has(tmp_path: Path, name: str) -> None:
+async def test_a_client_cannot_take_another_nodes_name(tmp_path: Path, name: str) -> None:
     config = make_config(tmp_path, 1, 2)
     server = (await start(config, "server-1")).servers["server-1"]
     try:

@@ -1,4 +1,4 @@
-"""Traffic management as its user has it: the command, real agents and sidecars, plain HTTP clients."""
+"""Traffic management end to end: the CLI, real agents and sidecars, and plain HTTP clients."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ ROUTER = {
 }
 
 
-def test_a_canary_from_its_first_entry_to_its_end(lictor: Mesh) -> None:
+def test_a_canary_rollout_from_start_to_finish(lictor: Mesh) -> None:
     def config(*words: str, may_fail: bool = False) -> Any:
         return lictor.lictor("config", *words, host=0, quiet=True, may_fail=may_fail)
 

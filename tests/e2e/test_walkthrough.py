@@ -134,7 +134,7 @@ def test_the_walkthrough_line_by_line(shell: Shell, programs: tuple[list[str], l
         assert is_listening(port)
 
 
-def test_what_is_created_twice_is_an_error_unless_replaced(shell: Shell) -> None:
+def test_creating_a_duplicate_is_an_error_without_replace(shell: Shell) -> None:
     create = "lictor intentions create -from echo-client-1 -to echo-server-1 -verb http"
     assert shell.type(create).returncode == 0
     again = shell.type(create)
@@ -145,7 +145,7 @@ def test_what_is_created_twice_is_an_error_unless_replaced(shell: Shell) -> None
     assert listed.count("echo-client-1") == 1
 
 
-def test_consuls_own_form_and_check_and_match(shell: Shell) -> None:
+def test_consul_syntax_and_the_check_and_match_commands(shell: Shell) -> None:
     _good(shell.type("lictor intention create -deny web db"), "Created: web => db (deny)\n")
     try:
         denied = shell.type("lictor intention check web db")
@@ -158,7 +158,7 @@ def test_consuls_own_form_and_check_and_match(shell: Shell) -> None:
     assert shell.type("lictor intention delete web db").returncode == 1
 
 
-def test_the_child_gets_the_variables_and_its_status_is_ours(shell: Shell) -> None:
+def test_the_child_gets_the_variables_and_its_exit_status_is_returned(shell: Shell) -> None:
     shell.type("""echo '{"services": [{"name": "echo-client", "port": 0}]}' > proxy.json""")
     done = shell.type(
         "lictor connect -proxy proxy.json -register -service-id echo-client-1 -upstreams my-db=postgres,backend"
@@ -184,7 +184,7 @@ def test_signals_reach_the_child(shell: Shell, number: signal.Signals, status: i
     assert one.process.wait(15) == status
 
 
-def test_sigterm_without_a_child_ends_in_order(shell: Shell) -> None:
+def test_sigterm_without_a_child_shuts_down_gracefully(shell: Shell) -> None:
     mesh = shell.mesh
     mesh.stand("echo-client", "echo-client-1")
     (one,) = mesh.backgrounds
@@ -258,7 +258,7 @@ def test_every_command_works_at_any_node(shell: Shell) -> None:
     assert shell.type("lictor kv get at/client-2").returncode == 1
 
 
-def test_a_live_connection_ends_with_its_intention_and_with_its_identity(shell: Shell) -> None:
+def test_an_open_connection_closes_when_its_intention_or_identity_is_revoked(shell: Shell) -> None:
     mesh = shell.mesh
     (port,) = free_ports(8080, 1)
     with running([sys.executable, app("echo_server")], env=mesh.environment({"PORT": str(port)})):

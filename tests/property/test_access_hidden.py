@@ -1,4 +1,4 @@
-"""What a token may not read changes no byte that it gets, and no filter tells whether there is something hidden."""
+"""Data that a token may not read affects no byte of its responses, and no filter reveals that it exists."""
 
 from __future__ import annotations
 
@@ -127,7 +127,7 @@ OTHERS = {
 """Endpoints with a permission of their own that show nothing of others."""
 
 
-def test_every_endpoint_that_shows_rows_is_asked() -> None:
+def test_every_endpoint_that_returns_rows_is_covered() -> None:
     asked = {path.partition("?")[0] for name in NAMES for path, _ in paths(name)}
 
     def is_asked(pattern: str) -> bool:
@@ -239,7 +239,9 @@ async def answers(node: Node, token: str) -> dict[str, tuple[int, str, str]]:
 
 
 @pytest.mark.parametrize("seed", range(2))
-async def test_what_is_hidden_changes_nothing(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hidden_data_does_not_affect_responses(
+    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(view, "FAILURE_DELAY_S", 0.0)  # nobody gathers reports here
     rng = random.Random(seed)
     readable = rng.sample(NAMES[:3], 1 + seed % 2)  # intentions lead to vault, which nobody may read

@@ -1,4 +1,4 @@
-"""How agents share out the checks of external nodes: laws that hold for any cluster."""
+"""Properties of how external node checks are assigned to agents, for any cluster."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Our end of HTTP/2 against the ``h2`` package's: the same frames, in the same order, and the same verdict.
+"""Our HTTP/2 core compared with the ``h2`` package: given the same frames, both reach the same result.
 
-Each example is a history of one connection: frames that come, well-formed and not, between things that we do. After
-each step both have told the same events, have the same windows, and have answered with the same frames. Where one
-ends the connection the other does, but for two things: ours may be stricter where :func:`stricter` says why, and what
-the RFC calls an error of a stream, a malformed message above all (RFC 9113, section 8.1.1), ends the stream with ours
-where the package ends the connection, by the same code.
+Each example is the history of one connection: valid and invalid incoming frames, interleaved with local actions.
+After each step both must have the same events, windows and outgoing frames. Both must also close the connection
+together, with two exceptions. Ours may be stricter where :func:`stricter` gives a reason. And for stream errors,
+mainly malformed messages (RFC 9113, section 8.1.1), ours resets the stream where the package closes the connection,
+with the same code.
 """
 
 from __future__ import annotations
@@ -212,7 +212,7 @@ def apply(pair: Pair, step: tuple[Any, ...]) -> None:
 @example(
     history=[("headers", 3, A_REQUEST, False, ""), ("data", 1, b"a", False, -1), ("headers", 1, A_REQUEST, False, "")]
 )
-def test_every_history_is_what_the_package_makes_of_it(client: bool, history: list[tuple[Any, ...]]) -> None:
+def test_every_frame_sequence_matches_the_h2_package(client: bool, history: list[tuple[Any, ...]]) -> None:
     pair = Pair(client)
     for step in history:
         apply(pair, step)
@@ -223,7 +223,7 @@ def test_every_history_is_what_the_package_makes_of_it(client: bool, history: li
 @pytest.mark.parametrize("client", [False, True])
 @settings(max_examples=300, deadline=None)
 @given(fields=field_lists(), end=st.booleans(), after=st.booleans())
-def test_every_field_list_gets_the_package_s_verdict(
+def test_header_validation_matches_the_h2_package(
     client: bool, fields: list[tuple[bytes, bytes]], end: bool, after: bool
 ) -> None:
     pair = Pair(client)
@@ -238,7 +238,7 @@ def test_every_field_list_gets_the_package_s_verdict(
 
 @settings(max_examples=100, deadline=None)
 @given(history=st.lists(steps, max_size=12), cuts=st.lists(st.integers(0, 400), max_size=20))
-def test_it_does_not_matter_in_which_pieces_bytes_come(history: list[tuple[Any, ...]], cuts: list[int]) -> None:
+def test_chunking_of_input_makes_no_difference(history: list[tuple[Any, ...]], cuts: list[int]) -> None:
     encoder = Encoder()
     data = PREFACE + SETTINGS + ACK
     for step in history:

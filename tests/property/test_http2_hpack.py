@@ -1,4 +1,4 @@
-"""Our header compression says what the ``hpack`` package says, of every block that either can make and of junk."""
+"""Our HPACK codec agrees with the ``hpack`` package on every block that either produces, and on garbage."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def table(theirs: TheirDecoder) -> list[tuple[bytes, bytes]]:
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(lists | st.integers(0, 6000), max_size=12))
-def test_the_package_reads_what_we_write(steps: list[Any]) -> None:
+def test_the_hpack_package_decodes_our_output(steps: list[Any]) -> None:
     ours, theirs = Encoder(), TheirDecoder()
     for step in steps:
         if isinstance(step, int):
@@ -78,7 +78,7 @@ def test_the_package_reads_what_we_write(steps: list[Any]) -> None:
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.tuples(lists, st.booleans()) | st.integers(0, TABLE_BYTES), max_size=12))
-def test_we_read_what_the_package_writes(steps: list[Any]) -> None:
+def test_we_decode_the_hpack_packages_output(steps: list[Any]) -> None:
     theirs, ours, third = TheirEncoder(), Decoder(LIST_BYTES_MAX), TheirDecoder()
     changed = False
     for step in steps:
@@ -103,7 +103,7 @@ def test_we_read_what_the_package_writes(steps: list[Any]) -> None:
 
 @settings(max_examples=200, deadline=None)
 @given(st.lists(lists, max_size=3), st.lists(st.binary(max_size=40), min_size=1, max_size=4), st.randoms())
-def test_of_junk_we_say_what_the_package_says(before: list[Any], junk: list[bytes], random: Any) -> None:
+def test_garbage_is_handled_as_by_the_hpack_package(before: list[Any], junk: list[bytes], random: Any) -> None:
     encoder, ours, theirs = TheirEncoder(), Decoder(LIST_BYTES_MAX), TheirDecoder(LIST_BYTES_MAX)
     for fields in before:
         block = bytearray(encoder.encode(fields, huffman=random.random() < 0.5))
@@ -170,7 +170,7 @@ def test_a_list_beyond_the_limit_is_refused_however_short_its_block_is() -> None
         ours.decode(b"\xbe" * 17 + b"\x20")
 
 
-def test_the_table_stays_within_its_size_whatever_comes() -> None:
+def test_the_table_stays_within_its_size_for_any_input() -> None:
     ours = Decoder(LIST_BYTES_MAX)
     for n in range(3000):
         ours.decode(b"\x40\x04n%03d" % (n % 1000) + b"\x7f\x49" + b"v" * 200)
@@ -184,7 +184,7 @@ def test_the_table_stays_within_its_size_whatever_comes() -> None:
         ours.decode(b"\x3f\xe2\x1f")  # 4097
 
 
-def test_our_table_stays_within_what_is_ours_whatever_is_offered() -> None:
+def test_the_encoder_table_stays_within_our_limit_whatever_the_peer_offers() -> None:
     ours, theirs = Encoder(), TheirDecoder()
     theirs.max_allowed_table_size = 1 << 31
     ours.set_table_size(1 << 31)
@@ -197,7 +197,7 @@ def test_our_table_stays_within_what_is_ours_whatever_is_offered() -> None:
     assert len(ours._seen) <= 64
 
 
-def test_what_is_too_large_for_the_table_is_not_remembered() -> None:
+def test_entries_too_large_for_the_table_are_not_indexed() -> None:
     ours, theirs = Encoder(), TheirDecoder()
     for n in range(100):
         fields = [(b"x-large", b"%d" % n + b"v" * 30_000), (b"x-limit", b"%3d" % n + b"v" * 1000)]
@@ -205,7 +205,7 @@ def test_what_is_too_large_for_the_table_is_not_remembered() -> None:
     assert sum(len(name) + len(value) for name, value in ours._seen) <= 64 * TABLE_BYTES // 4
 
 
-def test_what_differs_each_time_drives_nothing_out() -> None:
+def test_constantly_changing_values_evict_nothing() -> None:
     ours, theirs = Encoder(), TheirDecoder()
     same = [(b"x-same", b"1"), (b"user-agent", b"grpc")]
     for n in range(500):
@@ -214,7 +214,7 @@ def test_what_differs_each_time_drives_nothing_out() -> None:
     assert sorted(table(theirs)) == sorted(same)
 
 
-def test_secrets_are_in_no_table_and_marked_so() -> None:
+def test_secrets_are_never_indexed() -> None:
     ours, theirs = Encoder(), TheirDecoder()
     fields: list[Any] = [
         (b"authorization", b"Bearer x"),

@@ -1,4 +1,4 @@
-"""Deadlines against a naive twin, and views: differences applied one after another give the whole."""
+"""Deadlines compared with a naive reference implementation, and view deltas that add up to the full view."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The TLS transport's short way of one record in one read, and its long one: cut as it may be, the same comes out."""
+"""The TLS transport's single-record fast path and its general path give the same output for any split."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class Ends:
     st.booleans(),
     st.integers(0, 2**32),
 )
-def test_whatever_the_cuts_the_same_comes_out(sizes: list[int], cuts: str, ends: bool, seed: int) -> None:
+def test_output_is_the_same_for_any_split(sizes: list[int], cuts: str, ends: bool, seed: int) -> None:
     rng = random.Random(seed)
 
     async def play() -> None:
@@ -141,7 +141,7 @@ sizes_of_pieces = st.one_of(
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(sizes_of_pieces, max_size=12), st.integers(0, 2**32))
-def test_pieces_leave_in_one_write_and_by_full_records(sizes: list[int], seed: int) -> None:
+def test_chunks_are_sent_in_one_write_as_full_records(sizes: list[int], seed: int) -> None:
     rng = random.Random(seed)
     pieces: list[bytes | memoryview] = [rng.randbytes(size) for size in sizes]
     whole = b"".join(pieces)
@@ -169,7 +169,7 @@ def test_pieces_leave_in_one_write_and_by_full_records(sizes: list[int], seed: i
 
 @settings(max_examples=20, deadline=None)
 @given(st.booleans(), st.integers(RECORD_BYTES + 257, 65535))
-def test_a_record_longer_than_any_is_refused_by_its_header(aligned: bool, length: int) -> None:
+def test_an_oversized_record_is_rejected_by_its_header(aligned: bool, length: int) -> None:
     async def play() -> None:
         both = Ends()
         both.ours.data_received(both.from_peer.read())  # the ticket, after which it is known where records begin

@@ -1,4 +1,6 @@
-"""Laws of the state machine on random logs: determinism, growing indexes, exact wake-ups, retries, the naive twin."""
+"""State machine properties on random logs: determinism, monotonic indexes, exact wakeups, idempotent retries, and
+agreement with a naive reference implementation.
+"""
 
 from __future__ import annotations
 
@@ -89,7 +91,7 @@ def test_equal_logs_give_equal_bytes_with_snapshots_in_between(
 
 @FEW
 @given(LOGS, LOGS, st.data(), st.booleans())
-def test_a_snapshot_is_of_its_index_whatever_is_applied_while_it_is_read(
+def test_a_snapshot_is_unaffected_by_commands_applied_while_it_is_read(
     before: list[c.Command], during: list[c.Command], data: st.DataObject, small: bool
 ) -> None:
     with small_bounds(small), pytest.MonkeyPatch.context() as patch:
@@ -124,7 +126,7 @@ def test_a_snapshot_is_of_its_index_whatever_is_applied_while_it_is_read(
 
 @settings(max_examples=100, deadline=None)
 @given(LOGS, st.booleans())
-def test_indexes_grow_watchers_wake_exactly_and_the_naive_twin_agrees(log: list[c.Command], small: bool) -> None:
+def test_indexes_grow_watchers_wake_exactly_and_the_reference_model_agrees(log: list[c.Command], small: bool) -> None:
     with small_bounds(small):
         state = StateMachine()
         before = [run_query(state.store, name, params) for name, params in state_commands.QUERIES]
@@ -148,7 +150,7 @@ def test_indexes_grow_watchers_wake_exactly_and_the_naive_twin_agrees(log: list[
 
 @FEW
 @given(LOGS, st.integers(1, 5))
-def test_what_changed_makes_the_new_answer_of_an_old_one(log: list[c.Command], every: int) -> None:
+def test_applying_a_delta_to_an_old_result_gives_the_new_one(log: list[c.Command], every: int) -> None:
     state = StateMachine()
     held: dict[tuple[str, str], tuple[Mark, Rows]] = {}
     for number, command in enumerate(encoded(log)):
@@ -184,7 +186,7 @@ def indexes(table: Table[Any, Any]) -> dict[str, Any]:
 
 @FEW
 @given(LOGS)
-def test_indexes_are_what_the_rows_say(log: list[c.Command]) -> None:
+def test_indexes_match_the_rows(log: list[c.Command]) -> None:
     state = StateMachine()
     for number, command in enumerate(encoded(log)):
         state.apply(number + 1, command)
@@ -219,7 +221,9 @@ def test_a_retry_has_the_first_outcome_and_no_second_effect(log: list[c.Command]
 
 @settings(max_examples=200, deadline=None)
 @given(st.binary(max_size=200), st.data())
-def test_no_bytes_make_apply_raise_and_refused_bytes_change_nothing(garbage: bytes, data: st.DataObject) -> None:
+def test_arbitrary_bytes_never_make_apply_raise_and_rejected_ones_change_nothing(
+    garbage: bytes, data: st.DataObject
+) -> None:
     state = StateMachine()
     state.apply(1, encode_envelope(Envelope("a", "2026-01-01T00:00:00Z", c.KVSet("k", b"v"))))
     good = encode_envelope(Envelope("b", "2026-01-01T00:00:01Z", data.draw(state_commands.commands)))

@@ -1,4 +1,4 @@
-"""Writes to access control over RPC: the server checks the token again."""
+"""ACL writes over RPC: the server checks the token again."""
 
 from __future__ import annotations
 
@@ -128,7 +128,7 @@ async def test_an_agent_writes_through_any_server_and_reads_what_it_wrote(tmp_pa
             assert await asyncio.wait_for(_until_refused(tokens, mine), PATIENCE_S) == "ACL not found"
 
 
-async def test_an_agent_logs_bearers_in_and_out_through_any_server(tmp_path: Path) -> None:
+async def test_an_agent_handles_login_and_logout_through_any_server(tmp_path: Path) -> None:
     secret = tmp_path / "token"
     secret.write_text(SECRET)
     secret.chmod(0o600)

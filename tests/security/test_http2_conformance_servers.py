@@ -1,6 +1,6 @@
-"""What a server does wrong by RFC 9113, section by section, and what of both ends takes more than one step.
+"""Server violations of RFC 9113, section by section, and multi-step cases for both ends.
 
-As in ``test_http2_conformance.py``, to a real side of a sidecar: to what asks of the app, and of an instance.
+As in ``test_http2_conformance.py``, cases run against a real sidecar's connections to the app and to an instance.
 """
 
 from __future__ import annotations
@@ -127,7 +127,7 @@ BY_SERVERS = [
 
 @both
 @named(BY_SERVERS)
-async def test_a_server(direction: str, case: Case) -> None:
+async def test_server_frames_have_the_expected_outcome(direction: str, case: Case) -> None:
     """What ends a stream leaves the others alone, and the client is told of nothing that is not of its doing."""
     async with staged(direction) as v:
         v.send(PREFACE + SETTINGS + ACK + ASKED_ALL + headers(ASK, stream=3, end=True))
@@ -164,7 +164,7 @@ def answers(v: Victim) -> list[tuple[int, bytes]]:
 
 
 @both
-async def test_8_1_1_what_is_malformed_is_counted_told_and_logged(
+async def test_8_1_1_malformed_messages_are_counted_reported_and_logged(
     direction: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     told: list[tuple[object, ...]] = []
@@ -205,7 +205,7 @@ async def test_6_5_3_settings_and_6_7_pings_are_acknowledged(direction: str) -> 
 
 
 @both
-async def test_6_9_2_windows_follow_settings_below_nothing_and_back(direction: str) -> None:
+async def test_6_9_2_windows_follow_settings_below_zero_and_back(direction: str) -> None:
     async with staged(direction) as v:
         v.send(PREFACE + settings((4, 10)) + ACK + ASKED_ALL)
         await turns()
@@ -223,7 +223,7 @@ async def test_6_9_2_windows_follow_settings_below_nothing_and_back(direction: s
 
 
 @both
-async def test_6_9_the_connection_s_window_holds_for_all(direction: str) -> None:
+async def test_6_9_the_connection_window_applies_to_all_streams(direction: str) -> None:
     async with staged(direction) as v:
         v.send(PREFACE + settings((4, MAX)) + ACK + ASKED_ALL)
         await turns()
@@ -240,7 +240,7 @@ async def test_6_9_the_connection_s_window_holds_for_all(direction: str) -> None
 
 
 @both
-async def test_4_2_and_6_10_frames_are_no_larger_than_the_other_end_takes(direction: str) -> None:
+async def test_4_2_and_6_10_frames_respect_the_peers_maximum_size(direction: str) -> None:
     async with staged(direction) as v:
         v.send(PREFACE + settings((5, 20_000), (4, MAX)) + ACK + ASKED_ALL)
         await turns()
@@ -268,7 +268,7 @@ SHORT_S = 0.03
 
 @both
 @pytest.mark.parametrize("said", [PREFACE[:5], PREFACE, PREFACE + SETTINGS, PREFACE + SETTINGS + OPEN])
-async def test_a_client_that_does_not_take_our_settings_is_cut_off(direction: str, said: bytes) -> None:
+async def test_a_client_that_does_not_acknowledge_settings_is_disconnected(direction: str, said: bytes) -> None:
     async with staged(direction, settings_timeout_s=SHORT_S) as v:
         v.send(said)
         await until(lambda: v.client.over)
@@ -277,7 +277,9 @@ async def test_a_client_that_does_not_take_our_settings_is_cut_off(direction: st
 
 @both
 @pytest.mark.parametrize("said", [b"", SETTINGS[:5], SETTINGS, SETTINGS + ANSWER])
-async def test_a_server_that_says_no_settings_or_does_not_take_ours_is_cut_off(direction: str, said: bytes) -> None:
+async def test_a_server_that_does_not_send_or_acknowledge_settings_is_disconnected(
+    direction: str, said: bytes
+) -> None:
     async with staged(direction, settings_timeout_s=SHORT_S) as v:
         v.send(PREFACE + SETTINGS + ACK + ASKED_ALL)
         await turns()
@@ -290,7 +292,7 @@ async def test_a_server_that_says_no_settings_or_does_not_take_ours_is_cut_off(d
 
 
 @both
-async def test_who_greets_is_waited_for_no_longer(direction: str) -> None:
+async def test_the_settings_timeout_stops_once_the_peer_responds(direction: str) -> None:
     async with staged(direction, settings_timeout_s=SHORT_S) as v:
         awaited = []
         for said in (b"", PREFACE + SETTINGS, ACK):

@@ -1,4 +1,4 @@
-"""The RPC port closes connections without a fitting certificate or protocol, each with one log line."""
+"""The RPC port closes connections without a valid certificate or protocol, and logs one line for each."""
 
 from __future__ import annotations
 

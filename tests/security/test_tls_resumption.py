@@ -1,5 +1,6 @@
-"""What a TLS session that is resumed may not outlive. Each withdrawal is tried twice: before the ticket is shown, and
-while a handshake that resumes is under way, so that nothing but the checks after it can stop the call."""
+"""Events that must invalidate a resumable TLS session. Each is tested twice: before the ticket is presented, and
+during the resuming handshake, when only the post-handshake checks can stop the call.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +94,7 @@ async def stage(mesh: Mesh, kind: str = "") -> tuple[Member, Leaf, ssl.SSLContex
 
 @pytest.mark.parametrize("kind", [*WITHDRAWALS, "intention denied"])
 @with_mesh
-async def test_a_kept_ticket_lets_nobody_in_after(mesh: Mesh, kind: str) -> None:
+async def test_a_saved_ticket_admits_nobody_after_a_withdrawal(mesh: Mesh, kind: str) -> None:
     server, leaf, caller, kept = await stage(mesh, kind)
     app = mesh.apps[0]
     before = app.connections
@@ -109,7 +110,7 @@ async def test_a_kept_ticket_lets_nobody_in_after(mesh: Mesh, kind: str) -> None
 
 @pytest.mark.parametrize("kind", [*WITHDRAWALS, "intention denied"])
 @with_mesh
-async def test_a_handshake_that_resumes_is_checked_as_things_are_at_its_end(mesh: Mesh, kind: str) -> None:
+async def test_a_resumed_inbound_handshake_is_checked_against_the_latest_state(mesh: Mesh, kind: str) -> None:
     server, leaf, caller, kept = await stage(mesh, kind)
     app = mesh.apps[0]
     before = app.connections
@@ -120,7 +121,7 @@ async def test_a_handshake_that_resumes_is_checked_as_things_are_at_its_end(mesh
 
 
 @with_mesh
-async def test_another_sidecars_ticket_is_no_ticket(mesh: Mesh) -> None:
+async def test_another_sidecars_ticket_is_not_accepted(mesh: Mesh) -> None:
     server, _, caller, kept = await stage(mesh)
     other = await mesh.member("backend", "backend-2", port=mesh.apps[0].port)
     await other.allow("web")
@@ -131,7 +132,7 @@ async def test_another_sidecars_ticket_is_no_ticket(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_renewed_leaf_of_ours_ends_all_tickets(mesh: Mesh) -> None:
+async def test_renewing_the_leaf_invalidates_all_tickets(mesh: Mesh) -> None:
     server, _, caller, kept = await stage(mesh)
     await server.push(leaf=mesh.ca.leaf("backend", "backend-1"))
     again = await call(server.ports.public_port, caller, kept.session)
@@ -140,7 +141,7 @@ async def test_a_renewed_leaf_of_ours_ends_all_tickets(mesh: Mesh) -> None:
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="needs the program openssl")
 @with_mesh
-async def test_one_ticket_is_given_that_allows_no_early_data(mesh: Mesh, tmp_path: Path) -> None:
+async def test_one_ticket_is_issued_and_allows_no_early_data(mesh: Mesh, tmp_path: Path) -> None:
     """As another program sees it. Early data (0-RTT) could be sent again by whoever saw it pass."""
     _, server, _ = await mesh.pair()
     leaf = mesh.ca.leaf("web", "web-1")
@@ -195,7 +196,7 @@ async def towards(mesh: Mesh, kind: str = "") -> tuple[Member, Server, Leaf]:
 
 
 @with_mesh
-async def test_calls_to_a_foreign_peer_resume_its_sessions(mesh: Mesh) -> None:
+async def test_calls_to_a_third_party_peer_resume_its_sessions(mesh: Mesh) -> None:
     client, foreign, _ = await towards(mesh)
     for _ in range(5):
         assert await client.ask() == b"hi\n"
@@ -204,7 +205,7 @@ async def test_calls_to_a_foreign_peer_resume_its_sessions(mesh: Mesh) -> None:
 
 
 @with_mesh
-async def test_a_live_connection_gives_its_session_too(mesh: Mesh) -> None:
+async def test_a_session_can_be_resumed_while_its_connection_is_open(mesh: Mesh) -> None:
     client, foreign, _ = await towards(mesh)
     held = []
     for _ in range(6):
@@ -217,7 +218,7 @@ async def test_a_live_connection_gives_its_session_too(mesh: Mesh) -> None:
 
 @pytest.mark.parametrize("kind", WITHDRAWALS)
 @with_mesh
-async def test_no_session_is_resumed_after(mesh: Mesh, kind: str) -> None:
+async def test_no_session_is_resumed_after_a_withdrawal(mesh: Mesh, kind: str) -> None:
     client, foreign, leaf = await towards(mesh, kind)
     assert len(client.sidecar.context.pool._session_cache) == 1
     await WITHDRAWALS[kind](client, leaf, mesh.ca)
@@ -228,7 +229,7 @@ async def test_no_session_is_resumed_after(mesh: Mesh, kind: str) -> None:
 
 @pytest.mark.parametrize("kind", WITHDRAWALS)
 @with_mesh
-async def test_what_is_resumed_is_checked_as_things_are_at_its_end(mesh: Mesh, kind: str) -> None:
+async def test_a_resumed_outbound_handshake_is_checked_against_the_latest_state(mesh: Mesh, kind: str) -> None:
     client, foreign, leaf = await towards(mesh, kind)
     foreign.meanwhile = lambda: WITHDRAWALS[kind](client, leaf, mesh.ca)
     assert await client.ask() == b""
@@ -237,7 +238,7 @@ async def test_what_is_resumed_is_checked_as_things_are_at_its_end(mesh: Mesh, k
 
 
 @with_mesh
-async def test_an_instance_that_left_the_catalog_and_came_back_is_a_new_one(mesh: Mesh) -> None:
+async def test_a_reregistered_instance_is_treated_as_new(mesh: Mesh) -> None:
     client, foreign, _ = await towards(mesh)
     upstream = client.sidecar.config.upstreams[0]
     await client.route("backend")
@@ -250,7 +251,7 @@ async def test_an_instance_that_left_the_catalog_and_came_back_is_a_new_one(mesh
 
 
 @with_mesh
-async def test_an_instance_in_anothers_place_is_not_shown_its_session(mesh: Mesh) -> None:
+async def test_a_replacement_instance_is_not_offered_the_previous_ones_session(mesh: Mesh) -> None:
     """It answers at the same address, with its own certificate."""
     client, foreign, _ = await towards(mesh)
     upstream = client.sidecar.config.upstreams[0]
@@ -269,7 +270,7 @@ async def test_a_peer_that_forgot_the_session_is_called_with_a_full_handshake(me
 
 
 @with_mesh
-async def test_a_peer_that_fails_over_an_offered_session_is_called_without_one(mesh: Mesh) -> None:
+async def test_a_peer_that_fails_on_an_offered_session_is_called_without_one(mesh: Mesh) -> None:
     """Whatever does not take it: the call goes on, the instance is not blamed, and soon none is offered."""
     client, foreign, _ = await towards(mesh)
     failed = 0

@@ -1,8 +1,8 @@
-"""Bugs on purpose: each is something a Raft implementation, pysyncobj among them, can get wrong.
+"""Planted bugs, each a mistake that a Raft implementation such as pysyncobj can make.
 
-The simulation has to catch every one of them within `SEEDS` seeds; that shows that it can fail. What chance finds
-too seldom (figure 8 of the paper, a stale reply of the same leader's older term, the lease without stickiness) is
-played move by move in `tests/unit/raftstate/raft/test_core.py`.
+The simulation must catch each one within `SEEDS` seeds, which shows that it can fail. Cases that random runs hit too
+rarely (figure 8 of the paper, a stale reply from the same leader's older term, the lease without stickiness) are
+scripted in `tests/unit/raftstate/raft/test_core.py`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What must hold, checked as it happens.
+"""Invariants, checked continuously during a run.
 
 Election safety: one leader per term, one vote per server and term, whatever crashed in between.
 Log matching: an (index, term) names one command and one predecessor, everywhere, for ever.

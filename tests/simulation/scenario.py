@@ -1,4 +1,4 @@
-"""One run: a seed draws the cluster, the clients and the faults; the referee judges; the end must be calm."""
+"""One run: a seed selects the cluster, clients and faults, the referee checks it, and the cluster must converge."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a soak is told, what it reports, and the clock that it sets wrong."""
+"""A soak test's options, its report, and the clock that it skews."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two ends of an HTTP/2 connection, ours and that of the h2 package, that are told the same frames."""
+"""Our HTTP/2 core and the h2 package's, fed the same frames."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ ACK = frame(4, 1, 0, b"")
 
 
 class Theirs(h2.connection.H2Connection):
-    """The package's, set up as ours is; a GOAWAY leaves its streams alone (RFC 9113, section 6.8)."""
+    """The h2 package's connection, configured like ours. A GOAWAY leaves its streams open (RFC 9113, section 6.8)."""
 
     def __init__(self, *, client: bool) -> None:
         super().__init__(
@@ -162,8 +162,9 @@ class Pair:
         self.theirs.data_to_send()
 
     def come(self, data: bytes, *, strict: str = "", lenient: bool = False) -> None:
-        """Both get these bytes; ``strict``: why ours may end the connection, or the stream, where theirs does not;
-        ``lenient``: theirs may where ours does not."""
+        """Feed these bytes to both. ``strict`` gives the reason why ours may close the connection or stream when h2
+        does not. ``lenient`` allows the reverse.
+        """
         wrong: Http2Error | None = None
         refused: H2Error | None = None
         ours: list[Event] = []
@@ -205,7 +206,7 @@ class Pair:
         self.compare()
 
     def compare(self) -> None:
-        """What was answered, and the windows."""
+        """Compare the frames sent in response, and the windows."""
         sent, wanted = frames_of(self.ours.take_output()), frames_of(self.theirs.data_to_send())
         half_closed = {
             at

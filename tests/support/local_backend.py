@@ -1,4 +1,4 @@
-"""A whole backend in one process: a state machine and its watches, no raft, no network. For tests and trials."""
+"""A complete in-process backend for tests: a state machine and its watches, without Raft or a network."""
 
 from __future__ import annotations
 

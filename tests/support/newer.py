@@ -1,4 +1,4 @@
-"""Things that the last release does not know, made up for a test."""
+"""Synthetic features that the last release does not know."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ RECORD = Kind(
 
 @contextmanager
 def new_kind(level: int = 1) -> Iterator[None]:
-    """Have a kind of configuration entry that needs a feature level: one record is all that it takes."""
+    """Add a kind of config entry that needs a feature level, with a single declaration."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setitem(KINDS, KIND, replace(RECORD, level=level))
         yield
@@ -67,7 +67,7 @@ def new_kind(level: int = 1) -> Iterator[None]:
 
 @contextmanager
 def new_field(level: int = 1) -> Iterator[None]:
-    """Have the flags of a key need a feature level."""
+    """Make a key's flags require a feature level."""
     with pytest.MonkeyPatch.context() as patch:
         field_levels: Mapping[str, int] = {"flags": level}
         patch.setattr(c.KVSet, "field_levels", field_levels, raising=False)
@@ -135,7 +135,7 @@ PEERS = families.Family(
 
 @contextmanager
 def new_table() -> Iterator[None]:
-    """Have a table of peers with its commands and queries: one declaration is all that it takes."""
+    """Add a table of peers with its commands and queries, with a single declaration."""
     made = (families.handlers, families.queries, find_query, envelope._decoder, node.levels._commands)
 
     def forget() -> None:

@@ -1,9 +1,9 @@
-"""A file system in memory that forgets and tears whatever was not synced.
+"""An in-memory file system that loses or tears unsynced writes.
 
-`crash()` leaves what a power cut may leave: of each un-synced stretch of a file any set of 512-byte sectors
-(the others hold what was there before, zeros, or rubbish), a length anywhere between the durable and the
-written one, and of the un-synced changes to names any subset. `kill()` leaves all of it, as the kernel does when
-only the process dies: it is read back, and may still be lost at a power cut later. Deterministic for a seed.
+`crash()` simulates a power failure. Any subset of a file's unsynced 512-byte sectors survives (the others hold old
+data, zeros or garbage), its length falls between the durable and the written one, and any subset of unsynced
+directory changes survives. `kill()` simulates a process crash: all data is still readable, but may be lost in a later
+power failure. Both are deterministic for a seed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _T = TypeVar("_T")
 
 
 class SimCrash(Exception):
-    """The power went in the middle of an operation; see `SimDisk.crash_after`."""
+    """A simulated power failure in the middle of an operation; see `SimDisk.crash_after`."""
 
 
 class _Inode:
@@ -96,7 +96,7 @@ class _SimFile:
 
 
 class SimDisk:
-    """`raftstate.storage.disk.Disk` in memory. `capacity`: bytes of all files together, None for no bound."""
+    """An in-memory `raftstate.storage.disk.Disk`. `capacity` is the total size in bytes, or None for no limit."""
 
     def __init__(self, seed: int | random.Random = 0, *, capacity: int | None = None) -> None:
         self.rng = seed if isinstance(seed, random.Random) else random.Random(seed)
@@ -113,7 +113,7 @@ class SimDisk:
 
     @classmethod
     def of(cls, files: dict[str, bytes], seed: int = 0) -> SimDisk:
-        """A disk that durably holds these files, such as `snapshot` gives them."""
+        """Return a disk that durably holds these files, in the form that `snapshot` returns."""
         disk = cls(seed)
         for path, data in files.items():
             disk.make_dir(os.path.dirname(path))
@@ -174,12 +174,12 @@ class SimDisk:
     # --- the kernel's own way to sync ---
 
     def number_of(self, file: _SimFile) -> int:
-        """A number for an open file, good until the next crash."""
+        """Return a descriptor for an open file, valid until the next crash."""
         self._open_files.append(file)
         return len(self._open_files) - 1
 
     def fdatasync(self, number: int) -> None:
-        """Sync the file of this number, as `_SimFile.sync` does."""
+        """Sync the file with this descriptor, as `_SimFile.sync` does."""
         self._open_files[number].sync()
 
     # --- faults ---
@@ -200,13 +200,13 @@ class SimDisk:
             inode.durable[offset] ^= mask
 
     def cut(self, path: str, size: int) -> None:
-        """Shorten a file, durably: the state after a write that got no further."""
+        """Truncate a file durably, as after an incomplete write."""
         inode = self._inode(path)
         del inode.data[size:], inode.durable[size:]
         inode.dirty_from = None if inode.dirty_from is None or inode.dirty_from >= size else inode.dirty_from
 
     def crash(self) -> None:
-        """The power goes, and comes back. Open files are dead; un-synced work is kept, lost or torn."""
+        """Simulate a power failure. Open files become invalid, and unsynced writes are kept, lost or torn."""
         self.life += 1
         self._open_files.clear()
         self._steps_left = None
@@ -219,7 +219,7 @@ class SimDisk:
             self._tear(inode)
 
     def kill(self) -> None:
-        """The process dies, the kernel does not: open files are dead, nothing is lost yet, nothing more durable."""
+        """Simulate a process crash. Open files become invalid, and unsynced writes stay readable but not durable."""
         self.life += 1
         self._open_files.clear()
         self._steps_left = None
@@ -231,7 +231,7 @@ class SimDisk:
     # --- inside ---
 
     def step(self, partly: Callable[[float], object]) -> None:
-        """Count one change; if the power goes here, first do some part of it."""
+        """Count one change. If the power fails at this step, apply part of the change first."""
         if self._steps_left is None:
             return
         if self._steps_left <= 0:

@@ -309,7 +309,7 @@ def drawn(form: inspect.Type) -> st.SearchStrategy[Any]:
 
 
 def every_command() -> st.SearchStrategy[c.Command]:
-    """Return commands of all families that there are now."""
+    """Return commands of every family."""
     return st.one_of([BY_HAND[kind] if kind in BY_HAND else drawn(inspect.type_info(kind)) for kind in handlers()])
 
 

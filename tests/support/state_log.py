@@ -16,17 +16,17 @@ from raftstate.state.result import ReadResult
 
 
 def at_level(machine: StateMachine, level: int = LEVEL) -> None:
-    """Have an empty state be that of a cluster whose servers all know a feature level."""
+    """Set an empty state's feature level, as if all servers supported it."""
     if level:
         machine.store.kv.put(KEY, KVEntry(0, KEY, 0, str(level).encode(), create_index=1, modify_index=1))
         machine.store.undo_log.clear()
 
 
 class Log:
-    """Applies commands one after another; seconds of log time pass only by `pass_time`."""
+    """Applies commands in sequence. Log time advances only through `pass_time`."""
 
     def __init__(self, level: int = LEVEL) -> None:
-        """``level``: the cluster's feature level from the beginning."""
+        """``level`` is the cluster's initial feature level."""
         self.machine = StateMachine()
         at_level(self.machine, level)
         self.index = 0

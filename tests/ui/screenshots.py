@@ -1,4 +1,4 @@
-"""The web page's pictures in ``docs/images/``, made anew by ``python -m tests.ui.screenshots``."""
+"""Regenerate the web UI screenshots in ``docs/images/``: ``python -m tests.ui.screenshots``."""
 
 from __future__ import annotations
 

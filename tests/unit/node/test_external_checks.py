@@ -1,4 +1,4 @@
-"""Checks of external nodes: agents make them as the servers share them out, and take over from each other."""
+"""External node checks: agents run those that the servers assign, and take over from each other."""
 
 from __future__ import annotations
 

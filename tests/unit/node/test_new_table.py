@@ -1,4 +1,4 @@
-"""A new replicated table takes one declaration: it is then listed, checked, guarded, exported and shown."""
+"""One declaration is enough for a new replicated table to be listed, validated, authorized, exported and shown."""
 
 from __future__ import annotations
 

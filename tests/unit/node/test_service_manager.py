@@ -24,7 +24,9 @@ from tests.support.ports import free_ports
 
 
 @pytest.mark.parametrize("abstract", [False, True])
-def test_a_waiting_service_manager_is_told(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool) -> None:
+def test_a_waiting_service_manager_is_notified(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, abstract: bool
+) -> None:
     path = f"{tmp_path}/notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as manager:
         manager.bind("\0" + path if abstract else path)
@@ -34,7 +36,7 @@ def test_a_waiting_service_manager_is_told(tmp_path: Path, monkeypatch: pytest.M
         assert manager.recv(100) == b"READY=1"
 
 
-def test_nobody_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notifying_without_a_service_manager_does_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     notify_ready()
     monkeypatch.setenv("NOTIFY_SOCKET", f"{tmp_path}/gone")
@@ -42,7 +44,7 @@ def test_nobody_waits(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("name", ["lictor-agent", "lictor-sidecar@"])
-def test_units_are_started_again_without_end_and_may_write_logs(name: str) -> None:
+def test_units_restart_indefinitely_and_may_write_logs(name: str) -> None:
     """Five quick failures, such as a port that is taken for a moment, must not end a service for good."""
     unit = configparser.ConfigParser(interpolation=None)
     unit.optionxform = str  # type: ignore[assignment, method-assign]
@@ -52,7 +54,9 @@ def test_units_are_started_again_without_end_and_may_write_logs(name: str) -> No
     assert unit["Service"]["LogsDirectory"] == "lictor"
 
 
-def test_an_agent_that_waits_for_its_founders_is_ready(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_agent_that_waits_for_the_initial_servers_is_ready(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Else systemd ends it after a time in which nobody sets up two more hosts."""
     told: list[str] = []
 
@@ -83,7 +87,7 @@ def test_sockets_are_kept_by_the_service_manager(tmp_path: Path, monkeypatch: py
         assert manager.recv(1000) == b"FDSTOREREMOVE=1\nFDNAME=http 127.0.0.1 8500"
 
 
-def test_sockets_for_another_process_are_none_of_ours(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sockets_meant_for_another_process_are_ignored(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("LISTEN_FDS", "1")
     monkeypatch.setenv("LISTEN_PID", "1")
     assert inherited_sockets() == {}
@@ -105,7 +109,7 @@ while True:
 """
 
 
-async def test_who_calls_during_a_restart_waits(tmp_path: Path) -> None:
+async def test_connections_queue_during_a_restart(tmp_path: Path) -> None:
     (port,) = free_ports(1)
     service = Managed(tmp_path, "agent", [sys.executable, "-c", PROGRAM.format(port=port)])
     try:

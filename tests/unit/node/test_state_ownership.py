@@ -1,4 +1,4 @@
-"""Whose state a data directory holds."""
+"""Determining which node's state a data directory holds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The checker is itself checked, on histories whose verdict is known, and against brute force."""
+"""Tests of the checker itself, on histories with known results and against brute force."""
 
 from __future__ import annotations
 

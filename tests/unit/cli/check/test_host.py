@@ -63,7 +63,7 @@ def test_ports_that_a_node_needs(tmp_path: Path) -> None:
     assert f"127.0.0.1:{node.http_port} of server-1 is in use" in taken.text
 
 
-def test_the_way_to_servers() -> None:
+def test_server_reachability() -> None:
     (closed,) = free_ports(1)
     with socket.create_server(("127.0.0.1", 0)) as listening:
         servers = [("a", "127.0.0.1", listening.getsockname()[1]), ("b", "127.0.0.1", closed)]
@@ -102,7 +102,7 @@ def test_a_node_warns_of_a_disk_that_is_nearly_full(tmp_path: Path, monkeypatch:
     assert "the disk of a has " in host_services.disk_warning("a", tmp_path)
 
 
-def test_the_certificate_of_https(tmp_path: Path) -> None:
+def test_the_https_certificate(tmp_path: Path) -> None:
     files = pki.create_node_ca(tmp_path / "tls")
     cert, key = pki.issue_https_cert(files.directory, "server-1")
     text = (

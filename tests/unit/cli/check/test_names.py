@@ -1,4 +1,4 @@
-"""How ``lictor check`` asks an agent's DNS."""
+"""How ``lictor check`` queries an agent's DNS."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``lictor acl``: where a token comes from, and what flags become."""
+"""``lictor acl``: token sources, and how flags map to requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which way ``lictor agent`` starts a node, and Consul's flags."""
+"""The startup modes of ``lictor agent``, and Consul's flags."""
 
 from __future__ import annotations
 

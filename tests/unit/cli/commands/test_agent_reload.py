@@ -1,4 +1,4 @@
-"""When a change of an agent's configuration files is read."""
+"""When an agent reloads changed configuration files."""
 
 from __future__ import annotations
 

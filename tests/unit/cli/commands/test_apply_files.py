@@ -1,4 +1,4 @@
-"""Mesh files: one content in three formats, the differences from a cluster, and the changes that remove them."""
+"""Mesh files: three equivalent formats, the diff against a cluster, and the changes that apply it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Commands against an agent whose answers are given: what they ask, print and return."""
+"""Commands against a scripted agent: their requests, output and exit codes."""
 
 from __future__ import annotations
 

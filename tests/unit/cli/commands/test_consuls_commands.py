@@ -1,4 +1,4 @@
-"""Commands that people know from Consul: what they do here, or why they are not there."""
+"""Consul's commands: how they behave in Lictor, or why they are unsupported."""
 
 from __future__ import annotations
 

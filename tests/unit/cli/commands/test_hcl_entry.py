@@ -1,4 +1,4 @@
-"""Configuration entries in HCL, as Consul's documentation writes them, are the entries that their JSON is."""
+"""Config entries in HCL, as written in Consul's documentation, are equivalent to their JSON form."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Snapshot files as the command line sees them: whole or refused, wherever the damage is."""
+"""The CLI accepts intact snapshot files and rejects damaged ones, wherever the damage is."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What ``lictor top`` makes of the traffic."""
+"""How ``lictor top`` aggregates and displays traffic."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`lictor upgrade`: the order, the checks between nodes, and how it goes on after a stop."""
+"""`lictor upgrade`: node order, health checks between nodes, and resuming after a failure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``lictor import`` between two APIs, and from answers in the form of a newer Consul."""
+"""``lictor import`` between two APIs, and from responses in a newer Consul's format."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The configuration stream: refused once and for all at first, dialled for ever after, read whatever its chunks."""
+"""The configuration stream: an initial rejection is fatal, later failures are retried, and chunking is irrelevant."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The ports that `lictor connect envoy` chooses: kept for Envoy, and for one Envoy alone."""
+"""Each port that `lictor connect envoy` chooses is reserved for exactly one Envoy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Upstream specs and proxy.json: what is read, and the one clear error for what can't be."""
+"""Parsing upstream specs and proxy.json, with one clear error for invalid input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``connect envoy -gateway``: a flag is of use to a gateway, or it is named."""
+"""``connect envoy -gateway`` reports flags that do not apply to a gateway."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One run of ``lictor connect`` against a scripted agent: ports, registration, child, signals, and taking leave."""
+"""``lictor connect`` against a scripted agent: ports, registration, child process, signals and shutdown."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""When certificates are ordered, renewed and tried again."""
+"""When certificates are ordered, renewed and retried."""
 
 from __future__ import annotations
 

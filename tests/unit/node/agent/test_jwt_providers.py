@@ -1,4 +1,4 @@
-"""How the keys of tokens come from their providers to the sidecars that need them."""
+"""How JWT keys get from their providers to the sidecars that need them."""
 
 from __future__ import annotations
 

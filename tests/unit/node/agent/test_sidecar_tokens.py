@@ -1,4 +1,4 @@
-"""A sidecar's ACL token that is no longer valid is named, and the sidecar rejects incoming calls."""
+"""When a sidecar's ACL token becomes invalid, this is reported and the sidecar rejects incoming calls."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a sidecar is sent of configuration entries: the plan with each target's instances, defaults of its service."""
+"""What a sidecar receives from config entries: the plan, each target's instances, and its service defaults."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ HOST = [
         ('{{ GetAllInterfaces | include "flags" "up|loopback" | join "address" " " }}', ["127.0.0.1", "::1"]),
     ],
 )
-def test_a_value_names_addresses_of_the_host(text: str, found: list[str]) -> None:
+def test_a_value_resolves_to_addresses_of_the_host(text: str, found: list[str]) -> None:
     assert resolve(text, HOST) == found
 
 
@@ -76,12 +76,12 @@ def test_a_value_names_addresses_of_the_host(text: str, found: list[str]) -> Non
         '{{ GetAllInterfaces | include "name" "(" | attr "address" }}',
     ],
 )
-def test_what_names_none_is_refused(text: str) -> None:
+def test_a_value_that_resolves_to_no_address_is_rejected(text: str) -> None:
     with pytest.raises(BadAddress):
         resolve(text, HOST)
 
 
-def test_the_own_address_is_the_only_private_one() -> None:
+def test_the_default_address_is_the_only_private_one() -> None:
     lo, overlay = HOST[0], Interface("overlay0", ("100.64.0.7/10",))
     assert default_advertise_address([lo, overlay, HOST[2]]) == "10.0.0.5"
     assert default_advertise_address([lo, overlay]) == "100.64.0.7"

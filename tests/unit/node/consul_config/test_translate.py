@@ -1,4 +1,4 @@
-"""What becomes of a Consul agent's configuration."""
+"""Translating a Consul agent's configuration."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_the_configuration_of_a_test_harness_becomes_a_cluster_file() -> None:
     assert [key for keys in agent.notes.values() for key in keys] == ["ports.serf_wan"]
 
 
-def test_grpc_is_served_by_tls_where_there_is_a_certificate() -> None:
+def test_grpc_uses_tls_when_a_certificate_is_configured() -> None:
     ports = {"grpc": 8502, "grpc_tls": 8503}
     files = {"cert_file": "/c.pem", "key_file": "/k.pem"}
     common = {"server": True, "bootstrap_expect": 1, "data_dir": "data", "ports": ports}
@@ -80,7 +80,7 @@ def test_grpc_is_served_by_tls_where_there_is_a_certificate() -> None:
     assert ["ports.grpc_tls"] in [list(keys) for keys in plain.notes.values()]
 
 
-def test_settings_of_the_whole_agent_get_their_places() -> None:
+def test_agent_wide_settings_are_translated() -> None:
     config = {
         "server": True,
         "bootstrap_expect": 3,
@@ -105,14 +105,14 @@ def test_settings_of_the_whole_agent_get_their_places() -> None:
     assert agent.data_dir == "/srv/data"
 
 
-def test_calls_without_an_intention_follow_access_control_as_in_consul() -> None:
+def test_the_default_intention_follows_the_acl_policy_as_in_consul() -> None:
     assert loaded(agent_of(dev=True)).default_intention_policy == "allow"
     guarded = {"acl": {"enabled": True, "default_policy": "deny"}}
     assert loaded(agent_of(guarded, dev=True)).default_intention_policy == "deny"
     assert loaded(agent_of({"default_intention_policy": "deny"}, dev=True)).default_intention_policy == "deny"
 
 
-def test_an_api_on_the_network_is_served_and_warned_of() -> None:
+def test_an_api_on_the_network_is_served_with_a_warning() -> None:
     agent = agent_of({"client_addr": "0.0.0.0"}, dev=True)
     node = loaded(agent).node("web-1")
     assert (node.http_address, node.dns_address, node.grpc_address) == ("0.0.0.0", "0.0.0.0", "127.0.0.1")
@@ -132,7 +132,7 @@ def test_clients_are_served_at_several_addresses() -> None:
     assert agent.tables["node"]["https_address"] == "10.0.0.5"
 
 
-def test_a_node_leaves_when_it_is_terminated_if_it_is_told_to() -> None:
+def test_a_node_leaves_on_termination_if_configured_to() -> None:
     client = agent_of({"leave_on_terminate": True, "encrypt": KEY, "retry_join": ["10.0.0.6"], "data_dir": "data"})
     assert client.tables["node"]["leave_on_terminate"]
     assert agent_of({"leave_on_terminate": True}, dev=True).tables["node"]["leave_on_terminate"]
@@ -147,7 +147,7 @@ def test_sessions_may_be_shorter() -> None:
     assert loaded(agent_of({"session_ttl_min": "1s"}, dev=True)).limits.session_ttl_min_s == 1.0
 
 
-def test_https_takes_the_old_and_the_new_form() -> None:
+def test_https_accepts_the_old_and_the_new_form() -> None:
     old = {"ports": {"https": 8501}, "cert_file": "a.pem", "key_file": "/k.pem", "ca_file": "ca.pem",
            "verify_incoming": True}  # fmt: skip
     new = {"ports": {"https": 8501}, "tls": {"defaults": {"cert_file": "x", "ca_file": "ca.pem"}, "https": {
@@ -181,7 +181,7 @@ def test_https_takes_the_old_and_the_new_form() -> None:
         ({"ports": {"https": 1}, "verify_incoming": True}, "needs tls.https.ca_file"),
     ],
 )
-def test_what_cannot_be_honoured_is_refused_by_name_with_the_way(config: dict[str, Any], said: str) -> None:
+def test_unsupported_settings_are_rejected_by_name_with_an_alternative(config: dict[str, Any], said: str) -> None:
     assert said in problems_of(config)
 
 
@@ -197,11 +197,11 @@ def test_an_agent_that_keeps_data_needs_a_cluster(config: dict[str, Any], said: 
     assert said in problems_of(config, dev=False)
 
 
-def test_secrets_are_in_no_error() -> None:
+def test_errors_contain_no_secrets() -> None:
     assert "s3cret" not in problems_of({"encrypt": ["s3cret"], "acl": {"tokens": {"default": {"s3cret": 1}}}})
 
 
-def test_values_that_ask_for_nothing_are_taken() -> None:
+def test_values_without_effect_are_accepted() -> None:
     config = {"segments": None, "watches": [], "connect": {"ca_provider": "consul", "enabled": True},
               "disable_remote_exec": True, "telemetry": {"statsd_address": ""}}  # fmt: skip
     assert agent_of(config, dev=True)
@@ -237,12 +237,12 @@ def test_files_are_merged_as_consul_merges_them() -> None:
     }
 
 
-def test_the_cluster_file_is_toml_whatever_the_texts_hold() -> None:
+def test_the_cluster_file_is_valid_toml_for_any_strings() -> None:
     agent = agent_of({"node_meta": {"a b": 'quo"te\\ and ü'}}, dev=True)
     assert tomllib.loads(toml_of(agent.cluster_toml({})))["nodes"]["web-1"]["meta"] == {"a b": 'quo"te\\ and ü'}
 
 
-def test_definitions_that_replace_each_other_are_named() -> None:
+def test_definitions_that_override_each_other_are_reported() -> None:
     web, disk = {"name": "web", "port": 80}, {"name": "disk", "ttl": "10s"}
     same = agent_of({"services": [web], "check": disk}, {"service": web, "checks": [disk]}, dev=True)
     assert not [text for text in same.warnings if "more than once" in text]
@@ -262,11 +262,11 @@ def test_full_host_names_are_node_names(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["ca", "a/b", "..", "a b", "-a", "a" * 201])
-def test_names_that_no_file_or_certificate_can_have_are_refused(name: str) -> None:
+def test_names_that_are_invalid_in_files_or_certificates_are_rejected(name: str) -> None:
     assert "set a name with -node" in problems_of({"node_name": name})
 
 
-def test_settings_with_which_consul_starts_are_taken() -> None:
+def test_settings_that_consul_starts_with_are_accepted() -> None:
     cluster_id = "11111111-2222-3333-4444-555555555555"
     client = agent_of(
         {

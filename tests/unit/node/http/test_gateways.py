@@ -1,4 +1,4 @@
-"""What the API tells of gateways: what is bound to them, what is wrong, and which services they lead to."""
+"""Gateway status in the API: bound routes, errors, and the services behind each gateway."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A new kind of configuration entry takes one record: it is then listed, checked, guarded, exported and shown."""
+"""One declaration is enough for a new kind of config entry to be listed, validated, authorized, exported and
+shown.
+"""
 
 from __future__ import annotations
 

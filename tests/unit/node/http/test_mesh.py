@@ -1,4 +1,4 @@
-"""``/v1/mesh/traffic``: from a sidecar's answer to whoever asks."""
+"""``/v1/mesh/traffic``, from a sidecar's report to the API client."""
 
 from __future__ import annotations
 

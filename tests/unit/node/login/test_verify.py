@@ -1,4 +1,4 @@
-"""Whose tokens are taken: signature, issuer, audience, times."""
+"""JWT verification for logins: signature, issuer, audience and validity period."""
 
 from __future__ import annotations
 

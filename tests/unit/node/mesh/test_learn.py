@@ -1,4 +1,4 @@
-"""Intentions learnt from traffic: all that was seen, and nothing else."""
+"""Intentions learned from traffic allow all observed calls and nothing else."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""RPC over real TLS: answers, errors, streams, uploads, deadlines, bounds, and what a lost connection does."""
+"""RPC over real TLS: responses, errors, streams, uploads, deadlines, limits and connection loss."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Keys of gateways' certificates: sealed in the state, kept by later writes, opened on the gateway's node alone."""
+"""Gateway certificate keys are encrypted in the state, survive later writes, and are decrypted only for the gateway's
+node.
+"""
 
 from __future__ import annotations
 

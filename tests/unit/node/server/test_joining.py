@@ -1,4 +1,4 @@
-"""A server that is being filled knows from the others, not from its own log, whether it has a vote."""
+"""A server that is catching up learns whether it is a voter from its peers, not from its own log."""
 
 from __future__ import annotations
 

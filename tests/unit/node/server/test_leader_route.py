@@ -1,4 +1,4 @@
-"""The way to the leader: what is retried, what is not, and what a failure says of the outcome."""
+"""Forwarding to the leader: what is retried, and what a failure implies about the outcome."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ class Route:
         )
 
 
-async def test_the_leader_does_it_itself_and_a_follower_asks_it() -> None:
+async def test_the_leader_handles_a_request_locally_and_a_follower_forwards_it() -> None:
     assert await Route("s1", b"done").run() == b"done"
     route = Route("s2", b"done")
     assert await route.run() == b"done"
@@ -100,7 +100,7 @@ async def test_the_leader_does_it_itself_and_a_follower_asks_it() -> None:
         NoLeader(),
     ],
 )
-async def test_what_may_pass_is_tried_again(error: Exception) -> None:
+async def test_transient_errors_are_retried(error: Exception) -> None:
     route = Route("s1", error, error, b"done")
     assert await route.run(timeout_s=5) == b"done"
     assert len(route.attempts) == 3
@@ -116,7 +116,7 @@ async def test_what_may_pass_is_tried_again(error: Exception) -> None:
         (NodeError("x"), NodeError),
     ],
 )
-async def test_what_will_not_pass_is_told_at_once(error: Exception, expected: type[NodeError]) -> None:
+async def test_permanent_errors_are_reported_immediately(error: Exception, expected: type[NodeError]) -> None:
     route = Route("s1", error)
     with pytest.raises(expected):
         await route.run(timeout_s=5)
@@ -165,7 +165,7 @@ async def test_a_stopped_server_does_not_undo_an_attempt_that_may_have_arrived()
         await route.run(timeout_s=5)
 
 
-async def test_a_leader_that_cannot_be_dialled_got_nothing() -> None:
+async def test_an_undialable_leader_means_the_write_was_not_sent() -> None:
     route = Route("s2", b"never")
     route.peers.unreachable.add("s2")
     with pytest.raises(NoLeader):
@@ -173,7 +173,7 @@ async def test_a_leader_that_cannot_be_dialled_got_nothing() -> None:
     assert route.attempts == []
 
 
-async def test_no_leader_is_waited_for_and_the_new_one_is_asked_at_once() -> None:
+async def test_a_request_waits_for_a_leader_and_is_sent_as_soon_as_one_is_elected() -> None:
     route = Route(None, b"done")
     running = asyncio.ensure_future(route.run(timeout_s=30))
     await asyncio.sleep(0)
@@ -184,14 +184,14 @@ async def test_no_leader_is_waited_for_and_the_new_one_is_asked_at_once() -> Non
     assert route.peers.kept == ["s3"], "what waits for an older leader is broken off"
 
 
-async def test_a_forwarded_request_is_not_passed_on() -> None:
+async def test_a_forwarded_request_is_not_forwarded_again() -> None:
     route = Route("s2", b"done")
     with pytest.raises(NoLeader):
         await route.run(forwarded=True, timeout_s=5)
     assert route.peers.asked == []
 
 
-async def test_servers_that_are_down_are_named_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_servers_that_are_down_are_reported_quickly(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leader_route, "NO_QUORUM_WAIT_S", 0.05)
     down: set[str] = {"s3"}
     route = Route(None, b"")

@@ -1,4 +1,4 @@
-"""The marker of a server that lost its raft data: whatever crashes when, it neither founds nor votes again."""
+"""The marker of a server that lost its Raft data stops it from bootstrapping or voting again, after any crash."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def run_until_crash(disk: SimDisk, steps: int, *, power_stays: bool) -> bool:
 
 @pytest.mark.parametrize("power_stays", [False, True])
 @pytest.mark.parametrize("seed", range(25))
-def test_no_crash_leaves_a_directory_that_looks_like_a_founders(seed: int, *, power_stays: bool) -> None:
+def test_no_crash_leaves_a_directory_that_could_bootstrap(seed: int, *, power_stays: bool) -> None:
     steps = 0
     crashed = True
     while crashed:
@@ -89,7 +89,7 @@ def test_the_last_step_is_durable_and_stays() -> None:
         assert marker.resume() == Marker(LEAVE, "raft.damaged-2")
 
 
-def test_data_that_is_lost_altogether_is_no_hindrance() -> None:
+def test_total_data_loss_does_not_prevent_rejoining() -> None:
     disk = SimDisk.of({"/data/lock": b""})
     marker = RejoinMarker(disk, DATA)
     assert marker.begin() is None
@@ -99,7 +99,7 @@ def test_data_that_is_lost_altogether_is_no_hindrance() -> None:
 @pytest.mark.parametrize(
     "content", [b"", b"{", b"null", b'{"Stage": "vote"}', b'{"Stage": "leave", "Aside": "../x"}', b"\xff"]
 )
-def test_a_marker_that_cannot_be_read_stops_the_start(content: bytes) -> None:
+def test_an_unreadable_marker_prevents_startup(content: bytes) -> None:
     marker = RejoinMarker(SimDisk.of({"/data/raft-rejoin": content}), DATA)
     with pytest.raises(MarkerDamaged, match="lictor operator raft recover"):
         marker.resume()

@@ -1,4 +1,4 @@
-"""Certificates are read without the package cryptography, and say the same as it does."""
+"""Certificates are parsed without the cryptography package, with the same results."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Join tokens: what a host and a server prove to each other, and what they refuse."""
+"""Join tokens: mutual authentication of a host and a server, and what each rejects."""
 
 from __future__ import annotations
 

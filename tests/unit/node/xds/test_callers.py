@@ -1,4 +1,4 @@
-"""Whom an Envoy tells apart, and whose filter chains a change renames: of those from whom something was taken."""
+"""Envoy's per-caller filter chains: a change renames only those of callers that lost access."""
 
 from __future__ import annotations
 

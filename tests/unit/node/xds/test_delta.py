@@ -1,4 +1,4 @@
-"""What an xDS subscriber is sent, in the delta form."""
+"""What a delta xDS subscriber receives."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What an agent makes of an Envoy's access log."""
+"""How an agent interprets an Envoy's access log."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Instances that are withdrawn from an Envoy: their checks fail, and once Envoy has acted they are taken out."""
+"""Instances withdrawn from an Envoy first fail their health checks, and are removed once Envoy has reacted."""
 
 from __future__ import annotations
 

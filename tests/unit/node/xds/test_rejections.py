@@ -1,4 +1,4 @@
-"""What an Envoy refuses leaves nothing in force that was withdrawn."""
+"""Revoked access stays revoked even if an Envoy rejects the update."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One Envoy's stream at its end: what gRPC is doing at that moment is not cut short."""
+"""Closing an Envoy's stream does not interrupt a gRPC operation in progress."""
 
 from __future__ import annotations
 

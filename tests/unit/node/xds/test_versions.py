@@ -1,4 +1,4 @@
-"""An Envoy of a version that is not supported is served, and called so where its user looks."""
+"""An Envoy of an unsupported version is still served, with a warning in its health check."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Calls by calling service: what is a call, an error and a refusal, and why it was refused."""
+"""Per-caller statistics: calls, errors, rejections and their reasons."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Certificates to identities, revocations, and chains that lead to a root or do not."""
+"""Identities from certificates, revocations, and chain validation."""
 
 from __future__ import annotations
 

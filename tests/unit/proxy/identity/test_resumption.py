@@ -1,4 +1,4 @@
-"""Which TLS sessions are kept, for how long and how many, with clocks and sessions made up."""
+"""The TLS session cache's contents, lifetime and size, with fake clocks and sessions."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A log file that others rotate, truncate, delete or lock away gets its lines all the same, or says why not."""
+"""A log file keeps receiving lines when it is rotated, truncated, deleted or made unwritable, or an error says why
+not.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Lines for people never stop their writer: they are dropped, counted, and the place is told."""
+"""Log output never blocks its writer: lines are dropped and counted, and the gap is reported."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Routes of gateways: which requests at a listener go where."""
+"""Gateway routes: how a listener's requests are routed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""``ingress-gateway`` entries lead requests as the api-gateway and the routes do that say the same."""
+"""``ingress-gateway`` entries route requests like the equivalent api-gateway and routes."""
 
 from __future__ import annotations
 

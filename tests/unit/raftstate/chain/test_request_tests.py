@@ -1,4 +1,4 @@
-"""The kind ``request-tests``."""
+"""The ``request-tests`` config entry."""
 
 from __future__ import annotations
 

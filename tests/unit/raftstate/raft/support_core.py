@@ -1,4 +1,4 @@
-"""A raft core by itself, to which a test hands messages."""
+"""An isolated Raft core, to which a test delivers messages."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The core move by move: what chance finds too seldom, and what pysyncobj 0.3.17 gets wrong (docs/design/raft.md)."""
+"""Scripted Raft core scenarios: cases that random simulation rarely hits, and those that pysyncobj 0.3.17 gets wrong
+(docs/design/raft.md).
+"""
 
 from __future__ import annotations
 
@@ -42,14 +44,14 @@ def test_an_overlapping_append_truncates_nothing_that_matches() -> None:
     assert [reply.match for reply in replies] == [4, 2]
 
 
-def test_only_what_conflicts_is_removed() -> None:
+def test_only_conflicting_entries_are_removed() -> None:
     node = Lone()
     node.core.receive("b", AppendEntries(1, 1, 0, 2, 0, entries(1, 1, 1)))
     node.core.receive("c", AppendEntries(2, 1, 0, 2, 0, entries(1, 2)))
     assert [node.core.term_at(index) for index in range(2, 5)] == [1, 2, None]
 
 
-def test_what_is_committed_is_never_removed() -> None:
+def test_committed_entries_are_never_removed() -> None:
     node = Lone()
     node.core.receive("b", AppendEntries(1, 1, 0, 3, 0, entries(1, 1)))
     node.out()
@@ -65,7 +67,7 @@ def test_commit_stays_within_what_is_known_to_match() -> None:
     assert node.core.commit == 2
 
 
-def test_a_stale_acknowledgement_of_an_older_term_counts_for_nothing() -> None:
+def test_a_stale_acknowledgement_from_an_older_term_is_ignored() -> None:
     node = Lone()
     node.lead()
     first_term = node.core.term
@@ -121,7 +123,7 @@ def test_a_returning_server_deposes_no_one() -> None:
     assert {type(message) for _, message in node.out()} == {PreVote}
 
 
-def test_a_voter_that_hears_a_leader_helps_no_one_else() -> None:
+def test_a_voter_with_a_live_leader_supports_no_other_candidate() -> None:
     node = Lone()
     node.core.receive("b", Heartbeat(1, 0, 1))
     node.out()
@@ -162,7 +164,7 @@ def test_the_lease_ends_before_any_other_can_be_elected() -> None:
     assert CONFIG.lease_s < CONFIG.election_timeout_min_s
 
 
-def test_a_transfer_gives_up_the_lease_for_good() -> None:
+def test_a_transfer_gives_up_the_lease_permanently() -> None:
     node = Lone()
     node.lead()
     round_ = max(message.round for _, message in node.sent(Heartbeat))
@@ -218,7 +220,7 @@ def test_nothing_counts_before_it_is_synced() -> None:
     assert done == [b"w"]
 
 
-def test_promises_are_held_and_the_rest_is_not() -> None:
+def test_only_messages_that_make_promises_wait_for_the_sync() -> None:
     node = Lone()
     node.core.receive("b", AppendEntries(1, 1, 0, 0, 0, entries(1)))
     node.core.receive("b", Heartbeat(1, 0, 1))
@@ -249,7 +251,7 @@ def test_an_older_terms_entry_is_not_committed_by_counting() -> None:
     assert node.core.commit == noop
 
 
-def test_reads_wait_for_the_leaders_own_entry_and_a_round_after_they_came() -> None:
+def test_reads_wait_for_the_leaders_own_entry_and_a_later_heartbeat_round() -> None:
     node = Lone()
     node.lead()
     answers: list[int | None] = []
@@ -283,7 +285,7 @@ def test_the_last_voter_cannot_be_removed() -> None:
     assert "needs a voter" in str(Members.of([Member("a")]).step_error(Members()))
 
 
-def test_a_membership_that_is_taken_back_counts_no_more() -> None:
+def test_a_truncated_membership_change_no_longer_applies() -> None:
     node = Lone()
     node.lead()
     node.core.receive("b", AppendReply(node.core.term, 0, True, node.core.last_index))

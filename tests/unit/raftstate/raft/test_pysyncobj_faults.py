@@ -1,4 +1,4 @@
-"""What pysyncobj 0.3.17 does by itself, and why its message handlers are not used (decision 10).
+"""Bugs in unmodified pysyncobj 0.3.17, which are why its message handlers are not used (decision 10).
 
 If one of these fails, pysyncobj has changed: read decision 10 again. `test_core.py` has each one's counterpart.
 """
@@ -103,13 +103,13 @@ class Payload:
         return str.upper, ("code of the sender's choice",)
 
 
-def test_it_runs_what_a_log_entry_says() -> None:
+def test_pysyncobj_executes_code_from_a_log_entry() -> None:
     plain = Plain()
     ran = plain.raft._SyncObj__parseChangeClusterRequest(b"\x02" + pickle.dumps(Payload()))
     assert ran == "CODE OF THE SENDER'S CHOICE"
 
 
-def test_none_of_that_can_run_in_the_adapter() -> None:
+def test_the_adapter_cannot_run_those_handlers() -> None:
     for name in ("onMessageReceived", "doApplyCommand", "parseChangeClusterRequest", "loadDumpFile"):
         with pytest.raises(AssertionError, match="must not run"):
             getattr(SyncObjAdapter, f"_SyncObj__{name}")(None)

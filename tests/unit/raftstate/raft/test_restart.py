@@ -1,4 +1,4 @@
-"""What a server that starts again knows before it hears anyone, and when its state is as new as what it showed."""
+"""What a restarted server knows before hearing from peers, and when its state has caught up with what it served."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def led(disk: SimDisk) -> Life:
     return life
 
 
-def test_server_that_hears_no_leader_still_stands_where_it_stood() -> None:
+def test_a_restarted_server_without_a_leader_keeps_its_position() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
     again = Life(disk)
@@ -79,7 +79,7 @@ def test_what_was_not_known_to_be_committed_may_still_be_replaced() -> None:
     assert (again.core.term_at(5), again.applied) == (2, [b"x", b"y"])
 
 
-def test_state_is_as_new_as_before_once_the_leaders_own_term_is_applied() -> None:
+def test_state_is_caught_up_once_the_leaders_own_term_is_applied() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
     again = Life(disk)
@@ -105,7 +105,7 @@ def test_leader_of_an_old_term_vouches_only_for_what_this_server_holds() -> None
     assert again.core.caught_up
 
 
-def test_promise_of_an_earlier_process_is_over_when_this_one_had_the_lock_for_long_enough() -> None:
+def test_an_earlier_processs_promise_expires_once_the_lock_is_held_long_enough() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
     ask = PreVote(2, 5, 1)
@@ -116,7 +116,7 @@ def test_promise_of_an_earlier_process_is_over_when_this_one_had_the_lock_for_lo
         assert [message.granted for message in sent] == ([True] if granted else [])
 
 
-def test_lock_taken_in_the_future_is_no_longer_ago_than_now() -> None:
+def test_a_lock_time_in_the_future_is_treated_as_now() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
     again = Life(disk, now=200.0, silent_since=300.0)

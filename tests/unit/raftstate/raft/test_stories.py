@@ -1,7 +1,7 @@
-"""Raft told as stories: transcripts of three servers, which a newcomer reads from top to bottom.
+"""Readable transcripts of Raft scenarios with three servers.
 
-A line that begins with ``>`` is what happens; the lines below it are what the servers then say to each other and do,
-in order. Heartbeats are left out. To write a story, write its ``>`` lines and run the test: it shows what follows.
+A line that starts with ``>`` is an event. The lines below it are the resulting messages and actions, in order,
+without heartbeats. To add a story, write its ``>`` lines and run the test, which prints the rest.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The driver on a core and a loop of the test's own: what it does in one turn, and what it leaves for later."""
+"""The driver with a fake core and event loop: what it does in one iteration, and what it defers."""
 
 from __future__ import annotations
 
@@ -195,7 +195,7 @@ def test_a_follower_lets_the_sync_begin_before_it_applies() -> None:
     assert rig.core.did == ["send leader", "synced", "apply"]
 
 
-def test_a_follower_waits_for_a_quick_disk_and_acknowledges_before_it_applies() -> None:
+def test_a_follower_waits_for_a_fast_disk_and_acknowledges_before_it_applies() -> None:
     rig = Rig()
     rig.quick = True
     rig.append(1, commit=1)
@@ -208,7 +208,7 @@ def test_a_follower_waits_for_a_quick_disk_and_acknowledges_before_it_applies() 
     assert rig.core.did[4:] == ["waited", "send leader", "synced", "apply"]
 
 
-def test_a_leader_waits_for_no_disk() -> None:
+def test_a_leader_never_blocks_on_the_disk() -> None:
     rig = Rig()
     rig.quick = rig.core.is_leader = True
     rig.append(1, commit=0)
@@ -217,7 +217,7 @@ def test_a_leader_waits_for_no_disk() -> None:
     assert rig.core.did == []
 
 
-def test_what_a_vote_of_its_own_brought_about_leaves_in_the_next_turn() -> None:
+def test_messages_caused_by_its_own_vote_are_sent_in_the_next_iteration() -> None:
     """The only voter leads as soon as its vote is durable, and then has entries and messages to see to."""
     rig = Rig()
     rig.quick = True
@@ -235,7 +235,7 @@ def test_what_a_vote_of_its_own_brought_about_leaves_in_the_next_turn() -> None:
     assert rig.core.did == ["waited", "send leader", "synced", "send learner"]
 
 
-def test_a_disk_that_fails_while_it_is_waited_for_stops_the_driver_and_nothing_is_acknowledged() -> None:
+def test_a_disk_failure_during_a_wait_stops_the_driver_and_nothing_is_acknowledged() -> None:
     rig = Rig()
     rig.quick = rig.broken = True
     rig.append(1, commit=0)
@@ -266,7 +266,7 @@ def test_a_follower_on_a_slow_disk_applies_meanwhile() -> None:
     assert rig.core.did == ["apply"]
 
 
-def test_a_message_during_the_sync_is_seen_to_with_all_that_is_due() -> None:
+def test_a_message_during_the_sync_is_handled_with_all_other_due_work() -> None:
     rig = Rig()
     rig.append(1, commit=1)
     rig.loop.turn()
@@ -286,7 +286,7 @@ def test_a_leader_applies_at_once() -> None:
     assert rig.core.did == ["apply"]
 
 
-def test_what_the_end_of_a_sync_has_seen_to_is_not_seen_to_twice() -> None:
+def test_work_done_at_the_end_of_a_sync_is_not_repeated() -> None:
     rig = Rig()
     rig.append(1, commit=0)
     rig.loop.turn()
@@ -300,7 +300,7 @@ def test_what_the_end_of_a_sync_has_seen_to_is_not_seen_to_twice() -> None:
     assert rig.pumps == seen + 1
 
 
-def test_a_leader_does_nothing_about_a_message_that_made_nothing_due() -> None:
+def test_a_leader_ignores_a_message_that_makes_no_work_due() -> None:
     rig = Rig()
     rig.core.is_leader = True
     rig.core.commit = 1
@@ -316,7 +316,7 @@ def test_a_leader_does_nothing_about_a_message_that_made_nothing_due() -> None:
     assert rig.core.did == ["apply", "tick"]
 
 
-def test_the_end_of_a_sync_that_commits_nothing_is_not_acted_upon_but_for_what_waited() -> None:
+def test_a_sync_that_commits_nothing_only_releases_waiting_work() -> None:
     rig = Rig()
     rig.core.is_leader = True
     rig.journal.add(b"entry", 1, 1)
@@ -340,7 +340,7 @@ def test_the_end_of_a_sync_that_commits_nothing_is_not_acted_upon_but_for_what_w
     assert not rig.journal.dirty
 
 
-def test_a_timer_that_came_too_early_is_only_set_anew() -> None:
+def test_an_early_timer_is_only_rescheduled() -> None:
     rig = Rig()
     rig.core.deadline = 0.004
     rig.driver.wake()

@@ -53,7 +53,7 @@ async def test_a_write_is_applied_on_every_server(tmp_path: Path) -> None:
             assert registers(replica) == {"k": "v"}
 
 
-async def test_writes_outlast_a_moment_in_which_the_machine_runs_nothing(tmp_path: Path) -> None:
+async def test_writes_survive_a_stall_of_the_whole_machine(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 3) as cluster:
         for number in range(30):
             if number in (10, 20):
@@ -118,7 +118,7 @@ async def test_an_isolated_leader_answers_no_read_and_steps_down(tmp_path: Path)
         assert registers(leader) == {"k": "y"}
 
 
-async def test_bounds_are_kept(tmp_path: Path) -> None:
+async def test_limits_are_enforced(tmp_path: Path) -> None:
     config = RaftConfig(
         heartbeat_s=0.03,
         election_timeout_min_s=0.15,
@@ -212,7 +212,7 @@ async def test_a_far_behind_server_gets_a_snapshot(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("damaged", ["newest", "all"])
-async def test_a_leader_whose_snapshot_has_rotted_makes_another_and_goes_on(tmp_path: Path, damaged: str) -> None:
+async def test_a_leader_with_a_corrupt_snapshot_creates_another_and_continues(tmp_path: Path, damaged: str) -> None:
     """What it holds in memory is well: it must neither stop nor wait for a restart that the damage would prevent."""
     config = RaftConfig(heartbeat_s=0.03, election_timeout_min_s=1.0, election_timeout_max_s=2.0, trailing_entries=5)
     async with ReplicaCluster(tmp_path, 3, config=config, snapshot_entries=50) as cluster:
@@ -291,7 +291,7 @@ async def test_an_address_belongs_to_one_server(tmp_path: Path) -> None:
         assert leader.members()[0].voter
 
 
-async def test_a_server_that_does_not_come_is_named_with_what_to_do(tmp_path: Path) -> None:
+async def test_a_server_that_fails_to_join_is_reported_with_advice(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 1) as cluster:
         leader = await cluster.leader()
         with pytest.raises(NoQuorum, match=r"'server-9' was added as a non-voter.*remove-peer -id server-9"):
@@ -314,7 +314,7 @@ async def test_leadership_moves_without_a_gap(tmp_path: Path) -> None:
         since.took(FAST.election_timeout_min_s, "a transfer, which waits for no election timeout,")
 
 
-async def test_a_transfer_whose_target_loses_is_not_called_done(tmp_path: Path) -> None:
+async def test_a_transfer_whose_target_loses_is_not_reported_as_complete(tmp_path: Path) -> None:
     async with ReplicaCluster(tmp_path, 3) as cluster:
         leader = await cluster.leader()
         target, other = (name for name in cluster.names if name != leader.id)

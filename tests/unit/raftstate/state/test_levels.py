@@ -1,4 +1,4 @@
-"""Feature levels: what a command needs, and what a state machine takes before its cluster has the level."""
+"""Feature levels: the level that each command needs, and what a state machine accepts below that level."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def test_a_value_needs_the_highest_level_of_its_parts() -> None:
     assert level_required_by_value(NewCommand()) == RequiredLevel(1, "NewCommand")
 
 
-def test_a_transaction_of_more_operations_than_the_last_release_takes_needs_a_level() -> None:
+def test_a_transaction_over_the_last_releases_operation_limit_needs_a_level() -> None:
     operations = tuple(c.TxnKV("get", str(number)) for number in range(65))
     assert required_level(c.Txn(operations[:64])) == NO_LEVEL
     assert required_level(c.Txn(operations)) == RequiredLevel(1, "a transaction of more than 64 operations")
@@ -58,7 +58,7 @@ def test_a_transaction_of_more_operations_than_the_last_release_takes_needs_a_le
     assert Log(level=0).refused(c.Txn(operations)) == refused, "as replicas of the last release remember it"
 
 
-def test_a_level_for_a_field_that_is_not_there_is_a_mistake() -> None:
+def test_declaring_a_level_for_a_missing_field_is_an_error() -> None:
     class Misspelt(msgspec.Struct):
         field_levels: ClassVar[Mapping[str, int]] = {"pear": 1}
         peer: str = ""
@@ -99,7 +99,7 @@ def test_a_new_field_of_an_entry_needs_its_level_however_it_is_written(monkeypat
 
 
 @pytest.mark.usefixtures("made_up_kind")
-def test_replicas_refuse_a_new_kind_as_those_of_the_last_release_do_until_the_level_is_reached() -> None:
+def test_replicas_reject_a_new_kind_like_the_last_release_until_the_level_is_reached() -> None:
     """Nodes of the last release hand on what they do not know, and all replicas must hold equal state."""
     log = Log(level=0)
     entry = c.SetConfigEntry(KIND, "edge", {"Port": 80})
@@ -113,7 +113,7 @@ def test_replicas_refuse_a_new_kind_as_those_of_the_last_release_do_until_the_le
     assert log.do(entry) is True
 
 
-def test_a_level_that_is_no_number_is_none() -> None:
+def test_a_non_numeric_level_is_ignored() -> None:
     log = Log(level=0)
     for value in (b"", b"one", b"-1"):
         log.do(c.KVSet(KEY, value))

@@ -1,4 +1,4 @@
-"""Exactly-once, refusals, snapshots and their damage, the query front."""
+"""Exactly-once application, rejections, snapshots (including damaged ones), and the query interface."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def test_forget_requests() -> None:
     assert log.refused(c.ForgetRequests("yesterday"))[0] == "invalid"
 
 
-def test_an_index_that_does_not_grow_is_an_error_of_the_caller() -> None:
+def test_a_non_increasing_index_is_a_caller_error() -> None:
     log = Log()
     log.do(c.KVSet("k"))
     with pytest.raises(ValueError, match="not above 1"):
@@ -100,7 +100,7 @@ def test_values_are_builtins_that_survive_rpc() -> None:
         assert to_msgpack(value)
 
 
-def test_a_bug_in_one_command_is_undone_and_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_bug_in_one_command_is_rolled_back_and_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     log = Log()
     log.do(c.KVSet("k", b"1"))
 
@@ -135,7 +135,7 @@ def test_deeply_nested_values_are_refused_long_before_the_decoder_gives_up() -> 
 @pytest.mark.parametrize(
     "at", ["", "2026-01-01", "2026-01-01T00:00:00", "9999-99-99T00:00:00Z", "0001-01-01T00:00:00+23:59"]
 )
-def test_a_strange_time_does_not_stop_a_command_nor_turn_back_the_clock(at: str) -> None:
+def test_an_invalid_time_neither_stops_a_command_nor_turns_back_the_clock(at: str) -> None:
     log = Log()
     log.do(c.KVSet("k"))
     clock = log.machine.store.clock_us
@@ -201,7 +201,7 @@ def test_a_closed_snapshot_costs_nothing_more() -> None:
     assert all(not table._cursors for table in log.machine.store.tables())
 
 
-def test_bad_queries_say_what_there_is() -> None:
+def test_an_invalid_query_lists_the_valid_options() -> None:
     log = Log()
     for name, params, told in (
         ("nope", {}, "known: catalog.datacenters"),

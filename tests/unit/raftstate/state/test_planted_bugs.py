@@ -1,4 +1,4 @@
-"""Bugs planted on purpose: each must be caught by the test named beside it, or that test guards nothing."""
+"""Each planted bug must be caught by the test listed with it, which shows that the test is effective."""
 
 from __future__ import annotations
 
@@ -70,21 +70,21 @@ def show_later_rows_in_a_snapshot(patch: pytest.MonkeyPatch) -> None:
         (leave_no_tombstone, test_state_kv.test_deletes_keep_indexes_growing),
         (
             leave_no_tombstone,
-            test_state_laws.test_indexes_grow_watchers_wake_exactly_and_the_naive_twin_agrees,
+            test_state_laws.test_indexes_grow_watchers_wake_exactly_and_the_reference_model_agrees,
         ),
         (skip_wakes_of_health, test_state_catalog.test_a_change_to_another_service_does_not_move_the_index),
         (
             skip_wakes_of_health,
-            test_state_laws.test_indexes_grow_watchers_wake_exactly_and_the_naive_twin_agrees,
+            test_state_laws.test_indexes_grow_watchers_wake_exactly_and_the_reference_model_agrees,
         ),
-        (forget_the_floor, test_state_laws.test_indexes_grow_watchers_wake_exactly_and_the_naive_twin_agrees),
+        (forget_the_floor, test_state_laws.test_indexes_grow_watchers_wake_exactly_and_the_reference_model_agrees),
         (
             bump_on_equal_writes,
             test_state_catalog.test_registering_the_same_again_changes_no_index_and_touches_nothing,
         ),
         (
             show_later_rows_in_a_snapshot,
-            test_state_laws.test_a_snapshot_is_of_its_index_whatever_is_applied_while_it_is_read,
+            test_state_laws.test_a_snapshot_is_unaffected_by_commands_applied_while_it_is_read,
         ),
     ],
 )

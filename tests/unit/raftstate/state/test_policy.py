@@ -1,4 +1,4 @@
-"""The authority's rows, revocations, configuration entries, tokens."""
+"""Stored CA roots, revocations, config entries and tokens."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def root(id: str) -> CARoot:
     return CARoot(id, f"root {id}", f"PEM of {id}")
 
 
-def test_of_two_first_roots_one_wins() -> None:
+def test_only_one_of_two_initial_roots_is_accepted() -> None:
     log = Log()
     assert log.do(c.AddCARoot(root("r1"), b"sealed 1", True, "")) is True
     code, text = log.refused(c.AddCARoot(root("r2"), b"sealed 2", True, ""))
@@ -70,7 +70,7 @@ def test_no_public_query_shows_a_sealed_key() -> None:
         assert b"c2VhbGVkLXNlY3JldA" not in to_json(answer.value)
 
 
-def test_the_first_trust_domain_stays_and_cas_holds() -> None:
+def test_the_first_trust_domain_is_kept_and_cas_is_enforced() -> None:
     log = Log()
     assert log.do(c.SetCAConfig(trust_domain="one", cas_index=0)) is True
     assert log.do(c.SetCAConfig(trust_domain="two", cas_index=0)) is False
@@ -79,7 +79,7 @@ def test_the_first_trust_domain_stays_and_cas_holds() -> None:
     assert (config.trust_domain, config.config, config.modify_index) == ("one", {"LeafCertTTL": "1h"}, 3)
 
 
-def test_revocations_come_and_go() -> None:
+def test_revocations_are_added_and_removed() -> None:
     log = Log()
     log.do(c.Revoke("instance", "web-1", "web", "stolen"))
     log.do(c.Revoke("serial", "aa:bb"))
@@ -133,7 +133,7 @@ def test_tokens_are_found_by_the_hash_of_their_secret() -> None:
     assert [row.accessor_id for row in log.ask("acl.tokens").value] == ["a"]
 
 
-def test_a_service_intentions_entry_is_the_intentions_on_its_service() -> None:
+def test_a_service_intentions_entry_maps_to_the_intentions_of_its_service() -> None:
     log = Log()
     for source, destination, id in (("old", "web", "i1"), ("kept", "web", "i2"), ("x:x-1", "web:web-1", "i3")):
         log.do(c.UpsertIntention(Intention(source, destination, id=id, action="allow")))
@@ -170,7 +170,7 @@ def test_a_service_intentions_entry_is_the_intentions_on_its_service() -> None:
     assert [row.id for row in log.ask("intentions.list").value] == ["i3"]
 
 
-def test_a_bad_service_intentions_entry_is_refused_whole() -> None:
+def test_an_invalid_service_intentions_entry_is_rejected_as_a_whole() -> None:
     log = Log()
     for sources in (
         [{"Name": "a", "Action": "allow"}, {"Name": "b", "Action": "maybe"}],

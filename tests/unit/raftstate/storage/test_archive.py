@@ -1,4 +1,4 @@
-"""Archives of snapshots: in the form that Consul's command reads, and read back in pieces of any size."""
+"""Snapshot archives use the format that Consul's CLI reads, and can be read back in chunks of any size."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def _read(saved: bytes, step: int = 1 << 24) -> bytes:
 
 
 @pytest.mark.parametrize("step", [1, 511, 4096, 1 << 24])
-def test_a_snapshot_comes_out_as_it_went_in(step: int) -> None:
+def test_a_snapshot_round_trips(step: int) -> None:
     snapshot = _snapshot()
     for saved in (_archive(snapshot), snapshot):
         assert _read(saved, step) == snapshot
@@ -86,6 +86,6 @@ def _packed(**files: bytes) -> bytes:
     ],
     ids=["Consul's", "unknown file", "without sums", "junk", "empty"],
 )  # fmt: skip
-def test_what_is_no_snapshot_of_lictor_is_named(saved: bytes, text: str) -> None:
+def test_a_file_that_is_not_a_lictor_snapshot_is_reported(saved: bytes, text: str) -> None:
     with pytest.raises(SnapshotDamaged, match=text):
         _read(saved)

@@ -1,4 +1,4 @@
-"""GroupSync: the kernel's way and the thread's make the same promise, and a slow disk gets the thread."""
+"""GroupSync gives the same guarantee with kernel and threaded syncs, and uses the thread for a slow disk."""
 
 from __future__ import annotations
 
@@ -87,7 +87,9 @@ async def test_small_groups_need_no_thread_and_are_durable(tmp_path: Path) -> No
     await syncs.close()
 
 
-async def test_without_the_kernels_way_a_thread_syncs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_thread_syncs_if_the_kernel_has_no_async_sync(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     def missing() -> DiskAio:
         raise OSError(errno.ENOSYS, "no such call")
 
@@ -102,7 +104,7 @@ async def test_without_the_kernels_way_a_thread_syncs(tmp_path: Path, monkeypatc
     await syncs.close(journal.close)
 
 
-async def test_a_file_that_the_kernel_cannot_sync_so_is_synced_by_a_thread() -> None:
+async def test_a_file_that_the_kernel_cannot_sync_asynchronously_is_synced_by_a_thread() -> None:
     """A pipe has no fdatasync at all: the error comes by either way, and nothing is called durable."""
     syncs = GroupSync(LoopLoad())
     syncs.open()
@@ -117,7 +119,7 @@ async def test_a_file_that_the_kernel_cannot_sync_so_is_synced_by_a_thread() -> 
     os.close(theirs)
 
 
-async def test_a_sync_that_ends_in_whatever_way_but_its_own_promises_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_interrupted_sync_guarantees_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     def broken(_file: int) -> None:
         raise RuntimeError("not the disk's word")
 
@@ -135,7 +137,7 @@ async def test_a_sync_that_ends_in_whatever_way_but_its_own_promises_nothing(mon
 
 
 @pytest.mark.parametrize("way", ["sync", "write"])
-async def test_a_failed_group_is_reported_and_the_journal_takes_no_more(tmp_path: Path, way: str) -> None:
+async def test_a_failed_group_is_reported_and_the_journal_accepts_no_more(tmp_path: Path, way: str) -> None:
     journal, syncs = Journal(RealDisk(), str(tmp_path / "raft")), GroupSync(LoopLoad())
     if way == "write":
         syncs.open()
@@ -160,7 +162,7 @@ def known(syncs: GroupSync) -> None:
     syncs._median_s = syncs._no_inline_until = syncs._use_thread_until = 0.0
 
 
-async def test_a_quick_disk_is_waited_for_by_who_has_nothing_else_to_do(tmp_path: Path) -> None:
+async def test_an_idle_caller_waits_inline_for_a_fast_disk(tmp_path: Path) -> None:
     journal, syncs = Journal(RealDisk(), str(tmp_path / "raft")), GroupSync(LoopLoad())
     syncs.open()
     assert await run(syncs, take(journal, b"makes the segment")) is None
@@ -186,7 +188,7 @@ async def test_a_quick_disk_is_waited_for_by_who_has_nothing_else_to_do(tmp_path
     await syncs.close()
 
 
-async def test_only_a_disk_that_is_mostly_quick_is_waited_for(
+async def test_only_a_consistently_fast_disk_is_waited_for_inline(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     takes_s = [0.0002]
@@ -247,7 +249,7 @@ async def test_only_a_disk_that_is_mostly_quick_is_waited_for(
     await syncs.close()
 
 
-async def test_a_loop_that_others_have_asked_for_something_does_not_wait(tmp_path: Path) -> None:
+async def test_a_loop_with_other_requests_does_not_wait_inline(tmp_path: Path) -> None:
     load = LoopLoad()
     journal, syncs = Journal(RealDisk(), str(tmp_path / "raft")), GroupSync(load)
     syncs.open()
@@ -262,7 +264,7 @@ async def test_a_loop_that_others_have_asked_for_something_does_not_wait(tmp_pat
     await syncs.close(journal.close)
 
 
-async def test_a_disk_that_fails_while_it_is_waited_for_takes_no_more(
+async def test_a_disk_that_fails_during_an_inline_wait_accepts_no_more(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     journal, syncs = Journal(RealDisk(), str(tmp_path / "raft")), GroupSync(LoopLoad())

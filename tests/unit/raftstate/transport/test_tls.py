@@ -147,7 +147,7 @@ async def test_peer_that_restarts_is_linked_again_at_once(make: Make, ca: TestCA
         await again.stop()
 
 
-async def test_peer_that_dials_cuts_the_back_off_short(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_incoming_dial_cuts_the_backoff_short(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("raftstate.transport.peers.BACKOFF_S_MIN", 0.01)
     a, b = await make("a"), await make("b")
     monkeypatch.setattr(a.transport, "_backoff_s", lambda failures: 3600.0)
@@ -257,7 +257,7 @@ async def test_fault_filter_drops_both_ways_and_keeps_the_link(make: Make) -> No
 
 
 @pytest.mark.parametrize("address", ["", "host", ":1", "host:", "host:x", "host:0", "host:65536"])
-async def test_a_peer_whose_address_is_none_costs_the_others_nothing(
+async def test_a_peer_with_an_invalid_address_does_not_affect_others(
     make: Make, caplog: pytest.LogCaptureFixture, address: str
 ) -> None:
     """The log names it, from before addresses were looked at: a server that stopped here could never start again."""

@@ -1,4 +1,4 @@
-"""Logging in over HTTP: with tokens that a provider on loopback signs, and by browser."""
+"""Logging in over HTTP, with JWTs from a provider on loopback and through a browser."""
 
 from __future__ import annotations
 

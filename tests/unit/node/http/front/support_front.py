@@ -1,4 +1,4 @@
-"""What tests of the HTTP listener share."""
+"""Shared helpers for tests of the HTTP listener."""
 
 from __future__ import annotations
 

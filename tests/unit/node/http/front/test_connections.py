@@ -1,4 +1,4 @@
-"""Connections to the HTTP listener: requests sent ahead, handed over, failing or cut."""
+"""Connections to the HTTP listener: pipelining, handover to aiohttp, failures and disconnects."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The fast path of writes makes the same commands and answers as the handlers."""
+"""The fast path for writes produces the same commands and responses as the handlers."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""What an end of HTTP/2 refuses by itself, one example for each rule, and what it makes of bytes that are in order.
+"""The HTTP/2 core: one example for each rule that it enforces, and its handling of valid input.
 
-``tests/property/test_http2_core.py`` holds the same against the ``h2`` package, over histories of frames. Here are
-the codes by which the other end is told, and what is stricter than the package.
+``tests/property/test_http2_core.py`` compares it with the ``h2`` package over sequences of frames. This file covers
+the error codes sent to the peer, and the cases where it is stricter than the package.
 """
 
 from __future__ import annotations

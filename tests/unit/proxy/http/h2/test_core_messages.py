@@ -1,4 +1,4 @@
-"""Messages of HTTP/2 that are malformed: which ones, and what becomes of their streams."""
+"""Malformed HTTP/2 messages, and what happens to their streams."""
 
 from __future__ import annotations
 

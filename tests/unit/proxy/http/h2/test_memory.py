@@ -1,4 +1,4 @@
-"""What HTTP/2 holds for ends that take nothing is counted in the sidecar's memory budget, and bounded by it."""
+"""HTTP/2 data buffered for stalled peers counts against the sidecar's memory budget, and is bounded by it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients outside of the mesh that show certificates of other authorities."""
+"""Ingress clients that present certificates from external CAs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Clients outside that are slow, greedy or many: bounded, and others go on."""
+"""Slow, greedy or numerous ingress clients are limited, and do not affect others."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""HTTPS at a gateway's listener: which certificate is shown, and what becomes of it when its files change."""
+"""HTTPS at a gateway's listener: certificate selection, and reloading when the files change."""
 
 from __future__ import annotations
 
