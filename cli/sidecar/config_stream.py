@@ -9,7 +9,7 @@ import asyncio
 import os
 import random
 from collections.abc import AsyncGenerator, Callable
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Any
 
 import msgspec
@@ -43,6 +43,8 @@ TAP_BATCH_S = 0.2
 """How long tapped calls are batched before they are sent."""
 FAILURE_POLL_S = 0.5
 """How often the sidecar checks for new failures while traffic is being watched."""
+REGISTRATION_POLL_S = 0.25
+"""How often a gateway that drains after its deregistration checks its registration and its token."""
 IDLE_TIMEOUT_S = 30.0
 """The agent sends a line every few seconds; after this long without one the connection counts as dead."""
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 2.0
@@ -151,7 +153,7 @@ class UpdateStream:
                 response = self._response or await self._dial()
                 self._response = None
                 self._former_sent = self._upstreams_known = False
-                self._version = 0
+                self._version, reopened = 0, False
                 async with aclosing(self._lines(response)) as lines:
                     async for line in lines:
                         if last_logged:
@@ -160,8 +162,9 @@ class UpdateStream:
                         update = self.read(line)
                         self._configured |= update.upstreams is not None
                         self.token_error = update.token_error or ""
-                        if update.registered is False and not update.token_error:
-                            await self._delay_deregistration()
+                        deregistered = update.registered is False and not update.token_error
+                        if reopened := deregistered and await self._registered_again():
+                            break
                         if update.watch is not None:
                             self._traffic.watch(update.watch)
                             self._poll_failures()
@@ -172,6 +175,8 @@ class UpdateStream:
                         self._on_applied()
                         self._upstreams_known |= update.upstreams is not None
                         self._acknowledge()
+                if reopened:
+                    continue
                 message = "lost the agent: it closed the stream"
             except Rejected as error:
                 message = f"the agent no longer accepts this sidecar: {error}"
@@ -193,10 +198,25 @@ class UpdateStream:
             await asyncio.sleep(backoff_s * random.uniform(0.5, 1.0))
             backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
 
-    async def _delay_deregistration(self) -> None:
-        if self._deregistration_delay_s:
-            self._log(f"deregistered; calls in flight have {self._deregistration_delay_s:g} s to finish")
-            await asyncio.sleep(self._deregistration_delay_s)
+    async def _registered_again(self) -> bool:
+        """Try to open a new stream during the deregistration delay, and return whether that succeeded.
+
+        Raises :class:`Rejected` as soon as the token is rejected.
+        """
+        if not self._deregistration_delay_s:
+            return False
+        self._log(f"deregistered; calls in flight have {self._deregistration_delay_s:g} s to finish")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(self._deregistration_delay_s):
+                while self._response is None:
+                    await asyncio.sleep(REGISTRATION_POLL_S)
+                    try:
+                        self._response = await self._dial()
+                    except (StreamError, CliError) as error:
+                        if isinstance(error, Rejected) and self._rejects_token(error):
+                            raise
+                self._log("registered again")
+        return self._response is not None
 
     def _rejects_token(self, error: Rejected) -> bool:
         """Whether an error means that the token is not valid. A sidecar without one keeps serving: ACLs may have
@@ -343,6 +363,8 @@ class UpdateStream:
                 for line in complete:
                     if line.strip():
                         yield line
+        except aiohttp.ClientPayloadError:
+            raise StreamError("the connection was closed unexpectedly") from None
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise StreamError(str(error) or type(error).__name__) from None
         finally:

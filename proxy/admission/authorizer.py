@@ -20,7 +20,7 @@ log = logging.getLogger("lictor.proxy.inbound")
 DECISIONS_MAX: Final = 10_000
 """Size of the decision cache. Instances come and go, while a policy may stay unchanged for weeks."""
 _UNKNOWN: Final = Decision(False, None, "intentions are not known yet")
-_DEREGISTERED: Final = Decision(False, None, "the instance was deregistered")
+_DEREGISTERED: Final = Decision(False, None, "the instance was deregistered, or its ACL token was rejected")
 
 
 class Authorizer:

@@ -166,7 +166,7 @@ class InboundCalls:
         if self.draining:
             return frames.DRAINING, "sidecar is draining", None
         if not config.registered:
-            return frames.NOT_READY, f"{me.service_id} was deregistered", None
+            return frames.NOT_READY, f"{me.service_id} was deregistered, or its ACL token was rejected", None
         if service and service.lower() != me.service.lower():
             return frames.WRONG_SERVICE, f"this is {me.service}, not {service}", None
         if self.external_services:

@@ -221,3 +221,64 @@ async def test_a_reopened_stream_sends_the_agent_its_former_targets() -> None:
     said = [json.loads(body) for body in answers if body]
     assert len(said) == 1, "once, when it was taken"
     assert [one["ServiceID"] for one in said[0]["Left"]["web"]] == ["a", "c"]
+
+
+async def _updates_after_deregistration(
+    later: Callable[[], web.Response], delay_s: float
+) -> tuple[list[SidecarUpdate], UpdateStream]:
+    """Deregister a gateway that drains. The agent then responds with 404 once, and afterwards with ``later``."""
+    responses = [
+        web.Response(body=_line(1) + b'{"Version": 2, "Registered": false}\n'),
+        web.Response(status=404, text="unknown service ID"),
+    ]
+
+    async def handler(request: web.Request) -> web.StreamResponse:
+        return responses.pop(0) if responses else later()
+
+    async with agent(handler) as address:
+        stream = UpdateStream(
+            Api(address, token="secret"),
+            "egress",
+            {},
+            *unused_parts(),
+            log=lambda _: None,
+            on_applied=lambda: None,
+            deregistration_delay_s=delay_s,
+        )
+        await stream.open(1)
+        return await _take(stream, 2), stream
+
+
+async def test_a_new_registration_cancels_the_drain() -> None:
+    updates, _ = await _updates_after_deregistration(lambda: web.Response(body=_line(7)), 600)
+    assert [(update.version, update.registered) for update in updates] == [(1, None), (7, None)]
+
+
+async def test_a_rejected_token_ends_the_drain() -> None:
+    updates, stream = await _updates_after_deregistration(lambda: web.Response(status=403, text="ACL not found"), 600)
+    assert updates[1].registered is False
+    assert "ACL not found" in stream.token_error
+
+
+@pytest.mark.parametrize("status", [404, 503])
+async def test_the_deregistration_applies_after_the_drain(status: int) -> None:
+    updates, stream = await _updates_after_deregistration(lambda: web.Response(status=status), 0.7)
+    assert (updates[1].registered, stream.token_error) == (False, "")
+
+
+async def test_an_agent_that_dies_is_reported_in_plain_words() -> None:
+    said: list[str] = []
+
+    async def handler(request: web.Request) -> web.StreamResponse:
+        response = web.StreamResponse()
+        await response.prepare(request)
+        await response.write(_line(1))
+        assert request.transport is not None
+        request.transport.close()
+        return response
+
+    async with agent(handler) as address:
+        stream = _stream(address, said)
+        await stream.open(1)
+        await _take(stream, 2)
+    assert said[0].startswith("lost the agent: the connection was closed unexpectedly;")
