@@ -11,7 +11,7 @@ import msgspec
 
 from node.mesh.older import Entries
 from node.mesh.problems import Mesh
-from raftstate.model.catalog import InstanceHealth
+from raftstate.model.catalog import SIDECAR_SUFFIX, InstanceHealth
 from raftstate.model.intention import ENFORCE, Intention
 from raftstate.model.observations import Dependencies, ProxyObservations
 from raftstate.model.sidecar import ProbeResult
@@ -89,6 +89,13 @@ class Evidence:
     def proxies_of(self, service: str) -> Sequence[ProxyState]:
         """Return the sidecars of a service, or the instances of a gateway."""
         return self._by_service.get(service, ())
+
+    @cached_property
+    def mesh_services(self) -> frozenset[str]:
+        """The services that have a sidecar. Only they match the wildcard of an ingress listener."""
+        return frozenset(
+            name for name in self.services if name + SIDECAR_SUFFIX in self.services or self.proxies_of(name)
+        )
 
     def names_of(self, kinds: Iterable[str]) -> list[str]:
         """Return the names of the entries of these kinds."""

@@ -92,7 +92,7 @@ class Gateways:
     def _listeners(self, gateway: Declared) -> Iterator[Declared]:
         entries: Entries = self._evidence.entries
         if gateway.kind == INGRESS:
-            services = self._evidence.services
+            services = self._evidence.mesh_services
             own = translate_ingress(
                 gateway.name, entries[INGRESS, gateway.name], lambda *key: entries.get(key), lambda: services
             )

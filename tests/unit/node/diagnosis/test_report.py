@@ -94,6 +94,17 @@ def test_a_missing_service_of_a_terminating_gateway_is_to_be_defined_as_external
     assert "sidecar" not in remedy
 
 
+def test_a_wildcard_listener_needs_only_services_with_a_sidecar() -> None:
+    listener = {"Port": 81, "Protocol": "http", "Services": [{"Name": "*"}]}
+    entries = {
+        ("ingress-gateway", "all"): {"Listeners": [listener]},
+        **{("service-defaults", name): {"Protocol": "http"} for name in ("shop", "stopped", "external")},
+    }
+    found = report(entries, services=frozenset(("edge", "shop", "stopped", "stopped-sidecar-proxy", "external")))
+    (needs,) = (one.needs for one in found.objects if one.id == "listener/all/81")
+    assert needs == ("service/shop", "service/stopped")
+
+
 def test_a_gateway_that_is_too_old_for_a_listener_is_to_be_upgraded() -> None:
     error = flat_plan(Plan("/edge/web", port_feature="TLS passthrough")).error
     (one,) = report(error=error).problems
