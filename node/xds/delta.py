@@ -144,9 +144,9 @@ class Subscriber:
         return set() if subscription is None else set(subscription.sent)
 
     def subscribed(self, type_url: str) -> set[str]:
-        """Return the names that the subscriber has subscribed to."""
+        """Return the names that the subscriber has subscribed to, except those it was told do not exist."""
         subscription = self._subscriptions.get(type_url)
-        return set() if subscription is None else set(subscription.names)
+        return set() if subscription is None else subscription.names - subscription.absent
 
     def _awaits(self, type_url: str, name: str) -> bool:
         return any(url == type_url and name in names for (url, _), names in self._pending.items())

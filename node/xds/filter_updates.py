@@ -6,11 +6,13 @@ RBAC reads metadata that earlier filters store, but Envoy updates each filter, a
   The previous ones are removed only after the previous chain has drained, because Envoy responds with 500 while a
   filter has no configuration.
 - Otherwise the earlier filters first get the union of their old and new configurations. RBAC is updated next, and
-  then they get the new configuration alone.
+  then they get the new configuration alone. That includes a replaced configuration that is needed again, because
+  its previous chain may still be serving.
 """
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterable
 
 from node.xds import jwt, types
@@ -19,6 +21,8 @@ from node.xds.types import Rule
 
 REMOVAL_DELAY_S = 5.0
 """How long a replaced configuration stays: enough for Envoy to warm the new listener and drain the old one."""
+REMOVAL_DELAY_MAX_S = 30.0
+"""How long it stays at most while Envoy is behind on updates. Removal ends any access that only it allows."""
 
 
 class FilterUpdates:
@@ -28,7 +32,8 @@ class FilterUpdates:
         self._sent: dict[str, Rule] = {}
         self._latest: dict[str, Rule] = {}
         self._widened = False
-        self._remove_at: dict[str, float] = {}
+        self._replaced_at: dict[str, float] = {}
+        self._postponed_at = -math.inf
 
     def widen(self, filters: dict[str, Rule]) -> None:
         """Extend these configurations, in place, with what the RBAC filters that were last sent still read."""
@@ -40,8 +45,13 @@ class FilterUpdates:
 
     def mark_sent(self) -> bool:
         """Record that the configurations were sent. Return whether they were widened, and so must be built again."""
-        widened, self._sent, self._widened = self._widened, self._latest, False
+        self._sent = {name: config for name, config in self._sent.items() if name in self._replaced_at} | self._latest
+        widened, self._widened = self._widened, False
         return widened
+
+    def postpone_removals(self, now: float) -> None:
+        """Restart the removal delay, because Envoy may not have activated the replacing listener yet."""
+        self._postponed_at = now
 
     def retained(self, subscribed: Iterable[str], now: float) -> Collection[str]:
         """Return the replaced configurations that must not be removed yet.
@@ -50,12 +60,16 @@ class FilterUpdates:
         """
         services = {types.service_of(name) for name in self._latest}
         replaced = [name for name in subscribed if name not in self._latest and types.service_of(name) in services]
-        self._remove_at = {name: self._remove_at.get(name, now + REMOVAL_DELAY_S) for name in replaced}
-        return {name for name, at in self._remove_at.items() if at > now}
+        self._replaced_at = {name: self._replaced_at.get(name, now) for name in replaced}
+        return {name for name in replaced if self._removal_at(name) > now}
 
     def next_removal_at(self, now: float) -> float | None:
         """Return when the next retained configuration is due for removal."""
-        return min((at for at in self._remove_at.values() if at > now), default=None)
+        return min((at for at in map(self._removal_at, self._replaced_at) if at > now), default=None)
+
+    def _removal_at(self, name: str) -> float:
+        replaced_at = self._replaced_at[name]
+        return min(max(replaced_at, self._postponed_at) + REMOVAL_DELAY_S, replaced_at + REMOVAL_DELAY_MAX_S)
 
 
 def _union(old: Rule, new: Rule) -> Rule:

@@ -68,6 +68,7 @@ class Session:
         """Process a ``DeltaDiscoveryRequest``."""
         url = request.type_url
         if request.response_nonce:
+            self._retain_filters_if_behind()
             self._on_ack_or_nack(request)
         initial = dict(request.initial_resource_versions)
         if url == types.LISTENER and initial:
@@ -78,6 +79,11 @@ class Session:
                 self._ready.update(initial)
             self._compare_initial_versions()
         self._subscriber.request(url, request.resource_names_subscribe, request.resource_names_unsubscribe, initial)
+
+    def _retain_filters_if_behind(self) -> None:
+        """Postpone the removal of replaced filters while Envoy is applying updates, unless it has rejected one."""
+        if self._subscriber.awaits(types.LISTENER, types.EXTENSION) and not self._rejections.count:
+            self._filter_updates.postpone_removals(self._clock())
 
     def _on_ack_or_nack(self, request: Any) -> None:
         url, nonce, rejected = request.type_url, request.response_nonce, request.HasField("error_detail")
@@ -272,6 +278,7 @@ class Session:
         if not self._resources:
             return []
         found: list[Any] = []
+        self._retain_filters_if_behind()
         retained = self._filter_updates.retained(self._subscriber.subscribed(types.EXTENSION), self._clock())
         keep = dict.fromkeys(types.PUSH_ORDER, ()) | {types.EXTENSION: retained}
         for url in types.PUSH_ORDER:

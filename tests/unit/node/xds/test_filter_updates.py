@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from node.xds import rbac, types
-from node.xds.filter_updates import REMOVAL_DELAY_S
+from node.xds import messages, rbac, types
+from node.xds.filter_updates import REMOVAL_DELAY_MAX_S, REMOVAL_DELAY_S
 from node.xds.session import Session
 from raftstate.model.intention import HeaderMatch, HTTPMatch, Intention, Permission, with_jwt
 from raftstate.model.jwt import JwtRequirement, ProviderRef, SidecarJwtProvider
@@ -43,6 +43,33 @@ def test_replaced_filters_are_removed_only_after_their_chain_has_drained() -> No
     envoy.follow()
     assert envoy.has.keys().isdisjoint((RBAC, JOINED))
     assert envoy.session.next_deadline is None
+
+
+@pytest.mark.parametrize(
+    ("acknowledged_at", "removed_at"), [(8.0, 8.0 + REMOVAL_DELAY_S), (REMOVAL_DELAY_MAX_S - 1, REMOVAL_DELAY_MAX_S)]
+)
+def test_the_removal_delay_starts_when_a_slow_envoy_has_caught_up(acknowledged_at: float, removed_at: float) -> None:
+    clock = [0.0]
+    envoy = connected(by_header("x-a"), clock, RBAC, JOINED)
+    envoy.session.update(SidecarUpdate(version=2, intentions=(ALLOW, OTHER)))
+    responses = envoy.session.responses()
+    clock[0] = acknowledged_at
+    for response in responses:
+        envoy.session.request(messages.DeltaRequest(type_url=response.type_url, response_nonce=response.nonce))
+    envoy.follow()
+    assert envoy.has.keys() >= {RBAC, JOINED}
+    assert envoy.session.next_deadline == removed_at
+    clock[0] = removed_at
+    envoy.follow()
+    assert envoy.has.keys().isdisjoint((RBAC, JOINED))
+
+
+def test_a_replaced_filter_that_is_needed_again_is_widened_too() -> None:
+    envoy = connected(by_header("x-old"), [0.0], RBAC, JOINED)
+    envoy.change(ALLOW, OTHER)
+    envoy.session.update(SidecarUpdate(version=9, intentions=(by_header("x-new"), OTHER)))
+    rows = [row for response in envoy.session.responses() for row in response.resources if row.name == JOINED]
+    assert [b"x-old" in row.resource.value for row in rows] == [True, False]
 
 
 def test_the_filter_of_a_service_that_lost_all_access_is_removed_at_once() -> None:
