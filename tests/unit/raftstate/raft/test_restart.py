@@ -105,7 +105,7 @@ def test_leader_of_an_old_term_vouches_only_for_what_this_server_holds() -> None
     assert again.core.caught_up
 
 
-def test_an_earlier_processs_promise_expires_once_the_lock_is_held_long_enough() -> None:
+def test_an_old_promise_expires_once_the_lock_is_held_long_enough() -> None:
     disk = SimDisk(random.Random(1))
     led(disk)
     ask = PreVote(2, 5, 1)

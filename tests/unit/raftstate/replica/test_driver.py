@@ -300,7 +300,7 @@ def test_work_done_at_the_end_of_a_sync_is_not_repeated() -> None:
     assert rig.pumps == seen + 1
 
 
-def test_a_leader_ignores_a_message_that_makes_no_work_due() -> None:
+def test_a_leader_runs_no_iteration_for_a_message_that_makes_no_work_due() -> None:
     rig = Rig()
     rig.core.is_leader = True
     rig.core.commit = 1
