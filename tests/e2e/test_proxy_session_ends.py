@@ -1,4 +1,4 @@
-"""Sessions between sidecars that end while they are being made."""
+"""Sessions between sidecars that end while they are being established."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def at_the_end_of_the_handshake(monkeypatch: pytest.MonkeyPatch, module: Any, ch
 
 
 @with_mesh
-async def test_a_session_made_while_our_leaf_is_renewed_does_not_stay(
+async def test_a_session_established_during_leaf_renewal_is_not_kept(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, _, _ = await mesh.pair()
@@ -53,7 +53,7 @@ async def test_a_session_made_while_our_leaf_is_renewed_does_not_stay(
 
 
 @with_mesh
-async def test_a_session_made_while_its_instance_leaves_the_catalog_is_none(
+async def test_a_session_established_while_its_instance_is_deregistered_is_discarded(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, server, _ = await mesh.pair()
@@ -66,7 +66,7 @@ async def test_a_session_made_while_its_instance_leaves_the_catalog_is_none(
 
 
 @with_mesh
-async def test_a_session_whose_handshake_ends_after_the_drain_has_begun_does_not_hold_it_up(
+async def test_a_handshake_that_completes_during_a_drain_does_not_delay_it(
     mesh: Mesh, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client, server, _ = await mesh.pair()
@@ -84,7 +84,7 @@ async def test_a_session_whose_handshake_ends_after_the_drain_has_begun_does_not
 
 
 @with_mesh
-async def test_a_session_that_its_peer_ends_with_the_handshake_does_not_stay(mesh: Mesh) -> None:
+async def test_a_session_that_its_peer_closes_at_the_handshake_is_not_kept(mesh: Mesh) -> None:
     """Its end comes before there is a session to be told of it."""
     _, server, _ = await mesh.pair()
     incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()

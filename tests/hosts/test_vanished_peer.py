@@ -1,4 +1,4 @@
-"""A TCP peer that vanishes while data is under way to it, between hosts whose link is cut."""
+"""A TCP peer that vanishes with data in flight, when the link between two hosts is cut."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Our TLS transport against Python's own TLS on blocking sockets, which stands for any peer."""
+"""Our TLS transport against Python's ssl module on blocking sockets, which represents any peer."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ async def with_peer(
 
 
 @all_loops
-async def test_what_comes_with_the_handshake_and_with_the_end_is_read_whole() -> None:
+async def test_data_sent_with_the_handshake_or_the_close_is_read_completely() -> None:
     """Data and close_notify may come in one read, in any number of records."""
     sent = os.urandom(100_000)
 
@@ -112,7 +112,7 @@ async def test_what_comes_with_the_handshake_and_with_the_end_is_read_whole() ->
 
 
 @all_loops
-async def test_close_lets_all_arrive_though_the_peer_still_sends() -> None:
+async def test_close_delivers_all_data_while_the_peer_is_still_sending() -> None:
     """Closing a socket at once resets it when the peer sends on, and with it what was on its way."""
 
     def peer(sock: socket.socket) -> int:
@@ -135,7 +135,7 @@ async def test_close_lets_all_arrive_though_the_peer_still_sends() -> None:
 
 
 @all_loops
-async def test_what_comes_after_the_close_is_not_kept() -> None:
+async def test_data_received_after_close_is_discarded() -> None:
     """The peer has two seconds to end its side, and may send as fast as it can until then."""
 
     def peer(sock: socket.socket) -> None:
@@ -155,7 +155,7 @@ async def test_what_comes_after_the_close_is_not_kept() -> None:
 
 
 @all_loops
-async def test_what_comes_after_the_peers_end_is_not_kept_either() -> None:
+async def test_data_received_after_the_peers_close_is_discarded() -> None:
     """Our direction goes on, as long as it likes; what the peer sends meanwhile is no TLS any more."""
 
     def peer(sock: socket.socket) -> bytes:
@@ -191,7 +191,7 @@ class HalfOpen(Recorder):
 
 
 @all_loops
-async def test_each_direction_ends_by_itself() -> None:
+async def test_each_direction_closes_independently() -> None:
     def peer(sock: socket.socket) -> bytes:
         with PEER.wrap_socket(sock, server_side=True, suppress_ragged_eofs=False) as tls:
             received = b""
@@ -213,7 +213,7 @@ async def test_each_direction_ends_by_itself() -> None:
 
 
 @all_loops
-async def test_the_peers_end_by_tls_leaves_our_direction_and_its_end_by_tcp_alone_does_not() -> None:
+async def test_a_tls_close_is_a_half_close_but_a_bare_tcp_close_is_not() -> None:
     def by_tls(sock: socket.socket) -> bytes:
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         tls = shaken(incoming, outgoing, sock)
@@ -282,7 +282,7 @@ async def test_a_slow_peer_pauses_the_writer() -> None:
 
 @pytest.mark.parametrize("answer", [b"HTTP/1.1 400 no\r\n\r\n", b""])
 @all_loops
-async def test_a_handshake_that_fails_is_told_once_and_ends(answer: bytes) -> None:
+async def test_a_failed_handshake_is_reported_once_and_closes_the_connection(answer: bytes) -> None:
     recorder, transport, running = await with_peer(lambda sock: sock.sendall(answer))
     with pytest.raises((ssl.SSLError, OSError)):
         await asyncio.wait_for(transport.handshake(), PATIENCE_S)
@@ -295,7 +295,7 @@ async def test_a_handshake_that_fails_is_told_once_and_ends(answer: bytes) -> No
 
 
 @all_loops
-async def test_bytes_that_were_tampered_with_end_the_connection() -> None:
+async def test_tampered_bytes_close_the_connection() -> None:
     def peer(sock: socket.socket) -> bytes:
         tls = PEER.wrap_socket(sock, server_side=True)
         with socket.socket(fileno=os.dup(tls.fileno())) as raw:
@@ -314,7 +314,7 @@ async def test_bytes_that_were_tampered_with_end_the_connection() -> None:
 
 
 @all_loops
-async def test_a_handshake_that_is_given_up_leaves_nothing() -> None:
+async def test_an_abandoned_handshake_leaks_nothing() -> None:
     done = asyncio.Event()
     loop = asyncio.get_running_loop()
 

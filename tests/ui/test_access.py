@@ -1,4 +1,4 @@
-"""Whether everybody can use the web page: axe-core's rules on each view, light and dark, and a phone's width."""
+"""Web UI accessibility: axe-core's rules on each view, in light and dark themes and at phone width."""
 
 from __future__ import annotations
 
@@ -43,9 +43,7 @@ async def shown(page: Page, view: str) -> None:
 
 
 @pytest.mark.parametrize("scheme", ["light", "dark"])
-async def test_every_view_keeps_to_wcag_aa(
-    browser: Browser, tmp_path: Path, scheme: Literal["light", "dark"]
-) -> None:
+async def test_every_view_meets_wcag_aa(browser: Browser, tmp_path: Path, scheme: Literal["light", "dark"]) -> None:
     found = {}
     async with site(tmp_path) as node:
         await open_shop(node)

@@ -1,4 +1,4 @@
-"""Keys in the web page: folders, search, editing, and what is no text."""
+"""Keys in the web UI: folders, search, editing and binary values."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def row(page: Page, name: str) -> Any:
     return page.get_by_role("table", name="Keys").get_by_role("link", name=name, exact=True)
 
 
-async def test_folders_lead_to_keys_and_a_search_looks_below_them(empty: Node, page: Page) -> None:
+async def test_folders_list_their_keys_and_search_includes_subfolders(empty: Node, page: Page) -> None:
     for key in ("app/web/timeout", "app/web/color", "app/api/timeout", "top", f"app/{MARKUP}"):
         await put(empty, key)
     await page.goto("/ui/keys")
@@ -61,7 +61,7 @@ async def test_folders_lead_to_keys_and_a_search_looks_below_them(empty: Node, p
     await expect(row(page, "new")).to_be_visible()
 
 
-async def test_a_value_is_edited_and_nobodys_change_is_lost(empty: Node, page: Page) -> None:
+async def test_editing_a_value_does_not_overwrite_a_concurrent_change(empty: Node, page: Page) -> None:
     await put(empty, "app/limit", b"10", "?flags=18446744073709551615")
     await page.goto("/ui/keys?key=app/limit")
     field = page.get_by_label("Value", exact=True)
@@ -84,7 +84,9 @@ async def test_a_value_is_edited_and_nobodys_change_is_lost(empty: Node, page: P
 
 
 @pytest.mark.parametrize("given", [b"a\r\nb\r\n", b"\xef\xbb\xbfa", bytes(range(256)), b"a\rb"], ids=repr)
-async def test_what_a_text_field_would_change_is_saved_as_it_was(empty: Node, page: Page, given: bytes) -> None:
+async def test_a_value_that_a_text_field_would_alter_is_saved_unchanged(
+    empty: Node, page: Page, given: bytes
+) -> None:
     await put(empty, "k", given)
     await page.goto("/ui/keys?key=k")
     await expect(page.get_by_label("Value", exact=True)).not_to_have_value("")
@@ -95,7 +97,7 @@ async def test_what_a_text_field_would_change_is_saved_as_it_was(empty: Node, pa
     assert (await empty.get("/v1/kv/k"))[0]["Flags"] == 7
 
 
-async def test_what_is_wrong_is_said_before_it_is_sent(empty: Node, page: Page) -> None:
+async def test_errors_are_shown_before_submitting(empty: Node, page: Page) -> None:
     await put(empty, "taken", b"old")
     await page.goto("/ui/keys?new=app/")
     name, create = page.get_by_label("Key", exact=True), page.get_by_role("button", name="Create")
@@ -131,7 +133,7 @@ async def test_a_lock_is_shown_with_its_holder(empty: Node, page: Page) -> None:
     await expect(about).to_contain_text("Not locked")
 
 
-async def test_a_key_and_a_folder_are_deleted_after_a_question(empty: Node, page: Page) -> None:
+async def test_deleting_a_key_or_folder_asks_for_confirmation(empty: Node, page: Page) -> None:
     for key in ("app/a", "app/b", "app/c", "other"):
         await put(empty, key)
     await page.goto("/ui/keys?key=app/a")
@@ -145,7 +147,7 @@ async def test_a_key_and_a_folder_are_deleted_after_a_question(empty: Node, page
     assert await empty.get("/v1/kv/?keys") == ["other"]
 
 
-async def test_what_is_not_saved_is_not_left_without_a_question(empty: Node, page: Page) -> None:
+async def test_leaving_with_unsaved_changes_asks_for_confirmation(empty: Node, page: Page) -> None:
     await put(empty, "k", b"old")
     await page.goto("/ui/keys?key=k")
     field, keys = page.get_by_label("Value", exact=True), page.get_by_role("link", name="All keys")

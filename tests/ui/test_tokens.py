@@ -1,4 +1,4 @@
-"""Access control in the web page: tokens, policies and roles."""
+"""ACLs in the web UI: tokens, policies and roles."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def known(node: Node, path: str) -> Any:
     return json.loads(text)
 
 
-async def test_a_policy_a_role_and_a_token_are_made(node: Node, manager: Page) -> None:
+async def test_a_policy_a_role_and_a_token_are_created(node: Node, manager: Page) -> None:
     page = manager
     await page.goto("/ui/access?show=policies")
     await page.get_by_role("link", name="New policy").click()
@@ -87,7 +87,7 @@ async def test_a_policy_a_role_and_a_token_are_made(node: Node, manager: Page) -
     await expect(about).to_contain_text(secret)
 
 
-async def test_a_token_loses_what_is_taken_from_it_and_is_deleted(node: Node, manager: Page) -> None:
+async def test_a_token_is_edited_and_deleted(node: Node, manager: Page) -> None:
     page = manager
     template = {"TemplateName": "builtin/service", "TemplateVariables": {"Name": "db"}}
     body = {
@@ -115,7 +115,7 @@ async def test_a_token_loses_what_is_taken_from_it_and_is_deleted(node: Node, ma
     assert id not in [row["AccessorID"] for row in await known(node, "/v1/acl/tokens")]
 
 
-async def test_a_policys_change_by_another_is_not_overwritten(node: Node, manager: Page) -> None:
+async def test_a_concurrent_policy_change_is_not_overwritten(node: Node, manager: Page) -> None:
     page = manager
     policy = {"Name": "p", "Rules": 'operator = "read"'}
     id = json.loads((await ask(node, "PUT", "/v1/acl/policy", ROOT, json=policy))[1])["ID"]
@@ -133,7 +133,7 @@ async def test_a_policys_change_by_another_is_not_overwritten(node: Node, manage
     assert (await known(node, f"/v1/acl/policy/{id}"))["Description"] == "mine"
 
 
-async def test_the_forms_keep_to_wcag_aa_and_to_a_phones_width(browser: Browser, node: Node) -> None:
+async def test_the_forms_meet_wcag_aa_and_fit_a_phone(browser: Browser, node: Node) -> None:
     axe = pytest.importorskip("axe_playwright_python.async_playwright", reason="needs the extra `test`")
     # The checker is code that the page's own policy would refuse.
     context = await browser.new_context(base_url=node.url, bypass_csp=True, viewport={"width": 360, "height": 740})
@@ -178,6 +178,6 @@ async def test_login_for_a_write_keeps_the_form(browser: Browser, node: Node) ->
         await expect(page.get_by_label("Name", exact=True)).to_have_value("db")
 
 
-async def test_without_access_control_that_is_said(empty: Node, page: Page) -> None:
+async def test_disabled_acls_are_reported(empty: Node, page: Page) -> None:
     await page.goto("/ui/access")
     await expect(page.get_by_role("heading", name="Access control is off")).to_be_visible()

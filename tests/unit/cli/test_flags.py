@@ -1,4 +1,4 @@
-"""Flags as they are typed: both dash forms, clear errors, suggestions, help everywhere."""
+"""Flag parsing: single and double dashes, clear errors, suggestions and help."""
 
 from __future__ import annotations
 
@@ -55,11 +55,11 @@ def test_a_value_may_look_like_a_flag() -> None:
 
 
 @pytest.mark.parametrize("text", ["-1.5", "-.5", "-", "- milk", "-----BEGIN CERTIFICATE-----\nMII=", "---"])
-def test_what_no_flag_looks_like_is_a_word(text: str) -> None:
+def test_an_argument_that_is_not_a_flag_is_positional(text: str) -> None:
     assert parse(_command(arguments="A [B]"), "do", ["a", text]).positional == ["a", text]
 
 
-def test_a_word_that_looks_like_a_flag_stands_after_two_dashes() -> None:
+def test_a_positional_that_looks_like_a_flag_can_follow_two_dashes() -> None:
     words = _command(arguments="A [B]")
     assert parse(words, "do", ["a", "--", "-Xmx1g"]).positional == ["a", "-Xmx1g"]
     with pytest.raises(UsageError, match=r"unknown flag -Xmx1g.* If -Xmx1g is not a flag, put -- before it"):
@@ -198,7 +198,7 @@ def test_every_command_has_help_and_distinct_flags(capsys: pytest.CaptureFixture
         assert usage(command, name)
 
 
-def test_words_lead_to_commands() -> None:
+def test_words_resolve_to_commands() -> None:
     commands = load("operator")
     assert find(commands, "operator", ["raft", "list-peers", "-json"]) == ("operator raft list-peers", ["-json"])
     assert commands["operator raft list-peers"].summary == "List the servers"
@@ -219,7 +219,7 @@ def test_words_lead_to_commands() -> None:
         ("default|dns TOKEN", 2, 2),
     ],
 )
-def test_a_synopsis_says_how_many_words_there_are(synopsis: str, least: int, most: int | None) -> None:
+def test_a_synopsis_determines_the_number_of_arguments(synopsis: str, least: int, most: int | None) -> None:
     assert argument_count_range(synopsis) == (least, most)
 
 
@@ -247,11 +247,11 @@ def test_unknown_words_end_with_usage_status(typed: list[str], text: str, capsys
         (["operator", "help"], 0),
     ],
 )
-def test_help_that_was_not_asked_for_is_a_usage_error(typed: list[str], code: int) -> None:
+def test_unrequested_help_is_a_usage_error(typed: list[str], code: int) -> None:
     assert main(typed) == code
 
 
-def test_aliases_lead_somewhere() -> None:
+def test_aliases_resolve() -> None:
     assert set(ALIASES.values()) <= set(FAMILIES)
     assert main(["intention", "-help"]) == 0
 

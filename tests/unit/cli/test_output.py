@@ -1,4 +1,4 @@
-"""What commands print: texts of others cannot steer the terminal, forge a line or end the command."""
+"""Untrusted text in command output cannot control the terminal, forge a line or crash the command."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Terminal(io.StringIO):
 
 
 @given(st.text())
-def test_no_text_brings_a_control_character_to_the_terminal(text: str) -> None:
+def test_control_characters_never_reach_the_terminal(text: str) -> None:
     assert not set(one_line(text)) & set(map(chr, (*range(32), *range(127, 160))))
     assert not set(escape_controls(text)) & (set(map(chr, (*range(32), *range(127, 160)))) - {"\n", "\t"})
 
@@ -35,7 +35,7 @@ def test_text_in_other_scripts_stays_as_it_is() -> None:
     assert one_line(text) == escape_controls(text) == text
 
 
-def test_every_way_to_print_escapes(capsys: pytest.CaptureFixture[str]) -> None:
+def test_every_output_function_escapes(capsys: pytest.CaptureFixture[str]) -> None:
     echo(EVIL)
     note(EVIL)
     print_table((EVIL,), [(EVIL + "\n2nd",)])
@@ -46,13 +46,13 @@ def test_every_way_to_print_escapes(capsys: pytest.CaptureFixture[str]) -> None:
     assert not set(printed.out + printed.err) & set(EVIL) - set("]0;title[2Jroottxt.exe31m")
 
 
-def test_json_stays_json_of_the_same_value(capsys: pytest.CaptureFixture[str]) -> None:
+def test_escaped_json_keeps_its_value(capsys: pytest.CaptureFixture[str]) -> None:
     value = {"a": "\x1b[31m\x7f\x9b\u2028 Ü"}
     print_json(value)
     assert json.loads(capsys.readouterr().out) == value
 
 
-def test_colours_are_ours_alone_and_for_terminals_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_our_own_colours_are_printed_and_only_to_terminals(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NO_COLOR", raising=False)
     monkeypatch.setenv("TERM", "xterm")
     terminal = Terminal()
@@ -66,7 +66,7 @@ def test_colours_are_ours_alone_and_for_terminals_only(monkeypatch: pytest.Monke
     assert not output.has_colours()
 
 
-def test_a_stored_value_is_whole_in_a_pipe_and_harmless_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stored_value_is_raw_in_a_pipe_and_escaped_on_a_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     value = b"\x00\xff\x1b[2J"
     program = "import sys; from cli.output import print_value; print_value(bytes(eval(sys.argv[1])))"
     done = subprocess.run([sys.executable, "-c", program, repr(value)], capture_output=True, check=True)

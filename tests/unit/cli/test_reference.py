@@ -17,18 +17,18 @@ COMMANDS = {name: command for word in FAMILIES for name, command in load(word).i
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_the_pages_are_what_the_declarations_make(name: str) -> None:
+def test_the_pages_match_the_declarations(name: str) -> None:
     assert (DOCS / name).read_text() == PAGES[name](), "write them anew: python -m cli.reference"
 
 
-def test_man_pages_and_completion_of_the_packages_are_made(tmp_path: Path) -> None:
+def test_man_pages_and_completion_are_generated_for_packages(tmp_path: Path) -> None:
     subprocess.run([sys.executable, DOCS.parents[1] / "packaging" / "cli_texts.py", tmp_path], check=True)
     assert "lictor session list" in (tmp_path / "man1" / "lictor-session.1").read_text()
     assert "register" in (tmp_path / "lictor.bash").read_text()
 
 
 @pytest.mark.parametrize("name", COMMANDS)
-def test_the_help_shows_every_flag_and_an_example_that_can_be_typed(name: str) -> None:
+def test_the_help_shows_every_flag_and_a_valid_example(name: str) -> None:
     command = COMMANDS[name]
     text = usage(command, name)
     assert all(f"  -{flag.name}" in text for flag in command.flags)

@@ -1,4 +1,4 @@
-"""The explanation names the first thing that stands in the way, for each kind of broken call."""
+"""``lictor why`` names the first obstacle for each kind of failed call."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ def test_the_cause_is_named(cause: str, facts: dict[str, Any], words: str, remed
     assert remedy in found.remedy
 
 
-def test_every_cause_is_tried_here() -> None:
+def test_every_cause_is_covered() -> None:
     assert {row[0] for row in BROKEN} == set(CAUSES) - {"nothing"}
 
 
@@ -159,7 +159,7 @@ def test_one_good_instance_suffices() -> None:
     assert "and 1 more with a problem" in both.text
 
 
-def test_a_share_of_the_calls_that_fails_is_named_though_the_others_arrive() -> None:
+def test_a_partial_failure_is_reported_even_though_other_calls_succeed() -> None:
     most = Share(95, "subset v1 of api", frozenset({("n2", "api-1")}))
     there = Share(5, "subset v2 of api", frozenset({("n3", "api-2")}))
 
@@ -187,7 +187,7 @@ def test_a_caller_with_a_problem_hides_no_cause_of_the_others() -> None:
     assert explain(Facts("web", "api", callers=callers[:1], callees=(API,))).cause == "sidecar"
 
 
-def test_in_audit_mode_no_intention_stands_in_the_way() -> None:
+def test_no_intention_blocks_a_call_in_audit_mode() -> None:
     def found(verdict: Verdict) -> str:
         reason = explain(Facts("web", "api", callers=(WEB,), callees=(API,), verdict=verdict))
         assert reason.cause == "nothing"
@@ -198,7 +198,7 @@ def test_in_audit_mode_no_intention_stands_in_the_way() -> None:
     assert found(Verdict(True, audited=True)).endswith("Audit mode is on")
 
 
-def test_what_is_wrong_with_single_instances_is_said_once() -> None:
+def test_problems_of_individual_instances_are_reported_once() -> None:
     parties = (*_tried("denied", "no intention"), *_api(failing="'http': 503"), WEB)
     assert instance_problems(parties, "unhealthy") == ["api-1 on n2: no intention", "api-1 on n2: 'http': 503"]
     assert instance_problems(parties, "denied") == ["api-1 on n2: 'http': 503"]

@@ -1,4 +1,4 @@
-"""What ``lictor check`` makes of the cluster's answers."""
+"""How ``lictor check`` interprets the cluster's responses."""
 
 from __future__ import annotations
 
@@ -111,5 +111,5 @@ def test_a_finding_names_what_is_wrong(found: Iterable[Finding], status: str, wo
     assert {one.status for one in rows} <= worse
 
 
-def test_long_lists_are_cut() -> None:
+def test_long_lists_are_truncated() -> None:
     assert name_list([str(number) for number in range(7)]) == "0, 1, 2, 3, 4 and 2 more"

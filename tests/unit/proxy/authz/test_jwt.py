@@ -1,4 +1,4 @@
-"""How tokens are found and judged, and what the app is told of them."""
+"""JWT extraction and verification, and what is forwarded to the app."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def refusal(made: JwtVerifier, asked: Request, needs: tuple[JwtRequirement, ...]
     return caught.value.status, str(caught.value)
 
 
-def test_each_refusal_says_what_is_wrong() -> None:
+def test_each_rejection_gives_its_reason() -> None:
     made = tokens(provider(audiences=("api", "shop")))
     token = SIGNER.token(iss=ISSUER, aud="api")
     made.verify(good := request(token), ASKED)
@@ -79,7 +79,7 @@ def test_each_refusal_says_what_is_wrong() -> None:
         assert (status, said in text) == (401, True), text
 
 
-def test_a_public_key_makes_no_shared_secret_and_none_is_no_signature() -> None:
+def test_a_public_key_as_hmac_secret_and_algorithm_none_are_rejected() -> None:
     made = tokens()
     claims = {"iss": ISSUER}
     unsigned = jwt.encode(claims, "", "none", {"kid": SIGNER.id})
@@ -104,7 +104,7 @@ def test_a_public_key_makes_no_shared_secret_and_none_is_no_signature() -> None:
         ("EdDSA", ed25519.Ed25519PrivateKey.generate()),
     ],
 )
-def test_signatures_of_each_kind_of_key_are_taken(algorithm: str, key: Any) -> None:
+def test_signatures_of_every_key_type_are_accepted(algorithm: str, key: Any) -> None:
     signer = Signer(algorithm, key)
     tokens(provider(signer)).verify(request(signer.token(iss=ISSUER)), ASKED)
     changed = signer.token(iss=ISSUER)[:-8] + "AAAAAAAA"
@@ -134,7 +134,7 @@ def test_claims_are_compared_by_path_in_lists_and_scopes() -> None:
             assert (status, f"needs {value!r}" in text) == (403, True), text
 
 
-def test_any_of_several_providers_will_do_and_the_nearest_miss_is_told() -> None:
+def test_any_listed_provider_is_accepted_and_the_closest_failure_is_reported() -> None:
     other = Signer()
     made = tokens(provider(), provider(other, name="google", issuer="https://google"))
     asked = (JwtRequirement((ProviderRef("okta", (VerifyClaim(("sub",), "al"),)), ProviderRef("google"))),)
@@ -144,13 +144,13 @@ def test_any_of_several_providers_will_do_and_the_nearest_miss_is_told() -> None
     assert refusal(made, request(SIGNER.token(iss=ISSUER)), both)[0] == 401
 
 
-def test_a_request_without_a_token_may_pass_but_not_one_with_a_wrong_token() -> None:
+def test_a_missing_token_may_be_allowed_but_an_invalid_one_is_not() -> None:
     made, asked = tokens(), (JwtRequirement((ProviderRef("okta"),), allow_missing=True),)
     made.verify(request(), asked)
     assert refusal(made, request("x"), asked)[0] == 401
 
 
-def test_the_app_gets_claims_and_no_token_unless_it_is_to_be_forwarded() -> None:
+def test_the_app_gets_claims_and_gets_the_token_only_if_forwarding_is_on() -> None:
     forwarding = JwtForwarding(
         "X-Claims", claim_headers=(ClaimHeader("X-User", ("sub",)), ClaimHeader("X-Bad", ("b",)))
     )
@@ -174,7 +174,7 @@ def test_the_app_gets_claims_and_no_token_unless_it_is_to_be_forwarded() -> None
     assert edit.headers(asked.headers).fields() == asked.headers.fields()
 
 
-def test_a_verified_token_is_kept_until_it_expires_and_keys_of_a_missing_provider_are_asked_for_once() -> None:
+def test_a_verified_token_is_cached_until_expiry_and_missing_keys_are_requested_once() -> None:
     now = [time.time()]
     made = JwtVerifier(lambda: now[0])
     made.set_providers([provider()])
@@ -195,7 +195,7 @@ def test_a_verified_token_is_kept_until_it_expires_and_keys_of_a_missing_provide
     made.verify(began, ASKED)
 
 
-def test_only_so_many_verified_tokens_are_kept() -> None:
+def test_the_verified_token_cache_is_bounded() -> None:
     made = tokens(provider(cache_size=2))
     shown = [SIGNER.token(iss=ISSUER, sub=name) for name in "abc"]
     for token in (*shown, shown[0]):

@@ -1,4 +1,4 @@
-"""Tokens of HTTP/2 requests and gRPC calls."""
+"""JWT verification for HTTP/2 requests and gRPC calls."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.unit.proxy.authz.test_jwt_intentions import WHOLE
 from tests.unit.proxy.http.h2.support_inbound import WEB, setting
 
 
-async def test_each_stream_is_asked_for_its_token() -> None:
+async def test_each_stream_needs_its_own_jwt() -> None:
     tokens = JwtVerifier(time.time)
     tokens.set_providers([provider(forwarding=JwtForwarding(claim_headers=(ClaimHeader("X-User", ("sub",)),)))])
     policy = compile_policy([WHOLE], False, tokens)

@@ -1,4 +1,4 @@
-"""Intentions that ask for tokens, between two sidecars."""
+"""Intentions that require a JWT, between two sidecars."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class Older(msgspec.Struct, rename="pascal"):
     permissions: tuple[OlderPermission, ...]
 
 
-def test_who_does_not_know_of_tokens_denies() -> None:
+def test_a_proxy_without_jwt_support_denies() -> None:
     """As older agents, sidecars and Envoys, which ignore fields that they don't know."""
 
     whole, by_path = (msgspec.convert(msgspec.to_builtins(one), Older) for one in (WHOLE, BY_PATH))
@@ -61,7 +61,7 @@ def test_who_does_not_know_of_tokens_denies() -> None:
     assert not blind.decide(WEB, "api", "").allowed
 
 
-def test_the_first_permission_that_covers_a_request_decides_whatever_its_token() -> None:
+def test_the_first_matching_permission_decides_regardless_of_the_token() -> None:
     policy = compile_policy([BY_PATH], default_allow=False)
     assert policy.decide_request(WEB, "api", "", Request.of("GET", "/x")).allowed
     denied = policy.decide_request(WEB, "api", "", Request.of("GET", "/admin/x"))
@@ -71,7 +71,7 @@ def test_the_first_permission_that_covers_a_request_decides_whatever_its_token()
     assert not compile_policy([WHOLE], default_allow=False).decide_l4(WEB, "api", "").allowed
 
 
-async def test_a_request_under_way_keeps_its_token() -> None:
+async def test_an_in_flight_request_keeps_its_token() -> None:
     now = [time.time()]
     tokens = JwtVerifier(lambda: now[0])
     tokens.set_providers([provider()])

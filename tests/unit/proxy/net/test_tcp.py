@@ -1,4 +1,4 @@
-"""Plain TCP connections on the data plane's own poller, against sockets of the kernel."""
+"""Plain TCP connections on the data plane's poller, with real sockets."""
 
 from __future__ import annotations
 
@@ -106,7 +106,7 @@ def dialer(poller: Poller) -> tuple[Recorder, TcpTransport]:
 
 
 @all_loops
-async def test_what_is_sent_with_the_end_is_read_whole_whatever_the_pauses() -> None:
+async def test_data_sent_before_eof_is_read_completely_despite_pauses() -> None:
     """An event says only once that the other side has ended: not even a pause may lose it."""
     for seed in range(30):
         rng = random.Random(seed)
@@ -120,7 +120,7 @@ async def test_what_is_sent_with_the_end_is_read_whole_whatever_the_pauses() -> 
 
 
 @all_loops
-async def test_urgent_bytes_hold_nothing_up() -> None:
+async def test_urgent_data_does_not_block_reading() -> None:
     """The kernel ends a read before an urgent byte, though more is there that no event will tell of."""
     async with accepted() as (recorder, far):
         for _ in range(5):
@@ -134,7 +134,7 @@ async def test_urgent_bytes_hold_nothing_up() -> None:
 
 
 @all_loops
-async def test_a_slow_reader_pauses_the_writer_and_gets_all() -> None:
+async def test_a_slow_reader_pauses_the_writer_and_gets_all_data() -> None:
     async with accepted() as (recorder, far):
         assert recorder.transport is not None
         block = bytes(range(256)) * 1024
@@ -171,7 +171,7 @@ async def test_close_sends_what_was_written_and_abort_does_not() -> None:
 
 
 @all_loops
-async def test_a_reset_is_told_even_after_the_end() -> None:
+async def test_a_reset_is_reported_even_after_eof() -> None:
     async with accepted() as (recorder, far):
         far.shutdown(socket.SHUT_WR)
         await until(lambda: "eof" in recorder.told)
@@ -183,7 +183,7 @@ async def test_a_reset_is_told_even_after_the_end() -> None:
 
 @all_loops
 @pytest.mark.parametrize("ended_first", [False, True], ids=["reset", "end-and-reset"])
-async def test_what_the_other_side_sent_before_it_was_gone_is_read_though_a_write_fails(ended_first: bool) -> None:
+async def test_data_sent_before_the_peer_closed_is_read_even_if_a_write_fails(ended_first: bool) -> None:
     """An app that refuses an upload answers and closes, with the upload unread: its answer lies in the kernel."""
     answer = bytes(range(256)) * 400
     async with accepted() as (recorder, far):
@@ -210,7 +210,7 @@ async def test_what_the_other_side_sent_before_it_was_gone_is_read_though_a_writ
 
 
 @all_loops
-async def test_a_writer_that_waits_goes_on_when_nothing_can_be_written_any_more() -> None:
+async def test_a_paused_writer_resumes_when_writing_becomes_impossible() -> None:
     """What it writes is dropped; a client that waited for room to upload would never read the answer."""
     async with accepted() as (recorder, far):
         assert recorder.transport is not None
@@ -227,7 +227,7 @@ async def test_a_writer_that_waits_goes_on_when_nothing_can_be_written_any_more(
 
 
 @all_loops
-async def test_a_reset_comes_after_what_was_written_unless_that_is_not_taken() -> None:
+async def test_a_reset_follows_written_data_unless_the_peer_does_not_read_it() -> None:
     sent = bytes(8 << 20)  # more than the kernel takes at once
     async with accepted() as (recorder, far):
         assert recorder.transport is not None
@@ -246,7 +246,7 @@ async def test_a_reset_comes_after_what_was_written_unless_that_is_not_taken() -
 
 
 @all_loops
-async def test_what_is_written_before_the_connection_is_made_arrives_after_it() -> None:
+async def test_data_written_while_connecting_arrives_once_connected() -> None:
     poller = Poller()
     with socket.create_server(("127.0.0.1", 0)) as server:
         server.setblocking(False)
@@ -268,7 +268,7 @@ async def test_what_is_written_before_the_connection_is_made_arrives_after_it() 
 
 
 @all_loops
-async def test_addresses_are_tried_in_turn_and_the_last_failure_is_told() -> None:
+async def test_addresses_are_tried_in_order_and_the_last_failure_is_reported() -> None:
     poller = Poller()
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as closed:
         server.setblocking(False)
@@ -297,7 +297,7 @@ async def test_addresses_are_tried_in_turn_and_the_last_failure_is_told() -> Non
 
 
 @all_loops
-async def test_the_next_attempt_is_not_told_what_became_of_the_last_one() -> None:
+async def test_a_new_attempt_gets_no_events_from_the_previous_one() -> None:
     """The batch of events in which an address is given up may still have one for its descriptor."""
     poller = Poller()
     with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as closed:
@@ -323,14 +323,14 @@ async def test_a_name_is_looked_up_and_an_address_is_not() -> None:
 
 @all_loops
 @pytest.mark.parametrize("name", ["a..b", "x" * 64 + ".example"])
-async def test_what_can_be_no_name_is_an_error_of_the_connection(name: str) -> None:
+async def test_an_invalid_hostname_is_a_connection_error(name: str) -> None:
     """A registration's address is anything; what nobody awaits would leave its calls waiting for ever."""
     with pytest.raises(OSError, match="not a valid hostname"):
         await resolve(name, 80)
 
 
 @all_loops
-async def test_a_bug_in_one_connection_ends_that_one_alone() -> None:
+async def test_a_bug_in_one_connection_closes_only_that_connection() -> None:
     reports: list[dict[str, Any]] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: reports.append(context))
     async with accepted() as (recorder, far), accepted() as (other, other_far):
@@ -348,7 +348,7 @@ async def test_a_bug_in_one_connection_ends_that_one_alone() -> None:
 
 
 @all_loops
-async def test_a_listener_that_cannot_be_watched_for_now_is_watched_later() -> None:
+async def test_a_listener_that_cannot_be_polled_is_retried_later() -> None:
     poller, taken = Poller(), list[int]()
 
     class Full:
@@ -380,7 +380,7 @@ async def test_a_listener_that_cannot_be_watched_for_now_is_watched_later() -> N
 
 
 @all_loops
-async def test_a_listener_without_descriptors_tries_again_once_at_a_time_and_not_while_it_is_stopped(
+async def test_a_listener_out_of_descriptors_has_one_pending_retry_and_none_while_stopped(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Whoever ends a handshake starts it anew: each such start left a timer of its own, for as long as it lasted."""

@@ -1,4 +1,4 @@
-"""Spans on their way to a collector: batches, what is tried again and when, what is dropped and counted, the end."""
+"""Span export to a collector: batching, retries, counting of dropped spans, and shutdown."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def exporting(collector: Collector) -> AsyncIterator[SpanExporter]:
         await collector.stop()
 
 
-async def test_spans_leave_in_batches_and_full_ones_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_spans_are_sent_in_batches_and_full_batches_immediately(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(span_export, "EXPORT_S", 3600.0)
     monkeypatch.setattr(span_export, "SPANS_PER_BATCH", 10)
     collector = Collector()
@@ -67,7 +67,7 @@ async def test_spans_leave_in_batches_and_full_ones_at_once(monkeypatch: pytest.
     assert collector.resource("db") == {"service.name": "db"}
 
 
-async def test_spans_that_come_just_as_the_last_ones_have_left_are_sent() -> None:
+async def test_spans_that_arrive_just_after_a_batch_are_sent() -> None:
     collector = Collector()
     async with exporting(collector) as exporter:
         for number in range(1, 31):
@@ -76,7 +76,7 @@ async def test_spans_that_come_just_as_the_last_ones_have_left_are_sent() -> Non
         assert len(collector.connections) == 1, "the connection is kept"
 
 
-async def test_only_what_is_recorded_is_sent() -> None:
+async def test_only_recorded_spans_are_sent() -> None:
     collector = Collector()
     async with exporting(collector) as exporter:
         exporter.take(ENTRY)
@@ -87,7 +87,7 @@ async def test_only_what_is_recorded_is_sent() -> None:
         assert (exporter.exported, exporter.dropped) == (1, 0)
 
 
-async def test_what_does_not_fit_is_dropped_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_overflow_is_dropped_and_counted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(span_export, "SPANS_MAX", 10)
     collector = Collector()
     async with exporting(collector) as exporter:
@@ -116,7 +116,7 @@ async def test_a_busy_collector_gets_the_same_spans_again(status: int) -> None:
         assert exporter.dropped == 0
 
 
-async def test_a_collector_that_is_away_is_asked_again() -> None:
+async def test_an_unreachable_collector_is_retried() -> None:
     collector, tasks = Collector(), Tasks("test")
     endpoint = await collector.start()
     await collector.stop()
@@ -129,7 +129,7 @@ async def test_a_collector_that_is_away_is_asked_again() -> None:
     await tasks.close()
 
 
-async def test_spans_that_nobody_takes_for_long_are_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_spans_that_cannot_be_delivered_for_long_are_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(span_export, "GIVE_UP_S", 1.0)
     collector = Collector(status=503)
     async with exporting(collector) as exporter:
@@ -142,7 +142,7 @@ async def test_spans_that_nobody_takes_for_long_are_given_up(monkeypatch: pytest
 
 
 @pytest.mark.parametrize("status", [301, 307, 400, 401, 404, 413, 500, 501])
-async def test_what_is_refused_is_not_sent_again(status: int) -> None:
+async def test_rejected_spans_are_not_retried(status: int) -> None:
     collector = Collector()
     collector.answers = [(status, {"Location": "/v1/traces"}, b"")]
     async with exporting(collector) as exporter:
@@ -154,7 +154,7 @@ async def test_what_is_refused_is_not_sent_again(status: int) -> None:
         assert collector.batches == [1, 1]
 
 
-async def test_a_collector_is_left_alone_for_as_long_as_it_asks() -> None:
+async def test_a_collectors_retry_after_is_honoured() -> None:
     collector = Collector()
     collector.answers = [(503, {"Retry-After": "1"}, b"")]
     async with exporting(collector) as exporter:
@@ -164,7 +164,7 @@ async def test_a_collector_is_left_alone_for_as_long_as_it_asks() -> None:
         assert 0.99 < second - first < 5.0
 
 
-async def test_a_collector_that_asks_to_be_left_alone_is_so_at_the_end_too() -> None:
+async def test_retry_after_is_honoured_at_shutdown_too() -> None:
     collector = Collector()
     collector.answers = [(429, {"Retry-After": "30"}, b"")]
     async with exporting(collector) as exporter:
@@ -177,7 +177,7 @@ async def test_a_collector_that_asks_to_be_left_alone_is_so_at_the_end_too() -> 
         assert exporter.dropped_by == {STOPPING: 1}
 
 
-async def test_what_a_collector_rejects_of_a_batch_is_counted() -> None:
+async def test_partially_rejected_batches_are_counted() -> None:
     collector = Collector()
     answer = b'{"partialSuccess":{"rejectedSpans":"2","errorMessage":"too old"}}'
     collector.answers = [(200, {}, answer)]
@@ -188,7 +188,7 @@ async def test_what_a_collector_rejects_of_a_batch_is_counted() -> None:
         assert exporter.dropped_by == {REFUSED: 2}
 
 
-async def test_a_collector_that_does_not_answer_holds_up_an_end_for_a_bounded_time(
+async def test_an_unresponsive_collector_delays_shutdown_for_a_bounded_time(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(span_export, "EXPORT_S", 3600.0)
@@ -212,7 +212,7 @@ async def test_a_collector_that_does_not_answer_holds_up_an_end_for_a_bounded_ti
     await collector.stop()
 
 
-async def test_an_endless_answer_is_not_read_to_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_endless_response_is_not_read_in_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(span_export, "RESPONSE_BYTES_MAX", 1000)
     collector = Collector()
     collector.answers = [(200, {}, b" " * 10_000_000)]
@@ -227,7 +227,7 @@ async def test_an_endless_answer_is_not_read_to_its_end(monkeypatch: pytest.Monk
      ("1.5", None), ("²", None), ("Wed, 21 Oct 2015 07:28:00 GMT", 0.0), ("Wed, 21 Oct 2015 07:28:00", 0.0),
      ("Thu, 01 Jan 2026 00:00:30 GMT", 30.0), ("Fri, 31 Dec 9999 23:59:59 GMT", 300.0)],
 )  # fmt: skip
-def test_when_to_come_again_is_read(value: str, seconds: float | None) -> None:
+def test_retry_after_is_parsed(value: str, seconds: float | None) -> None:
     assert read_retry_after(value, datetime(2026, 1, 1, tzinfo=UTC).timestamp()) == seconds
 
 
@@ -237,5 +237,5 @@ def test_when_to_come_again_is_read(value: str, seconds: float | None) -> None:
      (b'{"partialSuccess":{"rejectedSpans":3}}', 3), (b'{"partialSuccess":{"rejectedSpans":"3"}}', 3),
      (b'{"partialSuccess":{"rejectedSpans":"x"}}', 0), (b'{"partialSuccess":{"rejectedSpans":-3}}', 0)],
 )  # fmt: skip
-def test_what_was_rejected_is_read(answer: bytes, rejected: int) -> None:
+def test_partial_rejections_are_parsed(answer: bytes, rejected: int) -> None:
     assert read_rejected(answer)[0] == rejected

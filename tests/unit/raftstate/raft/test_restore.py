@@ -1,4 +1,4 @@
-"""Backups through the log: of a log that was further, of the real state machine, and what is refused."""
+"""Restoring backups through the log: backups with higher indexes, the real state machine, and rejections."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ async def test_the_state_of_a_restored_cluster_survives_in_its_snapshots(tmp_pat
         assert (await again.apply(set_key("mine", b"more"))).index > applied.index
 
 
-async def test_the_state_that_a_backup_was_checked_with_is_freed(tmp_path: Path) -> None:
+async def test_the_temporary_state_used_to_validate_a_backup_is_freed(tmp_path: Path) -> None:
     machine, checked = far_machine(200), []
     async with ReplicaCluster(tmp_path, 1, machine=StateMachine) as cluster:
         leader = await cluster.leader()
@@ -123,7 +123,9 @@ async def test_a_backup_that_the_servers_could_not_read_changes_nothing(tmp_path
 
 
 @pytest.mark.parametrize("what", ["its format is 3", "it contains the table 'moods'"])
-async def test_a_backup_of_a_later_version_changes_nothing_and_says_what_it_takes(tmp_path: Path, what: str) -> None:
+async def test_a_backup_from_a_later_version_changes_nothing_and_reports_what_it_needs(
+    tmp_path: Path, what: str
+) -> None:
     chunks = list(far_machine(10).snapshot())
     if "format" in what:
         name, header = msgspec.msgpack.decode(chunks[0])
@@ -141,7 +143,7 @@ async def test_a_backup_of_a_later_version_changes_nothing_and_says_what_it_take
         await leader.apply(set_key("mine", b"2"))
 
 
-async def test_of_two_restores_at_once_one_is_refused_and_none_is_mixed(tmp_path: Path) -> None:
+async def test_one_of_two_concurrent_restores_is_rejected_and_they_never_mix(tmp_path: Path) -> None:
     machines = [far_machine(3_000, 5_000_000), far_machine(2_000, 9_000_000)]
     async with ReplicaCluster(tmp_path, 3, config=PATIENT, machine=StateMachine) as cluster:
         leader = await cluster.leader(timeout_s=10)
@@ -162,7 +164,7 @@ async def restore_until_it_is_in_the_log(leader: Any, machine: StateMachine) -> 
     return task
 
 
-async def test_a_restore_that_is_given_up_stops_no_snapshots_and_no_later_restore(tmp_path: Path) -> None:
+async def test_an_abandoned_restore_blocks_neither_snapshots_nor_later_restores(tmp_path: Path) -> None:
     machine = far_machine()
     async with ReplicaCluster(tmp_path, 1, machine=StateMachine, snapshot_entries=50) as cluster:
         leader = await cluster.leader()
@@ -178,7 +180,7 @@ async def test_a_restore_that_is_given_up_stops_no_snapshots_and_no_later_restor
         assert kv(leader) == machine.store.kv.rows
 
 
-async def test_a_leader_lost_in_the_midst_of_a_restore_leaves_the_old_state_and_no_trace(tmp_path: Path) -> None:
+async def test_losing_the_leader_mid_restore_leaves_the_old_state_and_no_trace(tmp_path: Path) -> None:
     machine = far_machine()
     async with ReplicaCluster(tmp_path, 3, machine=StateMachine, snapshot_entries=50) as cluster:
         leader = await cluster.leader()
@@ -198,7 +200,7 @@ async def test_a_leader_lost_in_the_midst_of_a_restore_leaves_the_old_state_and_
         assert len({replica.machine.digest() for replica in cluster.replicas.values()}) == 1  # type: ignore[attr-defined]
 
 
-async def test_under_load_every_server_changes_states_in_one_step_and_one_that_crashed_midway_too(
+async def test_under_load_every_server_switches_state_atomically_even_after_a_crash(
     tmp_path: Path,
 ) -> None:
     machine = far_machine(4_000)
@@ -246,7 +248,7 @@ async def test_under_load_every_server_changes_states_in_one_step_and_one_that_c
         assert cluster.failures.empty()
 
 
-async def test_what_is_no_backup_is_refused_with_its_first_bytes(tmp_path: Path) -> None:
+async def test_a_file_that_is_not_a_backup_is_rejected_from_its_first_bytes(tmp_path: Path) -> None:
     taken = 0
 
     async def endless() -> AsyncIterator[bytes]:
@@ -262,7 +264,7 @@ async def test_what_is_no_backup_is_refused_with_its_first_bytes(tmp_path: Path)
         assert taken == 1
 
 
-async def test_a_backup_for_which_there_is_no_room_is_refused_with_what_to_do(
+async def test_a_backup_that_does_not_fit_on_disk_is_rejected_with_advice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Full(io.BytesIO):
@@ -283,7 +285,7 @@ async def test_a_backup_for_which_there_is_no_room_is_refused_with_what_to_do(
         assert kv(leader) == machine.store.kv.rows
 
 
-def test_what_was_made_void_ends_in_nothing() -> None:
+def test_a_voided_restore_has_no_effect() -> None:
     machine, target = far_machine(10), StateMachine()
     replaced: list[Any] = []
     inside = LogRestore(target.restorer, replaced.append)

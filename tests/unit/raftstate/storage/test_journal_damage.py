@@ -81,7 +81,7 @@ def test_damage_changes_nothing_on_disk() -> None:
     assert disk.snapshot() == before
 
 
-def test_torn_segment_that_was_being_made_is_set_aside(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_segment_torn_during_creation_is_set_aside(caplog: pytest.LogCaptureFixture) -> None:
     disk = SimDisk()
     filled(disk, 30, segment_bytes=400).close()
     number = len(disk.listdir("/raft")) + 1
@@ -123,7 +123,7 @@ def damaged_last_entry(disk: SimDisk, last: bytes) -> SimDisk:
     return copy
 
 
-def test_a_group_that_the_loop_wrote_is_certified_by_the_group_behind_it() -> None:
+def test_a_group_written_by_the_loop_is_certified_by_the_next_group() -> None:
     disk = SimDisk()
     log = filled(disk, 1)
     for number, index in ((b"second", 2), (b"third", 3), (b"fourth", 4)):
@@ -136,7 +136,7 @@ def test_a_group_that_the_loop_wrote_is_certified_by_the_group_behind_it() -> No
 
 
 @pytest.mark.parametrize("end", ["on_idle", "close"])
-def test_a_group_with_none_behind_it_is_certified_when_there_is_time(end: str) -> None:
+def test_the_last_group_is_certified_when_idle(end: str) -> None:
     disk = SimDisk()
     log = filled(disk, 1)
     log.add(b"second", 2, 1)
@@ -146,7 +146,7 @@ def test_a_group_with_none_behind_it_is_certified_when_there_is_time(end: str) -
         journal(damaged_last_entry(disk, b"second"))
 
 
-def test_a_rest_writes_once_and_never_into_a_group_under_way() -> None:
+def test_a_rest_writes_once_and_never_into_an_in_flight_group() -> None:
     disk = SimDisk()
     log = filled(disk, 1)
     log.add(b"second", 2, 1)

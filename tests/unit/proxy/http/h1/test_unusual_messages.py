@@ -1,4 +1,4 @@
-"""HTTP/1.1 as programs speak it beyond the common: methods of their own, old line ends, tunnels."""
+"""Unusual HTTP/1.1 that real programs send: custom methods, bare line feeds and tunnels."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def octets(data: bytes) -> list[bytes]:
 
 
 @pytest.mark.parametrize("method", [b"BREW", b"CHECKIN", b"GETALL", b"PLAY", b"X-DO.IT", b"brew"])
-def test_a_method_of_ones_own_is_read_whole_or_in_pieces(method: bytes) -> None:
+def test_a_custom_method_is_parsed_whole_or_in_pieces(method: bytes) -> None:
     data = method + b" /pot HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi"
     assert parsed(data) == parsed(*octets(data)) == [(method, b"/pot", b"hi", 0)]
     assert parsed(data, data) == [(method, b"/pot", b"hi", 0)] * 2
@@ -54,7 +54,7 @@ def test_a_method_of_ones_own_is_read_whole_or_in_pieces(method: bytes) -> None:
         ),
     ],
 )
-def test_a_method_of_ones_own_may_follow_another_request_in_the_same_segment(before: tuple[bytes, bytes]) -> None:
+def test_a_custom_method_may_follow_another_request_in_the_same_segment(before: tuple[bytes, bytes]) -> None:
     first, body = before
     brew = b"BREW /pot HTTP/1.1\r\nHost: a\r\nContent-Length: 2\r\n\r\nhi"
     data = first + first + brew + first + brew
@@ -66,19 +66,19 @@ def test_a_method_of_ones_own_may_follow_another_request_in_the_same_segment(bef
         assert parsed(data[:at], data[at:]) == made, (data[:at], data[at:])
 
 
-def test_a_method_of_ones_own_has_the_limits_of_others() -> None:
+def test_a_custom_method_has_the_same_limits_as_others() -> None:
     assert [each[3] for each in parsed(b"BREW / HTTP/1.1\r\nX: ", b"a" * 3000, head_bytes_max=2000)] == [431]
     assert [each[3] for each in parsed(b"B" * 100)] == [400]
     assert [each[3] for each in parsed(b"BREW / HTTP/1.1\r\nHost: a\r\nX : b\r\n\r\n")] == [400]
 
 
 @pytest.mark.parametrize("second", [b"content-length: 2", b"Content-Length:2 ", b"CONTENT-LENGTH: 2, 2"])
-def test_a_length_that_is_repeated_is_one(second: bytes) -> None:
+def test_a_repeated_content_length_is_merged(second: bytes) -> None:
     data = b"PUT / HTTP/1.1\r\nContent-Length: 2\r\nHost: a\r\n" + second + b"\r\n\r\nhi"
     assert parsed(data) == parsed(*octets(data)) == [(b"PUT", b"/", b"hi", 0)]
 
 
-def test_the_host_of_an_absolute_target_counts() -> None:
+def test_the_host_of_an_absolute_target_takes_precedence() -> None:
     parser = RequestParser(HttpOptions(), MemoryBudget())
     parser.feed(b"GET http://b.example:81/x HTTP/1.1\r\nHost: a\r\nX: y\r\n\r\n")
     parser.feed(b"GET http://c.example HTTP/1.0\r\n\r\n")
@@ -93,7 +93,7 @@ def test_the_host_of_an_absolute_target_counts() -> None:
     )
 
 
-async def test_a_forwarded_request_says_via_and_a_response_says_when() -> None:
+async def test_a_forwarded_request_gets_via_and_a_response_gets_date() -> None:
     async with rig() as r:
         answers = replies(await r.exchange(b"GET / HTTP/1.1\r\nHost: a\r\nVia: 1.0 first\r\n\r\n" + GET))
         assert [seen.header("via") for seen in r.app.seen] == [["1.0 first", "1.1 lictor"], ["1.1 lictor"]]
@@ -119,7 +119,7 @@ async def test_an_app_may_end_its_lines_with_a_bare_line_feed() -> None:
         assert (status, headers["content-type"], body) == (200, "text/plain", b"ok")
 
 
-async def test_an_app_may_repeat_its_length() -> None:
+async def test_an_app_may_repeat_content_length() -> None:
     async def answer(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         for octet in octets(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\nContent-Length: 2\r\n\r\nok"):
             writer.write(octet)
@@ -163,7 +163,7 @@ async def talk(port: int, request: bytes) -> tuple[bytes, bytes]:
 
 
 @pytest.mark.parametrize("protocol", [b"tcp", b"SPDY/3.1", b"mqtt, xmpp"])
-async def test_a_connection_may_switch_to_other_protocols_than_websocket(protocol: bytes) -> None:
+async def test_a_connection_may_upgrade_to_protocols_other_than_websocket(protocol: bytes) -> None:
     """As ``docker exec`` and ``kubectl exec`` do; the first has a body before the switch."""
     first = protocol.partition(b",")[0]
     head = b"Connection: Upgrade\r\nUpgrade: " + first + b"\r\n"
@@ -175,7 +175,7 @@ async def test_a_connection_may_switch_to_other_protocols_than_websocket(protoco
         assert (r.app.seen[0].body, r.app.seen[0].header("upgrade")) == (b"{}", [protocol.decode()])
 
 
-async def test_connect_makes_a_tunnel_where_an_intention_allows_it() -> None:
+async def test_connect_opens_a_tunnel_if_an_intention_allows_it() -> None:
     async with rig(App(switching(b"200 Connection established"))) as r:
         answer, rest = await talk(r.port, CONNECT)
         assert answer.startswith(b"HTTP/1.1 200 Connection established\r\n")
@@ -203,13 +203,13 @@ async def test_a_permission_must_name_connect(match: HTTPMatch, status: int, req
         assert answer.startswith(b"HTTP/1.1 %d " % status)
 
 
-async def test_a_declined_connect_leaves_http() -> None:
+async def test_a_declined_connect_stays_on_http() -> None:
     async with rig(App(simple(status="405 Method Not Allowed"))) as r:
         assert [status for status, _, _ in replies(await r.exchange(CONNECT + GET))] == [405, 405]
         assert [seen.target for seen in r.app.seen] == ["db.example:5432", "/x"]
 
 
-async def test_net_rpc_of_go_is_served() -> None:
+async def test_go_net_rpc_is_served() -> None:
     """Its client says ``CONNECT`` with a path, in HTTP/1.0 and without a Host; both ends write bare line feeds."""
 
     async def answer(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
