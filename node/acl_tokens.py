@@ -129,7 +129,7 @@ class Principal:
     accessor_id: str
     authorizer: Authorizer
     expires_at: float | None = None
-    """Seconds since the epoch at which the token expires; None: never."""
+    """Seconds since the epoch at which the token expires; None if it never does."""
 
 
 class TokenResolver:
@@ -394,8 +394,10 @@ class AccessControl:
     """By hash: the accessor IDs of the agent's tokens, to identify them after they are deleted."""
 
     def hash_for(self, secret: str, kind: str = "default") -> str:
-        """Return the hash of a request's secret, or of the agent's own token for requests without one; empty:
-        anonymous."""
+        """Return the hash of a request's secret, or of the agent's own token for requests without one.
+
+        An empty result means the anonymous token.
+        """
         return lookup_key(secret) if secret else self.agent_tokens.hash_for(kind)
 
     def secret_for(self, secret: str) -> str:

@@ -173,7 +173,7 @@ class Reads(Protocol):
         """Return whether this node knows a leader, and the age of its state."""
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """Run a verb by name and parameters; `node.verbs.call_verb` is the typed equivalent."""
+        """Run an operator RPC by name and parameters; `node.verbs.call_verb` is the typed equivalent."""
 
 
 class Backend(Reads, Protocol):

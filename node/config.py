@@ -34,7 +34,8 @@ def name_problem(node: str) -> str:
     if _NODE_NAME.fullmatch(node) and node != _RESERVED:
         return ""
     return (
-        "must consist of at most 200 letters, digits, underscores, inner dots and dashes, and must not be "
+        "must consist of at most 200 letters, digits, underscores, dots and dashes, must not begin or end with a "
+        "dot or dash, and must not be "
         f"{_RESERVED!r}"
     )
 
@@ -63,7 +64,7 @@ class Limits(msgspec.Struct, frozen=True):
     rpc_handshake_timeout_s: Annotated[float, Setting(0.1, 60, consul="limits.rpc_handshake_timeout")] = 5.0
     http_connections_max: Annotated[int, Setting(8, 1_000_000)] = 20000
     http_connections_per_client_max: Annotated[int, Setting(1, 1_000_000, "limits.http_max_conns_per_client")] = 256
-    """Connections from one remote address; a local address may use four fifths of all connections."""
+    """Connections from one remote address; a local address may use up to 80% of `http_connections_max`."""
     http_head_timeout_s: Annotated[float, Setting(0.1, 3600)] = 10.0
     http_body_timeout_s: Annotated[float, Setting(0.1, 3600)] = 30.0
     session_ttl_min_s: Annotated[float, Setting(1, 86400, consul="session_ttl_min")] = 10.0
@@ -126,7 +127,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     http_more_addresses: Addresses = ()
     """Addresses for plain HTTP in addition to `http_address`."""
     http_socket: File = ""
-    """Path of a Unix socket that serves plain HTTP; empty: none."""
+    """Path of a Unix socket that serves plain HTTP; empty for none."""
     container_address: str = ""
     """This host's address in the container network, where containers use plain HTTP; empty for none."""
     api_open_to_network: bool = False

@@ -190,8 +190,8 @@ def _check_node(node: NodeConfig, table: TableReader, *, has_acls: bool) -> None
             continue
         table.add_error(
             key,
-            f"plain HTTP on {address} would let the network control the mesh: keep 127.0.0.1 and set https_address "
-            "and https_port for remote clients, or set api_open_to_network",
+            f"plain HTTP on {address} would let anyone on the network control the mesh: keep 127.0.0.1 and set "
+            "https_address and https_port for remote clients, or set api_open_to_network",
         )
     network = [address for address in (node.http_address, node.https_address) if not is_loopback(address)]
     if network and not has_acls:

@@ -47,7 +47,7 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
     command: Annotated[tuple[str, ...], Setting(read=command)] = ()
     """Empty: only the sidecar is started."""
     port: int = 0
-    """The port of the first replica; each further one uses the next. 0: the app accepts no calls."""
+    """The port of the first replica; each further one uses the next. 0 means that the app accepts no calls."""
     upstreams: tuple[str, ...] = ()
     replicas: Annotated[int, Setting(1, REPLICAS_MAX)] = 1
     node: str = ""
@@ -101,7 +101,7 @@ def _sections(top: TableReader, key: str) -> Iterator[tuple[str, TableReader]]:
     for name in tables.values:
         table = tables.table(name)
         if not _NAME.fullmatch(name):
-            table.add_error("", "a name must consist of at most 63 letters, digits, inner dashes and underscores")
+            table.add_error("", "a name must consist of at most 63 letters and digits, or - and _ between them")
         yield name, table
 
 

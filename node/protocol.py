@@ -188,7 +188,7 @@ class HeartbeatReply(_Body, frozen=True):
     now: float = 0.0
     """The server's wall clock, seconds since the epoch."""
     trust: str = ""
-    """Version of the trusted node CAs; empty: the servers issue no node certificates."""
+    """Version of the trusted node CAs; empty if the servers issue no node certificates."""
     external: str = ""
     """Version of the external node checks assigned to the agent; empty if it has none."""
 
@@ -199,7 +199,7 @@ ACL_COMMANDS = frozenset({
     "UpsertToken", "DeleteToken", "BootstrapACL", "UpsertPolicy", "DeletePolicy", "UpsertRole", "DeleteRole",
     "UpsertAuthMethod", "DeleteAuthMethod", "UpsertBindingRule", "DeleteBindingRule",
 })  # fmt: skip
-"""ACL commands. They are written with the verb ``acl.write``, which checks the caller's token."""
+"""ACL commands. They are written with the RPC ``acl.write``, which checks the caller's token."""
 SERVERS_ONLY = frozenset({
     "AddCARoot", "RetireCARoot", "ForgetRequests", "Batch", "SetPublicCertificate", "DeletePublicCertificate",
     "SetAcmeAccount", *ACL_COMMANDS,

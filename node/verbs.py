@@ -310,8 +310,9 @@ class RotationStatus(TypedDict):
     """The progress of a node CA rotation."""
 
     Step: str
-    """``trust``: nodes start to trust the new CA too. ``retire``: the new CA signs. Empty: no rotation is in
-    progress."""
+    """``trust`` while nodes start to trust the new CA, ``retire`` once it signs, and empty if no rotation is in
+    progress.
+    """
     WaitsFor: list[str]
     """Nodes that have not completed the step yet."""
     OldTrustedUntil: str
@@ -426,7 +427,7 @@ class OpenKeys(Verb[dict[str, str]], frozen=True):
     gateway: str = ""
     node: str = ""
     names: tuple[str, ...] = ()
-    """Only the keys of the entries with these names; empty: all. Servers of release 0.3.0 always return all."""
+    """The entries whose keys to return; empty for all. Servers of release 0.3.0 always return all."""
 
 
 class AcmeRenewal(TypedDict):

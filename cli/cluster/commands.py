@@ -35,7 +35,7 @@ def _supervisor(args: Args) -> Supervisor:
     return Supervisor(_layout(args), token=resolve_token(args))
 
 
-def _where(layout: Layout) -> str:
+def _dir_argument(layout: Layout) -> str:
     """Return the ``-dir`` flag for follow-up commands; empty for the default directory."""
     return "" if str(layout.directory) == str(Path(DEFAULT_DIR)) else f" -dir {layout.directory}"
 
@@ -75,7 +75,7 @@ def up(args: Args) -> None:
         forget_children()
     _print_workloads(mesh.status())
     if supervisor.config.workloads and not layout.record:
-        note(f"To start its services and gateways: lictor cluster up -config {layout.config}{_where(layout)}")
+        note(f"To start its services and gateways: lictor cluster up -config {layout.config}{_dir_argument(layout)}")
     _note_stopped(supervisor.layout, {name: supervisor.state(name) for name in supervisor.names})
     clients = [name for name in supervisor.names if name not in supervisor.servers]
     first = supervisor.http_addr((clients or supervisor.names)[0])
@@ -84,7 +84,7 @@ def up(args: Args) -> None:
         echo(f"  export LICTOR_HTTP_ADDR={first}")
     if token_file := supervisor.config.acl_token_file:
         echo(f"  export LICTOR_HTTP_TOKEN_FILE={shlex.quote(token_file)}")
-    where = _where(layout)
+    where = _dir_argument(layout)
     echo(f"Next: lictor members; lictor cluster status{where}; lictor cluster down{where}")
 
 
@@ -112,7 +112,7 @@ def _from_flags(args: Args) -> Supervisor:
     except PortsInUse as error:
         remove(layout)  # the next attempt may choose other ports
         free = free_offset(plan.servers, plan.clients)
-        raise PortsInUse(f"{error}. These ports are free: -port-offset {free}") from None
+        raise PortsInUse(f"{error}. For free ports, use -port-offset {free}") from None
     except CliError:
         remove(layout)
         raise
@@ -158,16 +158,15 @@ def _note_stopped(layout: Layout, states: Mapping[str, str]) -> None:
     """Print how to restart dead nodes and resume paused ones."""
     paused = [name for name, state in states.items() if state == PAUSED]
     if DEAD in states.values():
-        note(f"To start the dead nodes: lictor cluster up{_where(layout)}")
+        note(f"To start the dead nodes: lictor cluster up{_dir_argument(layout)}")
     if paused:
-        note(f"To resume the paused nodes: lictor cluster resume {' '.join(paused)}{_where(layout)}")
+        note(f"To resume the paused nodes: lictor cluster resume {' '.join(paused)}{_dir_argument(layout)}")
 
 
-def _note_partition(layout: Layout, cut_off: Sequence[str]) -> None:
-    if cut_off:
-        note(
-            f"Partitioned from the other nodes: {', '.join(cut_off)}. To undo it: lictor cluster heal{_where(layout)}"
-        )
+def _note_partition(layout: Layout, partitioned: Sequence[str]) -> None:
+    if partitioned:
+        heal_command = f"lictor cluster heal{_dir_argument(layout)}"
+        note(f"Partitioned from the other nodes: {', '.join(partitioned)}. To undo it: {heal_command}")
 
 
 def _reject_conflicting_flags(args: Args, supervisor: Supervisor) -> None:
@@ -186,19 +185,19 @@ def _conflicts(args: Args, supervisor: Supervisor) -> Iterator[str]:
     if args.on("ipv6") and not any(":" in node.http_address for node in supervisor.config.nodes.values()):
         yield "describes a cluster on IPv4"
     offset = args.value("port-offset") if args.given("port-offset") else None
-    here = {name: node.http_port for name, node in supervisor.config.nodes.items()}
+    current = {name: node.http_port for name, node in supervisor.config.nodes.items()}
     wanted = {} if offset is None else Plan(servers, clients, offset).ports()
-    if wanted and here != {name: ports["http_port"] for name, ports in wanted.items()}:
+    if wanted and current != {name: ports["http_port"] for name, ports in wanted.items()}:
         yield "has other ports, so -port-offset would be ignored"
 
 
 def _wait(supervisor: Supervisor, names: list[str]) -> None:
-    missing, cut_off = supervisor.missing_servers(), supervisor.cut_off()
-    _show_progress(supervisor, names, leader=not (missing or cut_off))
-    _note_partition(supervisor.layout, cut_off)
+    missing, partitioned = supervisor.missing_servers(), supervisor.partitioned_nodes()
+    _show_progress(supervisor, names, leader=not (missing or partitioned))
+    _note_partition(supervisor.layout, partitioned)
     if missing and not supervisor.leader():
         verb = "start" if any(supervisor.state(name) == DEAD for name in missing) else "resume"
-        next_ = f"lictor cluster {verb} {' '.join(missing)}{_where(supervisor.layout)}"
+        next_ = f"lictor cluster {verb} {' '.join(missing)}{_dir_argument(supervisor.layout)}"
         echo(f"No leader yet: a majority of the servers must be running. Next: {next_}")
 
 
@@ -231,7 +230,7 @@ def status(args: Args) -> int:
         print_table(("Node", "Role", "Pid", "State", "Raft", "Term", "Applied", "HTTP"), rows)
         _print_workloads(workloads)
         _note_stopped(supervisor.layout, states)
-        _note_partition(supervisor.layout, supervisor.cut_off())
+        _note_partition(supervisor.layout, supervisor.partitioned_nodes())
         if refused := next((node for node in found if node.denied), None):
             note(f"Note: term and applied index are hidden: {refused.error} Give a token: -token-file FILE")
     return int(DEAD in states.values())
@@ -264,7 +263,7 @@ def start(args: Args) -> None:
             echo(f"{name} is already running.")
 
 
-def _each(args: Args, do: Callable[[Supervisor, str], None], done: str) -> None:
+def _for_each_process(args: Args, do: Callable[[Supervisor, str], None], done: str) -> None:
     """Apply an action to each process that is named."""
     supervisor = _supervisor(args)
     for name in supervisor.find_all(args.positional):
@@ -275,19 +274,19 @@ def _each(args: Args, do: Callable[[Supervisor, str], None], done: str) -> None:
 @commands.add("cluster kill", *_ON_NODES, arguments="NAME…", example="leader")
 def kill(args: Args) -> None:
     """Kill nodes, services or gateways (SIGKILL)."""
-    _each(args, Supervisor.kill, "Killed")
+    _for_each_process(args, Supervisor.kill, "Killed")
 
 
 @commands.add("cluster pause", *_ON_NODES, arguments="NAME…", example="leader")
 def pause(args: Args) -> None:
     """Pause nodes, services or gateways (SIGSTOP)."""
-    _each(args, Supervisor.pause, "Paused")
+    _for_each_process(args, Supervisor.pause, "Paused")
 
 
 @commands.add("cluster resume", *_ON_NODES, arguments="NAME…", example="leader")
 def resume(args: Args) -> None:
     """Resume paused nodes, services or gateways (SIGCONT)."""
-    _each(args, Supervisor.resume, "Resumed")
+    _for_each_process(args, Supervisor.resume, "Resumed")
 
 
 @commands.add("cluster partition", *_ON_NODES, arguments="NODE…", example="leader")

@@ -98,14 +98,14 @@ class Plan:
 
     def __post_init__(self) -> None:
         if not 1 <= self.servers <= MAX_SERVERS:
-            raise UsageError(f"-servers must be from 1 to {MAX_SERVERS} (3 survive the loss of one)")
+            raise UsageError(f"-servers must be from 1 to {MAX_SERVERS} (3 servers tolerate one failure)")
         if not 0 <= self.clients <= MAX_CLIENTS:
             raise UsageError(f"-clients must be from 0 to {MAX_CLIENTS}")
         if max(port for ports in self.ports().values() for port in ports.values()) > 65535:
             raise UsageError(f"-port-offset {self.port_offset} gives ports above 65535")
 
     def ports(self) -> dict[str, dict[str, int]]:
-        """Return each node's ports by key of ``cluster.toml``. client-1 has Consul's standard ones."""
+        """Return each node's port settings for ``cluster.toml``. client-1 uses Consul's standard ports."""
         offset, nodes = self.port_offset, {}
         for n in range(1, self.servers + 1):
             step = 10 * (n + 1)

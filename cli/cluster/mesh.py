@@ -74,10 +74,10 @@ class Mesh:
         """Start the workloads that are not running, one service at a time, and return their names."""
         stopped = [workload for workload in workloads if self._cluster.state(workload.name) == DEAD]
         for _, group in groupby(stopped, key=lambda workload: workload.service):
-            began = time.monotonic()
+            started_at = time.monotonic()
             for workload, log_offset in [(workload, self._spawn(workload)) for workload in group]:
                 if wait:
-                    self._wait_ready(workload, log_offset, began)
+                    self._wait_ready(workload, log_offset, started_at)
         return [workload.name for workload in stopped]
 
     def stop(self, workloads: Sequence[Workload]) -> list[str]:
@@ -89,7 +89,10 @@ class Mesh:
         return [self._status(workload) for workload in self._layout.workloads]
 
     def unhealthy(self, timeout_s: float) -> list[WorkloadStatus]:
-        """Wait until every workload runs and fails no check; return those for which that did not happen in time."""
+        """Wait until every workload is running with no critical check.
+
+        Return those still unhealthy at the timeout.
+        """
         deadline = time.monotonic() + timeout_s
         while True:
             failing = [status for status in self.status() if status.state != RUNNING or status.health == "critical"]
@@ -176,7 +179,7 @@ class Mesh:
     # -- processes --------------------------------------------------------------------------------------------------
 
     def _spawn(self, workload: Workload) -> int:
-        """Start a workload, and return where its output begins in its log."""
+        """Start a workload, and return the log offset at which its output begins."""
         log, pid_file = self._layout.log(workload.name), self._layout.pid(workload.name)
         kill_all(descendants(pid_file))  # an app that has outlived its sidecar
         if workload.command and workload.port and not is_free(LOOPBACK, workload.port):
@@ -210,7 +213,7 @@ class Mesh:
             write_private(path, self._api(workload).put("/v1/acl/token", body).json()["SecretID"].encode())
         return path
 
-    def _wait_ready(self, workload: Workload, log_offset: int, began: float) -> None:
+    def _wait_ready(self, workload: Workload, log_offset: int, started_at: float) -> None:
         """Wait until the proxy is ready and, if its app was started, until the app passes its health check."""
         name, log = workload.name, self._layout.log(workload.name)
         running_since = 0.0
@@ -219,21 +222,21 @@ class Mesh:
                 raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_end(name)}")
             with log.open("rb") as file:
                 file.seek(log_offset)
-                missing = "" if ready_lines(file.read(1 << 16).decode(errors="replace")) else "is not ready"
-            if not missing and workload.command and workload.port:
+                problem = "" if ready_lines(file.read(1 << 16).decode(errors="replace")) else "is not ready"
+            if not problem and workload.command and workload.port:
                 if not _accepts(workload.port):
-                    missing = f"does not listen on {host_port(LOOPBACK, workload.port)}"
+                    problem = f"does not listen on {host_port(LOOPBACK, workload.port)}"
                 elif self._health(workload, _API_WAIT_S) != "passing":
-                    missing = "fails its health checks"
-            elif not missing and workload.command:
+                    problem = "fails its health checks"
+            elif not problem and workload.command:
                 running_since = running_since or time.monotonic()
-                missing = "has only just started" if time.monotonic() - running_since < READY_AFTER_S else ""
-            if not missing:
-                self._report(f"{name} is ready ({time.monotonic() - began:.1f} s)")
+                problem = "has only just started" if time.monotonic() - running_since < READY_AFTER_S else ""
+            if not problem:
+                self._report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
                 return
-            if time.monotonic() - began > READY_TIMEOUT_S:
+            if time.monotonic() - started_at > READY_TIMEOUT_S:
                 raise CliError(
-                    f"{name} {missing} after {READY_TIMEOUT_S:.0f} s. It keeps running; to continue, run this "
+                    f"{name} {problem} after {READY_TIMEOUT_S:.0f} s. It keeps running; to continue, run this "
                     f"command again. The end of its log:\n{self._cluster.log_end(name)}"
                 )
             time.sleep(_POLL_S)

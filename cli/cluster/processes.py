@@ -134,7 +134,7 @@ def spawn(
 
 
 def descendants(pid_file: Path) -> list[Process]:
-    """Return the other processes in the session that a pid file's process leads, even if it has exited."""
+    """Return the other processes in the session of a pid file's process, even if that process has exited."""
     leader = Process.read(pid_file)
     if leader is None:
         return []

@@ -63,7 +63,7 @@ class Supervisor:
         self.layout = layout
         self.program = tuple(program)
         self.config: ClusterConfig = layout.load()
-        self.token = token or _token_in(self.config.acl_token_file)
+        self.token = token or _read_token(self.config.acl_token_file)
 
     @property
     def names(self) -> list[str]:
@@ -91,21 +91,21 @@ class Supervisor:
         process = self.process(name)
         return process.state() if process else DEAD
 
-    def find(self, typed: str) -> str:
+    def find(self, query: str) -> str:
         """Resolve the name of a node or workload, a unique prefix of one, or ``leader``."""
         names = [*self.names, *(workload.name for workload in self.layout.workloads)]
-        if typed in names:
-            return typed
-        if typed == "leader":
+        if query in names:
+            return query
+        if query == "leader":
             leader = self.leader()
             if not leader:
                 raise CliError("the cluster has no leader at the moment. See: lictor cluster status")
             return leader
-        matches = [name for name in names if name.startswith(typed)]
+        matches = [name for name in names if name.startswith(query)]
         if len(matches) == 1:
             return matches[0]
         known = ", ".join(matches or names)
-        raise UsageError(f"{typed!r} {'could be' if matches else 'is not a node of this cluster, which has'} {known}")
+        raise UsageError(f"{query!r} {'could be' if matches else 'is not a node of this cluster, which has'} {known}")
 
     def find_all(self, words: Iterable[str]) -> list[str]:
         """Like :meth:`find`, but the name of a service stands for all its instances."""
@@ -146,7 +146,7 @@ class Supervisor:
 
         Raises :class:`CliError` with the end of the node's log.
         """
-        began = time.monotonic()
+        started_at = time.monotonic()
         waiting = list(names)
         while True:
             for name in list(waiting):
@@ -154,10 +154,10 @@ class Supervisor:
                     raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_end(name)}")
                 if self._has_leader(name) if leader else self._api(name, 0.0).is_reachable():
                     waiting.remove(name)
-                    say(f"{name} is ready ({time.monotonic() - began:.1f} s)")
+                    say(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
             if not waiting:
                 return
-            if time.monotonic() - began > timeout_s:
+            if time.monotonic() - started_at > timeout_s:
                 raise CliError(
                     f"{', '.join(waiting)} not ready after {timeout_s:.0f} s. Startup continues in the background; "
                     f"see lictor cluster status. The end of {waiting[0]}'s log:\n"
@@ -171,7 +171,7 @@ class Supervisor:
 
     def kill(self, *names: str) -> None:
         """Kill processes and their children immediately, as a power failure would. Raises when one is not running."""
-        kill_all([process for name in names for process in self._family(name)])
+        kill_all([process for name in names for process in self._process_tree(name)])
 
     def pause(self, name: str) -> None:
         """Stop a process and its children (SIGSTOP)."""
@@ -182,15 +182,15 @@ class Supervisor:
         self._signal(name, signal.SIGCONT, RUNNING)
 
     def _signal(self, name: str, number: signal.Signals, state: str) -> None:
-        family = self._family(name)
-        for process in family:
+        processes = self._process_tree(name)
+        for process in processes:
             process.send(number)
-        family[0].wait_for(state, 2.0)
+        processes[0].wait_for(state, 2.0)
 
-    def _family(self, name: str) -> list[Process]:
-        return [self._alive(name), *descendants(self.layout.pid(name))]
+    def _process_tree(self, name: str) -> list[Process]:
+        return [self._live_process(name), *descendants(self.layout.pid(name))]
 
-    def _alive(self, name: str) -> Process:
+    def _live_process(self, name: str) -> Process:
         process = self.process(name)
         if process is None or process.state() == DEAD:
             raise CliError(f"{name} is not running. Start it: lictor cluster start {name}")
@@ -201,17 +201,17 @@ class Supervisor:
     def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:
         """Cut the connections between these nodes and all others, in both directions.
 
-        With ``one_way`` these nodes drop what the others send, and the others still get what these send.
+        With ``one_way`` these nodes drop incoming traffic, but their outgoing traffic is still delivered.
         """
-        isolated, external = set(names), [name for name in self.names if name not in names]
-        if not external:
+        isolated, others = set(names), [name for name in self.names if name not in names]
+        if not others:
             raise UsageError("lictor cluster partition: at least one node must stay on the other side")
         for name in self.names:
             if self.state(name) == RUNNING and (name in isolated or not one_way):
-                self._block(name, external if name in isolated else sorted(isolated), one_way=one_way)
+                self._block(name, others if name in isolated else sorted(isolated), one_way=one_way)
         self.layout.partition.write_text("\n".join(sorted(isolated)))
 
-    def cut_off(self) -> list[str]:
+    def partitioned_nodes(self) -> list[str]:
         """Return the nodes that a partition cuts off from the others."""
         try:
             return self.layout.partition.read_text().split()
@@ -263,8 +263,8 @@ class Supervisor:
             try:
                 leader = api.get("/v1/status/leader").json()  # needs no token
                 raft = (api.get("/v1/agent/self").json().get("Stats") or {}).get("raft") or {}
-            except CliError as refusal:
-                error, denied = str(refusal), isinstance(refusal, Rejected) and refusal.status == 403
+            except CliError as failure:
+                error, denied = str(failure), isinstance(failure, Rejected) and failure.status == 403
         role = str(raft.get("state", "")).lower()
         if not role and leader:
             role = "leader" if leader == node.rpc_endpoint else "follower"
@@ -296,7 +296,7 @@ class Supervisor:
         return log_end(self.layout.log(name), lines)
 
 
-def _token_in(path: str) -> str:
+def _read_token(path: str) -> str:
     """Return the token of a cluster's ``acl_token_file``, if it can be read."""
     try:
         return Path(path).read_text().strip() if path else ""

@@ -28,7 +28,7 @@ class Workload(msgspec.Struct, frozen=True):
     service: str
     node: str
     arguments: tuple[str, ...]
-    """For ``lictor``, without the flags that select the agent."""
+    """The arguments for ``lictor``, without the flags that select the agent."""
     command: tuple[str, ...] = ()
     port: int = 0
     env: dict[str, str] = {}

@@ -67,7 +67,7 @@ def run(args: Args) -> int:
 
         create_first_pki(config)
     if config.workloads:
-        note(f"Agents do not start the services and gateways of a file: lictor cluster up -config {config.path} does")
+        note(f"Agents do not start services and gateways. To start them: lictor cluster up -config {config.path}")
     return run_agent(config, node_config)
 
 

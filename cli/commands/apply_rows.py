@@ -308,7 +308,9 @@ def _key(name: str, value: Any) -> Row:
     if isinstance(value, str):
         return Row(KEY, name, _non_default_fields(_Key(value)))
     if not isinstance(value, Mapping):
-        raise _InvalidRow(f"KV {name!r} must be a quoted string, or an object with Value or Base64, and Flags")
+        raise _InvalidRow(
+            f"KV {name!r} must be a quoted string, or an object with Value or Base64 (Flags is optional)"
+        )
     part = _convert(value, _Key, f"KV {name}")
     try:
         data = base64.b64decode(part.base64, validate=True) if part.base64 else part.value.encode()

@@ -17,7 +17,7 @@ def cas_flags(what: str) -> tuple[Flag, Flag]:
         ),
         Flag(
             "modify-index",
-            f"for -cas; 0 (default): only if there is no such {what}",
+            f"the index for -cas; 0 (default) requires that the {what} does not exist",
             "INDEX",
             parse=whole_number,
             required_by=("cas",),
@@ -35,6 +35,6 @@ def cas_params(args: Args) -> dict[str, str]:
 
 
 def require_cas_success(args: Args, succeeded: object, name: str, verb: str) -> None:
-    """Raise :class:`CliError` when the index did not match. ``verb``: written, deleted."""
+    """Raise :class:`CliError` when the index did not match. ``verb`` is "written" or "deleted"."""
     if not succeeded:
         raise CliError(f"{name} was not {verb}: its ModifyIndex is not {args.number('modify-index')}")

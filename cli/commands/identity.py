@@ -14,7 +14,7 @@ _KINDS = {"service-id": "instance", "service": "service", "serial": "serial"}
 
 _SUBJECT = (
     Flag("service-id", "one instance, by its id", "ID"),
-    Flag("service", "every instance of a service; with -service-id, the service of that instance", "NAME"),
+    Flag("service", "all instances of this service, or only the one that -service-id names", "NAME"),
     Flag("serial", "one certificate, by its serial number", "NUMBER"),
 )
 

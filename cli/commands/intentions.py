@@ -272,7 +272,7 @@ def match(args: Args) -> None:
     if print_if_json(args, result):
         return
     if not result.get(name):
-        note(f"No intention names {name!r} as its {by}, or *. To list all intentions: lictor intentions list")
+        note(f"No intention has {name!r} or * as its {by}. To list all intentions: lictor intentions list")
     for row in result.get(name) or ():
         echo(f"{format_side(row, 'Source')} => {format_side(row, 'Destination')} ({format_action(row)})")
 

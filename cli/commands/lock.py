@@ -101,7 +101,7 @@ def program(args: Args) -> list[str]:
 
 def _retries(text: str) -> int:
     if (number := whole_number(text)) < 1:
-        raise ValueError("at least 1, because a lock always survives a failed request")
+        raise ValueError("at least 1, because failed requests are always retried")
     return number
 
 

@@ -75,7 +75,7 @@ def health_problem(api: Api, node: str, already_failing: dict[str, str]) -> str:
         return f"{', '.join(unresponsive)} is not responding"
     health: dict[str, Any] = api.get("/v1/operator/autopilot/health", accepted=(429,)).json()
     if unhealthy := [row["Name"] for row in health.get("Servers") or () if not row["Healthy"]]:
-        return f"{', '.join(unhealthy)} is not a healthy server yet"
+        return f"{', '.join(unhealthy)} {'is' if len(unhealthy) == 1 else 'are'} not healthy yet"
     if not health.get("Healthy"):
         return "the servers are not healthy"
     servers = sum(member.role == "server" for member in members)

@@ -31,7 +31,7 @@ class MetricsEndpoint:
 
     path: str = "/metrics"
     backend_port: int = 0
-    """Port on loopback that serves merged metrics; 0: Envoy's own."""
+    """Port on loopback that serves merged metrics; 0 to serve Envoy's own."""
     ca_file: str = ""
     ca_path: str = ""
     cert_file: str = ""

@@ -23,7 +23,7 @@ class UpstreamSpec:
     service: str = ""
     port: int = 0
     bind_port: int = 0
-    """Port of the local listener; 0: the first free one."""
+    """Port of the local listener; 0 for the first free one."""
     config: dict[str, Any] = field(default_factory=dict, hash=False)
     """Settings of its calls: see :mod:`proxy.clusters.settings`."""
     bind_address: str = LOOPBACK
@@ -61,7 +61,9 @@ def parse_upstream(text: str) -> UpstreamSpec:
         raise UsageError(f"upstream {text!r}: expected NAME, NAME:PORT, NAME=SERVICE or NAME=SERVICE:PORT")
     for part in (match["name"], match["service"]):
         if part is not None and not _NAME.fullmatch(part):
-            raise UsageError(f"upstream {text!r}: {part!r} is not a valid name (letters, digits, and - _ . inside)")
+            raise UsageError(
+                f"upstream {text!r}: {part!r} is not a valid name (use letters and digits, with - _ . between them)"
+            )
     port = match["port"]
     if port is not None and not (port.isascii() and port.isdigit() and 0 < int(port) <= 65535):
         raise UsageError(f"upstream {text!r}: {port!r} is not a port from 1 to 65535")

@@ -28,8 +28,9 @@ class Permission(msgspec.Struct, frozen=True):
     otherwise: Permission | None = None
     """An alternative permission."""
     hidden_as: Permission | None = None
-    """The permission to report as missing if the token may not even read the resource, whose name was looked up
-    rather than given in the request."""
+    """The permission to report instead if the token may not read the resource, so that the error does not reveal a
+    name that the request did not contain.
+    """
 
     def reported_as(self, substitute: Permission) -> Permission:
         """Return this permission for a resource that the request identifies indirectly, such as by ID."""
@@ -50,7 +51,10 @@ class Permission(msgspec.Struct, frozen=True):
 
 
 def intention_permission(name: str, access: int) -> Permission:
-    """Return the permission for a service's intentions. For ``*``, a read needs any service, a write all."""
+    """Return the permission for a service's intentions.
+
+    For ``*``, reading requires it on at least one service, and writing on all of them.
+    """
     if name == "*":
         return Permission(INTENTION, access, "", ANY if access == READ else ALL)
     return Permission(INTENTION, access, name)

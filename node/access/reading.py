@@ -186,7 +186,7 @@ class FilteredBackend:
         return self._backend.contact()
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """See Reads.operator. A verb that reveals data needs the operator permission, unless its endpoint overrides
+        """See Reads.operator. An RPC that reveals data needs the operator permission, unless its endpoint overrides
         that."""
         if verb not in UNRESTRICTED_VERBS:
             self._reader.require(Permission("operator", WRITE))

@@ -54,7 +54,7 @@ class LocalService:
     definition: ServiceDefinition
     row: ServiceInstance
     token: str = field(default="", repr=False)
-    """Secret of the token that it was registered with; empty: the agent's own token."""
+    """Secret of the token that it was registered with; empty for the agent's own token."""
     origin: SidecarOrigin = NO_ORIGIN
 
 

@@ -265,7 +265,8 @@ class SidecarFeed:
     def reset_stream(self, *, takes_over: bool) -> None:
         """Note that the sidecar has no configuration yet, so that it gets the cached one if no server is reachable.
 
-        ``takes_over``: it replaces a process that is serving, and gets nothing until the configuration is complete.
+        With ``takes_over``, it replaces a process that is serving, and gets nothing until the configuration is
+        complete.
         """
         self._views.is_starting, self._takes_over = True, takes_over
 

@@ -19,7 +19,7 @@ class Joining:
     addresses: tuple[str, ...] = ()
     """``HOST`` or ``HOST:PORT`` of other agents' join ports."""
     port: int = 8301
-    """This agent's join port, Consul's ``serf_lan``; 0: none."""
+    """This agent's join port, Consul's ``serf_lan``; 0 for none."""
     secret: str = ""
     """The ``encrypt`` key, with which hosts authenticate each other."""
     bootstrap_expect: int = 0

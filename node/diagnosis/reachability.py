@@ -14,8 +14,8 @@ from node.diagnosis.objects import SERVICE, object_id
 from node.mesh.problems import DEGRADED, INFO, STOPPED, Problem, named
 from raftstate.model.sidecar import PROBE_TARGETS_MAX
 
-STALLED_S, FORGOTTEN_S = 4.0, 60.0
-"""A pair is probed if its last call arrived between these times ago."""
+IDLE_S_MIN, IDLE_S_MAX = 4.0, 60.0
+"""A source and destination are probed if the time since their last call is in this range."""
 PATHS_MAX = 16
 
 
@@ -33,14 +33,14 @@ def stalled_paths(evidence: Evidence) -> list[tuple[ProxyState, Sequence[ProxySt
         for streak in (proxy.observations.failures if proxy.observations is not None else ())
         if streak.destination and not 0 < streak.status < 500
     )
-    recent = sorted((pair for pair, seconds in idle_s.items() if seconds < FORGOTTEN_S), key=idle_s.__getitem__)
+    recent = sorted((pair for pair, seconds in idle_s.items() if seconds < IDLE_S_MAX), key=idle_s.__getitem__)
 
     def running(service: str) -> list[ProxyState]:
         return [proxy for proxy in evidence.proxies_of(service) if proxy.ready and proxy.node not in silent]
 
     paths: list[tuple[ProxyState, Sequence[ProxyState]]] = []
     for source, destination in failing | dict.fromkeys(recent):
-        if idle_s.get((source, destination), STALLED_S) >= STALLED_S and (callees := running(destination)):
+        if idle_s.get((source, destination), IDLE_S_MIN) >= IDLE_S_MIN and (callees := running(destination)):
             callers = {proxy.node: proxy for proxy in running(source)}
             paths += [(caller, callees[:PROBE_TARGETS_MAX]) for caller in callers.values()]
         if len(paths) >= PATHS_MAX:
@@ -52,9 +52,11 @@ def unreachable(evidence: Evidence, known: Sequence[Problem]) -> Iterator[Proble
     """Yield a problem for each service with sidecars that a probe did not reach, unless a known one explains that."""
     explained = {problem.service for problem in known if problem.level == STOPPED}
     nodes_down = {problem.node for problem in known if problem.level < INFO and not problem.service}
-    lost = [probe for probe in evidence.path_probes if probe.result.cause == "timeout"]
-    for service in sorted({probe.callee.service for probe in lost} - explained):
-        probes = [probe for probe in lost if probe.callee.service == service and probe.callee.node not in nodes_down]
+    timed_out = [probe for probe in evidence.path_probes if probe.result.cause == "timeout"]
+    for service in sorted({probe.callee.service for probe in timed_out} - explained):
+        probes = [
+            probe for probe in timed_out if probe.callee.service == service and probe.callee.node not in nodes_down
+        ]
         if not probes:
             continue
         first, callers = probes[0], sorted({probe.caller.service for probe in probes})

@@ -11,7 +11,7 @@ from node.acl_tokens import AccessControl
 from node.agent.views import View, Views
 from node.backend import Backend, Reads
 from node.dns.instances import Instances, Target, target_of
-from node.dns.response_cache import depend_on, never_current
+from node.dns.response_cache import always_stale, depend_on
 from node.errors import NodeError, Refused
 from node.queries.gateways import entries_of, gateways_to
 from node.queries.locality import location_of_node
@@ -108,7 +108,7 @@ class ViewDirectory:
 
     async def gateways(self, service: str) -> Instances:
         """Return the usable instances of the ingress gateways that route to a service."""
-        depend_on(never_current)
+        depend_on(always_stale)
         entries = await entries_of(self._backend)
         visible = _visible_to(await self._authorizer())
         targets = []
@@ -123,7 +123,7 @@ class ViewDirectory:
 
         The TTL is a duration, or empty if the query sets none. A query that does not exist returns no instances.
         """
-        depend_on(never_current)
+        depend_on(always_stale)
         try:
             query = await resolve_query(self._backend, name, "stale")
         except Refused:
@@ -149,7 +149,7 @@ class ViewDirectory:
         for node in view.memo("by address", lambda: _by_address(view)).get(address, ()):
             if authorizer.allows("node", node.node, READ):
                 return f"{node.node}.node"
-        depend_on(never_current)
+        depend_on(always_stale)
         result = await self._backend.query("catalog.services_by_address", {"address": address}, mode="stale")
         for row in result.decode(list[ServiceInstance]):
             if authorizer.allows("service", row.service, READ):

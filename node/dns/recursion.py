@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from dnslib import QTYPE, RCODE, DNSLabel, DNSQuestion, DNSRecord
 
 from node.dns.message import HEADER_BYTES, Address, addresses_in
-from node.dns.response_cache import depend_on, never_current
+from node.dns.response_cache import always_stale, depend_on
 from node.host.datagrams import connect_udp
 
 log = logging.getLogger("lictor.dns")
@@ -26,7 +26,7 @@ class Recursors:
 
     async def forward(self, request: DNSRecord, *, udp: bool) -> bytes | None:
         """Return a recursor's reply with the client's request ID; None if none replies, or all refuse."""
-        depend_on(never_current)
+        depend_on(always_stale)
         data = bytes(request.pack())
         # Use a fresh ID, so that knowing the client's ID is not enough to forge the reply.
         query_id = secrets.token_bytes(2)

@@ -46,7 +46,7 @@ def depend_on(is_current: IsCurrent) -> None:
         entry.dependencies.append(is_current)
 
 
-def never_current() -> bool:
+def always_stale() -> bool:
     """A dependency that never holds; record it to make a reply uncacheable."""
     return False
 
@@ -79,7 +79,7 @@ class ResponseCache:
 
     def store(self, message: bytes, reply: bytes, entry: PendingEntry, counter: Counter) -> None:
         """Cache a reply, if it is cacheable."""
-        if not entry.dependencies or never_current in entry.dependencies:
+        if not entry.dependencies or always_stale in entry.dependencies:
             return
         if self._bytes > BYTES_MAX:
             self._entries.clear()

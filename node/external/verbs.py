@@ -61,7 +61,7 @@ class RemoveInstance(Verb[bool], frozen=True):
 
 
 AGENT_VERBS = frozenset({GetAssignedChecks.verb, ReportResult.verb, RemoveInstance.verb})
-"""Verbs whose ``by`` field is the calling agent."""
+"""RPCs whose ``by`` field is the calling agent."""
 
 
 class ListExternal(Verb[list[dict[str, Any]]], frozen=True):

@@ -38,9 +38,9 @@ class LogFile:
     """0: no limit."""
     rotate_after_s: float = 86400.0
     files_max: int = 0
-    """How many older files are kept; 0: all, -1: none."""
+    """How many older files are kept; 0 keeps all, and -1 none."""
     syslog_facility: str = ""
-    """Such as ``LOCAL0``; empty: no syslog."""
+    """The syslog facility, such as ``LOCAL0``; empty disables syslog."""
 
 
 class RotatedFile(LineFile):

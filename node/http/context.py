@@ -192,9 +192,12 @@ class Route:
     access: Access | None = None
     """None rejects all requests."""
     body: Any = None
-    """Type of the JSON request body, for the OpenAPI document; None: any."""
+    """Type of the JSON request body, for the OpenAPI document; None for any."""
     response: Any = None
-    """Type of the JSON response. ``bytes``: not JSON; None: empty body; Never: the endpoint only returns errors."""
+    """Type of the JSON response.
+
+    Use ``bytes`` if it is not JSON, None for an empty body, and Never if the endpoint only returns errors.
+    """
     statuses: tuple[int, ...] = (200,)
     """Status codes of the response."""
     text: str = ""

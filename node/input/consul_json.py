@@ -274,7 +274,7 @@ def _conform_struct(
         if conformed in _EMPTY:  # clients that know two names of a field may send the unused one empty
             conformed = earlier
         if earlier not in (conformed, *_EMPTY) and not tolerated(f"{name} is given twice; {LAST_WINS}"):
-            raise _BadValue(f".{name}", f"it is given twice, here as {str(key)[:80]!r}")
+            raise _BadValue(f".{name}", f"it is given twice, the second time as {str(key)[:80]!r}")
         result[name] = conformed
     return result
 

@@ -16,19 +16,18 @@ class AgentInfo(msgspec.Struct, frozen=True):
     server: bool = False
     rpc_port: int = 0
     join_port: int = 0
-    founders: int = 0
-    """Its ``bootstrap_expect``; 0 if it joins a running cluster."""
+    bootstrap_expect: int = msgspec.field(default=0, name="founders")
+    """0 if it joins a running cluster."""
     datacenter: str = "dc1"
 
 
 class Greeting(msgspec.Struct, frozen=True):
     """The discovery message that agents exchange."""
 
-    card: AgentInfo
-    """The sender."""
+    sender: AgentInfo = msgspec.field(name="card")
     known: tuple[AgentInfo, ...] = ()
     """All agents that it has heard of."""
-    founders: tuple[str, ...] = ()
+    initial_servers: tuple[str, ...] = msgspec.field(default=(), name="founders")
     """The servers that would bootstrap the cluster, according to the sender; empty while there are too few."""
     servers: tuple[AgentInfo, ...] = ()
     """The servers of its cluster, once it has one."""
@@ -45,11 +44,12 @@ class DiscoveredCluster:
 
 def bootstrap_servers(local: AgentInfo, known: Iterable[AgentInfo]) -> tuple[AgentInfo, ...]:
     """Return the servers that would bootstrap the cluster: the first N by name with ``bootstrap_expect`` N."""
-    if not local.founders:
+    if not local.bootstrap_expect:
         return ()
-    candidates = {agent.node: agent for agent in (*known, local) if agent.server and agent.founders == local.founders}
-    first = tuple(candidates[name] for name in sorted(candidates)[: local.founders])
-    return first if len(first) == local.founders else ()
+    expected = local.bootstrap_expect
+    candidates = {a.node: a for a in (*known, local) if a.server and a.bootstrap_expect == expected}
+    first = tuple(candidates[name] for name in sorted(candidates)[:expected])
+    return first if len(first) == expected else ()
 
 
 def decide(
@@ -60,7 +60,7 @@ def decide(
     An existing cluster in any response takes precedence. Servers bootstrap only when all of them list the same
     initial servers, so two servers with different views never bootstrap.
     """
-    greetings = {response.card.node: response for response in responses}
+    greetings = {response.sender.node: response for response in responses}
     for response in greetings.values():
         if response.servers:
             return DiscoveredCluster(response.servers, any(agent.node == local.node for agent in response.servers))
@@ -68,7 +68,7 @@ def decide(
     names = tuple(agent.node for agent in initial_servers)
     if local.node not in names:
         return None
-    if all(name == local.node or (name in greetings and greetings[name].founders == names) for name in names):
+    if all(name == local.node or (name in greetings and greetings[name].initial_servers == names) for name in names):
         return DiscoveredCluster(initial_servers, is_initial_server=True)
     return None
 
@@ -76,10 +76,11 @@ def decide(
 def waiting_reason(local: AgentInfo, known: Mapping[str, AgentInfo]) -> str:
     """Return why this agent is still waiting, for the operator."""
     servers = {agent.node: agent for agent in (*known.values(), local) if agent.server}
-    if not local.founders:
+    if not local.bootstrap_expect:
         return "no server of a running cluster has responded"
-    other = [f"{agent.node} expects {agent.founders}" for agent in servers.values()
-             if agent.founders not in (0, local.founders)]  # fmt: skip
+    other = [f"{agent.node} expects {agent.bootstrap_expect}" for agent in servers.values()
+             if agent.bootstrap_expect not in (0, local.bootstrap_expect)]  # fmt: skip
     if other:
-        return f"bootstrap_expect must be the same on all servers: {local.node} expects {local.founders}, {other[0]}"
-    return f"{len(servers)} of {local.founders} servers found: {', '.join(sorted(servers))}"
+        own = f"{local.node} expects {local.bootstrap_expect}"
+        return f"bootstrap_expect must be the same on all servers: {own}, {other[0]}"
+    return f"{len(servers)} of {local.bootstrap_expect} servers found: {', '.join(sorted(servers))}"

@@ -59,8 +59,8 @@ class JoinPort:
             self._server = None
 
     async def discover(self, addresses: Sequence[str], attempts_max: int, interval_s: float) -> DiscoveredCluster:
-        """Return this agent's cluster once it is known. Raises NodeError after the given number of attempts (0:
-        never).
+        """Return this agent's cluster once it is known. Raises NodeError after ``attempts_max`` attempts; 0 means no
+        limit.
 
         ``addresses`` may grow in the meantime.
         """
@@ -89,7 +89,9 @@ class JoinPort:
         targets |= dict.fromkeys((agent.address, agent.join_port) for agent in self.known.values() if agent.server)
         targets.pop((self.local.address, self.local.join_port), None)
         responses = await asyncio.gather(*(self._greet(*target) for target in targets))
-        return [response for response in responses if response is not None and response.card.node != self.local.node]
+        return [
+            response for response in responses if response is not None and response.sender.node != self.local.node
+        ]
 
     async def _greet(self, host: str, port: int) -> Greeting | None:
         try:
@@ -131,7 +133,7 @@ class JoinPort:
         return Greeting(self.local, tuple(self.known.values()), initial_servers, self.servers)
 
     def _record_agents(self, greeting: Greeting) -> Greeting:
-        for agent in (*greeting.known, greeting.card):
+        for agent in (*greeting.known, greeting.sender):
             if agent.node != self.local.node and (agent.node in self.known or len(self.known) < KNOWN_AGENTS_MAX):
                 self.known[agent.node] = agent
         return greeting
@@ -151,9 +153,9 @@ class JoinPort:
             greeting = msgspec.json.decode(text, type=Greeting)
         except msgspec.MsgspecError as error:
             raise NodeError(f"its greeting cannot be read: {error}") from None
-        if greeting.card.datacenter != self.local.datacenter:
+        if greeting.sender.datacenter != self.local.datacenter:
             raise NodeError(
-                f"it is in datacenter {greeting.card.datacenter}, but this agent is in {self.local.datacenter}"
+                f"it is in datacenter {greeting.sender.datacenter}, but this agent is in {self.local.datacenter}"
             )
         return greeting
 

@@ -33,7 +33,10 @@ _SOURCES = ("JWTValidationPubKeys", "JWKSURL", "OIDCDiscoveryURL")
 
 
 def check_method(method: AuthMethod, *, has_secret: bool) -> None:
-    """Raise BadRequest for a method that nobody could log in with. ``has_secret``: it has an OIDCClientSecret."""
+    """Raise BadRequest for a method that nobody could log in with.
+
+    ``has_secret`` is whether it has an OIDCClientSecret.
+    """
     try:
         _check(method, has_secret=has_secret)
     except (Refused, ValueError) as error:

@@ -108,7 +108,7 @@ class Provider:
 
     # -- browser login ---------------------------------------------------------------------------------------------
 
-    async def address(self, redirect_uri: str, state: str, nonce: str, verifier: str) -> str:
+    async def authorization_url(self, redirect_uri: str, state: str, nonce: str, verifier: str) -> str:
         """Return the URL where the browser logs in. Raises Refused."""
         config = self._config
         if self.method.type != OIDC:

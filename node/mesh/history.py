@@ -21,11 +21,11 @@ STEPS = 120
 SERVICES_MAX = 5000
 """The maximum number of services with traffic in the last hour that one server records. Each uses 9 KB."""
 SPREAD_S_MAX = 20.0
-"""The longest time between two reports of a proxy. Newly reported calls are spread over at most this long."""
+"""The longest time between two reports of a proxy. New calls are spread over at most this period."""
 DELAY_S_MAX = 35.0
-"""The longest time that a call needs to reach the server."""
+"""The longest delay until a call is reported to the server."""
 PARTIAL_STEP_S_MIN = 3.0
-"""An unfinished step is shown once it covers this long."""
+"""The minimum duration of an unfinished step before it is shown."""
 _COUNTERS = 3
 _WIDTH = _COUNTERS + len(LATENCY_BOUNDS_S) + 1
 """A step holds calls, errors and rejections, followed by the latency histogram."""
@@ -157,7 +157,10 @@ def _scaled(histogram: Sequence[int], calls: int) -> list[float]:
 
 
 def service_history(parts: Sequence[HistoryPart], now: float) -> ServiceHistory:
-    """Sum the servers' records. The points end where reports may still be in transit."""
+    """Sum the servers' records.
+
+    The most recent seconds are omitted, because their reports may still be in transit.
+    """
     end = max(now - DELAY_S_MAX, *(part.through for part in parts))
     oldest = min(min([int(part.since // STEP_S), *part.steps]) for part in parts)
     points = []

@@ -63,7 +63,7 @@ class PairTraffic(_Row, frozen=True):
     latency: tuple[int, ...] = ()
     """Latency histogram of the last few seconds."""
     last_call: float = 0.0
-    """Seconds since the epoch; 0: never."""
+    """Seconds since the epoch; 0 for never."""
     last_refusal: float = 0.0
     refused_by: Refusal = Refusal()
     audited: int = 0
@@ -110,7 +110,7 @@ class SidecarState(_Row, frozen=True):
     counts: bool = True
     """Whether it has reported admitted calls to the agent."""
     configuration: str = ""
-    """``present``: its configuration is current; ``old``: it is out of date; empty: not reported."""
+    """``present`` if its configuration is current, ``old`` if it is out of date, and empty if not reported."""
     left_out: tuple[EjectedInstance, ...] = ()
     """Instances that it has ejected because calls to them failed."""
     tested: str = ""

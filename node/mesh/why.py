@@ -59,7 +59,7 @@ class Verdict(Wire, frozen=True):
 
     allowed: bool = True
     intention: str = ""
-    """``web => api``; empty: none matches."""
+    """The matching intention, such as ``web => api``; empty if there is none."""
     by_request: bool = False
     """Whether permissions decide each request."""
     reason: str = ""
@@ -120,7 +120,7 @@ class Facts(Wire, frozen=True):
     tested: str = ""
     """A description of the fault injection and mirroring at the callee's sidecars."""
     request: str = ""
-    """``GET /x``; empty: a connection."""
+    """The request, such as ``GET /x``; empty for a TCP connection."""
     uses_envoy: bool = False
     """Whether all of the caller's sidecars are Envoy."""
 

@@ -1,6 +1,6 @@
 """Routes requests to the leader: runs them locally on the leader, forwards them otherwise, and waits out elections.
 
-The retry rules for reads, writes and operator verbs are all here.
+The retry rules for reads, writes and operator RPCs are all here.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The verbs ``acl.login``, ``acl.logout``, ``acl.oidc_url`` and ``acl.oidc_callback``, and validation of auth methods
+"""The RPCs ``acl.login``, ``acl.logout``, ``acl.oidc_url`` and ``acl.oidc_callback``, and validation of auth methods
 and binding rules before they are written.
 
 Any server can run them. The data needed between the two steps of a browser login is carried in its ``state``
@@ -49,7 +49,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     nonce: str
     verifier: str
     client_nonce: str
-    until: float
+    expires_at: float
     meta: dict[str, str]
 
 
@@ -97,18 +97,18 @@ class Logins:
         _check_meta(request.meta)
         method = await self._get_method(request.method)
         nonce, verifier = token_urlsafe(24), token_urlsafe(48)
-        until = time.time() + STATE_TTL_S
+        expires_at = time.time() + STATE_TTL_S
         state = _State(
-            method.name, request.redirect_uri, nonce, verifier, request.client_nonce, until, dict(request.meta)
+            method.name, request.redirect_uri, nonce, verifier, request.client_nonce, expires_at, dict(request.meta)
         )
         sealed = self._secrets.seal(_STATE, msgspec.json.encode(state).decode())
         text = base64.urlsafe_b64encode(sealed).decode().rstrip("=")
-        return await self._provider(method).address(request.redirect_uri, text, nonce, verifier)
+        return await self._provider(method).authorization_url(request.redirect_uri, text, nonce, verifier)
 
     async def callback(self, request: LoginCallback) -> NewToken:
         """Finish a browser login. Raises Refused (403)."""
         state = self._decrypt_state(request.state)
-        if state is None or state.until < time.time() or state.method != request.method:
+        if state is None or state.expires_at < time.time() or state.method != request.method:
             raise Refused(
                 "Provider login failed: Expired or missing OAuth state: start the login again", http_status=403
             )

@@ -90,7 +90,7 @@ class MeshTraffic:
         servers: Callable[[], Iterable[tuple[str, str]]],
         agents: Callable[[], Iterable[str]],
     ) -> None:
-        """``call_server`` runs a verb on another server, given its name, its address, the request and a timeout.
+        """``call_server`` runs an RPC on another server, given its name, its address, the request and a timeout.
 
         ``servers``: names and addresses of the other servers; ``agents``: the nodes that run an agent.
         """

@@ -324,7 +324,7 @@ class ServerNode:
         return external
 
     def _make_access(self, verbs: OperatorVerbs, secrets: TokenSecrets) -> RpcAuthorizer | None:
-        """Add the verbs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
+        """Add the RPCs for ACL-protected writes. Return the authorizer for agents' calls, if ACLs are enabled."""
         config, apply = self.config, self.backend.apply
         tokens = create_token_resolver(config, self.backend) if config.acl_enabled else None
         verbs.add(WriteBatch, BatchWrites(apply, tokens, self._query_locally).run)
@@ -477,7 +477,7 @@ class ServerNode:
     # -- liveness --------------------------------------------------------------------------------------------------
 
     async def _run_on_server(self, name: str, address: str, request: bytes, timeout_s: float) -> bytes:
-        """Run a verb on another server."""
+        """Run an operator RPC on another server."""
         connection = await self.peers.get(name, address)
         return await connection.call(OPERATOR, request, timeout_s)
 

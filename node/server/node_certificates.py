@@ -131,7 +131,7 @@ class NodeCertificates:
             raise Refused(NO_KEY, http_status=409)
         now = utc_now()
         certificate = ca.issue(csr_pem, node, role, self._config.datacenter, now)
-        log.info("node CA: issued a certificate for %s, a %s", node, role)
+        log.info("node CA: issued a certificate for %s (%s)", node, role)
         return CertificateReply(certificate, ca.bundle)
 
     async def renew(self, call: Call) -> bytes:

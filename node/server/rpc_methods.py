@@ -200,7 +200,7 @@ class ServerRpc:
         return await self._backend.sign_raw(request, forwarded=False)
 
     async def operator(self, call: Call) -> bytes:
-        """Run a verb."""
+        """Run an operator RPC."""
         request = decode(call.body, OperatorRequest)
         _check_servers_only(call, request.verb, VERBS_SERVERS_ONLY)
         if request.verb == Block.verb:

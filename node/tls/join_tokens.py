@@ -79,9 +79,9 @@ def create_token(key: bytes, role: str, expires_at: int, *, shared: bool = False
 
 
 def derive_token(cluster_key: bytes, public_part: bytes, now: float, shared_key: bytes = b"") -> JoinToken:
-    """Return the token that a joining host claims to have. Raises PkiError: malformed, or expired.
+    """Return the token that a joining host claims to have. Raises PkiError if it is malformed or expired.
 
-    ``shared_key``: the one that this server derives from the hosts' secret; empty if it has none.
+    ``shared_key``: the key that this server derives from the hosts' secret; empty if it has none.
     """
     role, expires_at, shared = _parse_head(public_part)
     if expires_at <= now:

@@ -235,7 +235,7 @@ class FilterChains:
 
 
 def _unpack(state: str) -> tuple[int, list[tuple[str, str, int, str]]] | None:
-    """Decode the result of :meth:`Chains.state`; None for any other text."""
+    """Decode the result of :meth:`FilterChains.state`; None for any other text."""
     try:
         unpacker = zlib.decompressobj()
         text = unpacker.decompress(base64.urlsafe_b64decode(state), STATE_BYTES_MAX)

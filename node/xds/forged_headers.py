@@ -17,7 +17,8 @@ _FORGED_TRAILERS = (
 
 
 def removal_filter(*, trailers: bool = True) -> Rule:
-    """Return the filter. Unless ``trailers``, it removes all request trailers, which HTTP/2 has no option for.
+    """Return the filter. If ``trailers`` is false, it removes all request trailers; Envoy has no HTTP/2 option for
+    that.
 
     The connection manager itself replaces ``X-Forwarded-Client-Cert``, but only in that spelling.
     """

@@ -41,7 +41,7 @@ class KnownCallers:
         return {key: _instances(view) for key, view in self._views.items() if key and view.known}
 
     def services(self) -> tuple[str, ...]:
-        """Return the names of all services; none unless they are followed and known."""
+        """Return the names of all services; empty unless they are being watched and have arrived."""
         found = self._views.get("")
         return (
             tuple(sorted(name for name in found.rows if not name.endswith(SIDECAR_SUFFIX)))

@@ -260,7 +260,7 @@ def upstream_routes(upstream: SidecarUpstream) -> Rule:
 def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str]) -> dict[str, Rule]:
     """Return the RBAC filter configurations, which can change without affecting connections.
 
-    Each service (empty: the common chain) gets one of each kind, with only the policies for its callers. Envoy
+    Each service, and the common chain, gets one of each kind, with only the policies for its callers. Envoy
     instantiates them per chain, which would be slow for hundreds of chains with hundreds of policies each.
     """
     network, http = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE

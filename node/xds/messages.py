@@ -73,7 +73,7 @@ LogResponse = als_pb2.StreamAccessLogsResponse
 
 
 class BadResource(Exception):
-    """A resource that its message type does not allow, such as a number out of range."""
+    """A resource that is invalid for its message type, such as a number out of range."""
 
 
 @lru_cache(64)

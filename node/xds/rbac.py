@@ -106,7 +106,7 @@ def _failing_closed(intention: Intention, providers: set[str]) -> Intention:
 
 
 def policies_for(service: str, decided: Iterable[Decision], snapshot: Snapshot) -> dict[str, Rule]:
-    """Return RBAC policies with action ALLOW. ``service``: only those that concern its instances; empty: all."""
+    """Return RBAC policies with action ALLOW. If ``service`` is set, return only those for its instances."""
     return {
         _label(item.source): {
             "permissions": list(item.allowed),
@@ -148,8 +148,8 @@ def matched_headers(snapshot: Snapshot) -> set[str]:
 def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
     """Return the policies that would apply without audit mode.
 
-    Unless ``http``, L7 intentions allow nothing, because there are no requests to authorize. For ``service``, see
-    :func:`policies_for`.
+    If ``http`` is false, L7 intentions allow nothing, because there are no requests to authorize. For ``service``,
+    see :func:`policies_for`.
     """
     decided = [
         decision if http or not decision.by_request else msgspec.structs.replace(decision, allowed=())
@@ -159,7 +159,7 @@ def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
 
 
 def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:
-    """Return RBAC policies with action DENY for revoked identities. ``service``: as :func:`policies_for`."""
+    """Return RBAC policies with action DENY for revoked identities. For ``service``, see :func:`policies_for`."""
     policies = {}
     for revocation in snapshot.revocations:
         revoked_service = (

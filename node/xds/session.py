@@ -217,7 +217,7 @@ class Session:
         return min(times, default=None)
 
     def run_timers(self) -> None:
-        """Remove former instances from their clusters once their calls, or all calls of the upstream, have ended.
+        """Remove withdrawn instances from their clusters once their calls, or all calls of the upstream, have ended.
 
         Also resend rejected resources, because the cause, such as a port in use, may be gone.
         """

@@ -269,11 +269,11 @@ def _compile(intention: Intention) -> _Rule:
         return _compile_jwt_only(intention, intention.jwt, label)
     if intention.permissions:
         if intention.action == DENY:
-            connection = Decision(False, intention, f"invalid intention, denied: action and permissions: {label}")
+            connection = Decision(False, intention, f"denied: both an action and permissions are set: {label}")
         else:
             permissions = tuple(compile_permission(permission, intention.jwt) for permission in intention.permissions)
             connection = Decision(
-                True, intention, f"matched L7 intention: {label}: each request is decided", intention.permissions
+                True, intention, f"matched L7 intention: {label}: authorized per request", intention.permissions
             )
     elif intention.action in (ALLOW, DENY):
         connection = Decision(
@@ -310,9 +310,7 @@ def _compile(intention: Intention) -> _Rule:
 def _compile_jwt_only(intention: Intention, jwt: JwtRequirement, label: str) -> _Rule:
     """Return the decisions of an intention that allows every request with a valid JWT."""
     permissions = (Permission(ALLOW_JWT, jwt=jwt),)
-    accepted = Decision(
-        True, intention, f"matched intention: ALLOW {label}: each request with its token", permissions
-    )
+    accepted = Decision(True, intention, f"matched intention: ALLOW {label}: each request needs a JWT", permissions)
     denied = Decision(
         False, intention, f"matched intention: {label}: denied: it needs an HTTP request with a token", permissions
     )

@@ -145,7 +145,7 @@ class _Provider:
         return found
 
     def verified(self, token: bytes, *, in_flight: bool) -> _Verified:
-        """Verify a token. Raises JwtRejected. ``in_flight``: it was valid when its request began."""
+        """Verify a token. Raises JwtRejected. ``in_flight`` means that it was valid when its request began."""
         now = self._clock()
         verified = self._cache.get(token)
         if verified is None:

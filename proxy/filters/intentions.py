@@ -64,7 +64,8 @@ class IntentionsFilter(Filter):
 
     def _denial(self, exchange: Exchange) -> LocalReply:
         """Return the denial, which names both services but does not reveal the rule."""
-        message = f"destination {self._service!r} denies this request of source {exchange.client.identity.service!r}"
+        source = exchange.client.identity.service
+        message = f"destination {self._service!r} denies this request from source {source!r}"
         return LocalReply(403, INTENTION_DENIED, message)
 
 

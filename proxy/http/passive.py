@@ -44,7 +44,7 @@ class PassiveHttpCounter:
     """
 
     def __init__(self, counters: dict[str, HttpCounters], source: str) -> None:
-        """``counters``: by calling service; ``source``: the caller."""
+        """``counters`` holds the counters by calling service, and ``source`` is the caller."""
         self._by_source = counters
         self.source = source
         self._counters: HttpCounters | None = None

@@ -64,7 +64,7 @@ class Headers:
         self._block = block
         self._extra: Headers | None = None
         self._extended: Headers | None = None
-        """The result of the last :meth:`plus` on a list: gRPC clients repeat their headers, and so share it."""
+        """The cached result of the last :meth:`plus`, which pays off because gRPC clients repeat their headers."""
 
     def fields(self) -> list[Field]:
         """Return the headers with lower-case names. The list must not be modified."""

@@ -236,14 +236,17 @@ class Attempts:
             self._cluster.report_unreachable(instance, str(refusal))
         elif refusal.code == frames.DENIED:
             return LocalReply(
-                403, INTENTION_DENIED, f"destination {instance.key.service!r} denies calls of this service"
+                403, INTENTION_DENIED, f"destination {instance.key.service!r} denies calls from this service"
             )
         elif refusal.code not in _RETRIABLE_CODES:
             return LocalReply(502, UPSTREAM_FAILED, f"{instance.key.instance} refused the call: {cause}")
         return self._retry(str(refusal), replayable=replayable, budget_exempt=True, may_repeat_instance=False)
 
     def not_processed(self, failure: str, *, counts: bool) -> LocalReply | None:
-        """Handle a replayable request that the server did not process. ``counts``: it uses up an attempt."""
+        """Handle a replayable request that the server did not process.
+
+        If ``counts`` is set, it uses up an attempt.
+        """
         if not counts:
             self._attempts_used -= 1
         return self._retry(failure, replayable=True, budget_exempt=True, may_repeat_instance=True)

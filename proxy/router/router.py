@@ -80,7 +80,10 @@ class Router:
         return None
 
     def unavailable_reply(self, error: str, route: RouteSettings | None, *, reached: bool) -> LocalReply:
-        """Return the reply to a request that no instance served. ``reached``: an instance received and counted it."""
+        """Return the reply to a request that no instance served.
+
+        ``reached`` means that an instance received and counted it.
+        """
         if not reached:
             self.telemetry.not_forwarded(error, route.service if route is not None else "")
         return LocalReply(503, UPSTREAM_UNAVAILABLE, f"{self.cluster.options.http.service!r}: {error}")

@@ -26,8 +26,8 @@ HELP: Final = {
     "lictor_cut_total": "Connections and sessions ended because they are no longer allowed, by reason.",
     "lictor_ejections_total": "Times that an instance was ejected because calls to it failed.",
     "lictor_grpc_calls_total": "Finished gRPC calls, by method, gRPC status and origin of the response.",
-    "lictor_handshake_failures_total": "TLS handshakes between two services that failed, by cause. The source of an"
-    " inbound one is empty where no certificate was verified.",
+    "lictor_handshake_failures_total": "TLS handshakes between two services that failed, by cause. For inbound ones,"
+    " the source label is empty if the peer's certificate was not verified.",
     "lictor_handshakes_total": "TLS handshakes that succeeded, by whether a session was resumed.",
     "lictor_http_failures_total": "HTTP requests that got a local error, a 5xx or no response, by reason code.",
     "lictor_http_request_seconds": "Duration of HTTP requests.",

@@ -63,7 +63,7 @@ def resource_of(environment: Mapping[str, str]) -> Headers:
         if pair.strip():
             key, equals, value = pair.partition("=")
             if not equals or not key.strip():
-                raise ValueError(f"OTEL_RESOURCE_ATTRIBUTES: pair {number} must be a name, = and a value")
+                raise ValueError(f"OTEL_RESOURCE_ATTRIBUTES: pair {number} must be NAME=VALUE")
             found[unquote(key.strip())] = unquote(value.strip())
     if name := environment.get("OTEL_SERVICE_NAME"):
         found["service.name"] = name
@@ -95,7 +95,7 @@ def read_headers(text: str) -> Headers:
         key, equals, value = pair.partition("=")
         name = unquote(key.strip())
         if not equals or not _NAME.fullmatch(name):
-            raise ValueError(f"pair {number} must be a header's name, = and its value, such as api-key=abc")
+            raise ValueError(f"pair {number} must be HEADER=VALUE, such as api-key=abc")
         if name.lower() in RESERVED_HEADERS:
             raise ValueError(f"{name} cannot be set")
         value = unquote(value.strip())

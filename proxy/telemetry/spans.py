@@ -64,7 +64,7 @@ def attribute(key: str, value: str | int) -> Attribute:
 
 
 def split_host(host: bytes) -> tuple[str, int]:
-    """Return the host and port (0: none) of a ``Host`` header or ``:authority``; ``("", 0)`` if invalid."""
+    """Return the host and port (0 if absent) of a ``Host`` header or ``:authority``; ``("", 0)`` if invalid."""
     found = _HOST.fullmatch(host[:TEXT_MAX])
     if found is None:
         return "", 0

@@ -209,13 +209,13 @@ _BY_KIND: Mapping[str, tuple[Limit, ...]] = {
     "http-route": (
         _PARENTS,
         Limit("Hostnames", 10_000, _count("Hostnames"), "use wildcards, or " + SPLIT_ADVICE),
-        Limit("Parents times the Hostnames and the objects in Rules", 200_000, _route_copies, SPLIT_ADVICE),
+        Limit("Parents x (Hostnames + objects in Rules)", 200_000, _route_copies, SPLIT_ADVICE),
         Limit("Hostnames times services", 1_000_000, _hosts_by_services, SPLIT_ADVICE),
     ),
     "tcp-route": (_PARENTS,),
     "api-gateway": (
         Limit("certificates", 10_000, _count("Listeners", "TLS", "Certificates"), "use more gateways"),
-        Limit("bytes in ClientValidation times certificates", 16_384 * KIB, _client_cas, "trust fewer CAs"),
+        Limit("bytes in ClientValidation x certificates", 16_384 * KIB, _client_cas, "trust fewer CAs"),
     ),
     "ingress-gateway": (
         Limit("Hosts", 10_000, _count("Listeners", "Services", "Hosts"), "use wildcards, or more gateways"),

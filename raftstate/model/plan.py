@@ -157,7 +157,7 @@ class Balancing(Wire, frozen=True):
     """The load balancing settings of a target."""
 
     policy: str = ""
-    """One of :data:`POLICIES`; empty: the sidecar's default (least request)."""
+    """One of :data:`POLICIES`; empty for the sidecar's default (least request)."""
     choice_count: int = 2
     """For least_request: how many instances are compared."""
     ring_size_min: int = 1024

@@ -79,8 +79,9 @@ class Endpoint(Wire, frozen=True):
     """False if a check is critical. Such endpoints are still sent, for panic routing."""
     meta: dict[str, str] = {}
     gateway: str = ""
-    """For an external service: the terminating gateway that is the next hop, of which ``service_id`` is then an
-    instance. Empty: the service's own sidecar."""
+    """The terminating gateway that is the next hop to an external service; ``service_id`` then names an instance of
+    that gateway. Empty if the next hop is the service's own sidecar.
+    """
 
 
 class NextHop(NamedTuple):
@@ -193,7 +194,10 @@ class ListenerTls(Wire, frozen=True):
     client_validation: ClientValidation | None = None
     """None requests no client certificate."""
     alpn: tuple[str, ...] = msgspec.field(default=(), name="ALPN")
-    """The application protocols, preferred first. Empty: HTTP/2 and HTTP/1.1 on an HTTP listener, else none."""
+    """The application protocols, preferred first.
+
+    If empty, an HTTP listener offers HTTP/2 and HTTP/1.1, and others offer none.
+    """
 
 
 class GatewayListener(Wire, frozen=True):

@@ -23,7 +23,7 @@ from raftstate.model.kv import Session
 from raftstate.model.prepared_query import PreparedQuery
 
 CasIndex = int | None
-"""Write, or delete, only if the stored row has this ModifyIndex; 0: only if there is none."""
+"""Write, or delete, only if the stored row has this ModifyIndex; 0 requires that there is no such row."""
 
 
 class Command(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -204,7 +204,10 @@ class KVDeleteTree(Command, frozen=True):
 
 
 class KVCas(Command, frozen=True):
-    """Set a key if its ModifyIndex is ``index``; 0: if it does not exist. Value: whether it was set."""
+    """Set a key if its ModifyIndex is ``index``; 0 requires that the key does not exist.
+
+    Value: whether it was set.
+    """
 
     key: str
     value: bytes
@@ -452,7 +455,7 @@ class BatchChange(Command, frozen=True):
         | UpsertPolicy | DeletePolicy | UpsertRole | DeleteRole | SetEntryJwt
     )  # fmt: skip
     index: int | None = None
-    """Apply it only if the row that it changes has this ModifyIndex; 0: only if the row does not exist."""
+    """Apply it only if the row that it changes has this ModifyIndex; 0 requires that the row does not exist."""
 
 
 class Batch(Command, frozen=True):

@@ -56,10 +56,11 @@ class Family:
     tables: tuple[type[Table[Any, Any]], ...] = ()
     """Tables that only these functions use: ``store.of(Peers)``. Others are attributes of the store."""
     write: str = ""
-    """The permission that its commands need, such as ``operator``. Empty: `node.access.commands` has a rule for each,
-    and one without a rule needs all permissions."""
+    """The permission that its commands need, such as ``operator``. If empty, `node.access.commands` has a rule for
+    each, and one without a rule needs all permissions.
+    """
     read: str = ""
-    """The same for its queries. Empty: `node.access.readable` has a rule for each, and one without a rule is
+    """The same for its queries. If empty, `node.access.readable` has a rule for each, and one without a rule is
     restricted to servers.
     """
 

@@ -21,7 +21,7 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the package has no types
     """A sorted set of strings whose iteration can resume from any key, even after the set has changed."""
 
     def after(self, key: str | None, count: int) -> list[str]:
-        """Return up to ``count`` keys that come after ``key`` (None: from the start)."""
+        """Return up to ``count`` keys that come after ``key``, or from the start if it is None."""
         return list(islice(self.irange(key, inclusive=(False, True)), count))
 
     def with_prefix(self, prefix: str) -> Iterator[str]:

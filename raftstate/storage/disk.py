@@ -51,7 +51,7 @@ class Disk(Protocol):
         """Open an existing file for appending; `preallocate` is as for `create`."""
 
     def read(self, path: str, offset: int = 0, size: int | None = None) -> bytes:
-        """Up to `size` bytes (None: to the end) from `offset`; short at the end of the file."""
+        """Return up to `size` bytes from `offset`, or the rest of the file if `size` is None."""
 
     def size(self, path: str) -> int:
         """Length of the file in bytes."""

@@ -78,7 +78,7 @@ async def test_each_method_is_authorized_separately() -> None:
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await channel.unary_unary("/test.Echo/Other")(b"x")
         assert refused.value.code() == grpc.StatusCode.PERMISSION_DENIED
-        assert refused.value.details() == "destination 'backend' denies this request of source 'web'"
+        assert refused.value.details() == "destination 'backend' denies this request from source 'web'"
         assert not service.calls
         assert await channel.unary_unary("/test.Echo/Unary")(b"x") == b"x"
         # On the same connection, by the policy of the moment:

@@ -55,7 +55,10 @@ class CacheFiles:
         return found
 
     def put(self, folder: str, key: str, content: Content | None, *, urgent: bool = True) -> None:
-        """Write a file soon, or remove it (None). Unless ``urgent``, the write may be delayed by seconds."""
+        """Schedule writing a file, or removing it if the content is None.
+
+        Writes that are not ``urgent`` may wait for seconds.
+        """
         path = (self._directory / folder / file_name(key)).with_suffix(".cache")
         self._pending.pop(path, None)
         self._pending[path] = content

@@ -27,7 +27,7 @@ from raftstate.model.external import GatewayLink
 routes = Routes("dashboard", read=FILTER)
 EXTERNAL = "external"
 _UNKNOWN_VERB = (BadRequest, Refused)
-"""How a server of an older release rejects a verb that it lacks, without ACLs and with them."""
+"""The errors that an older server returns for an RPC it does not implement: without ACLs, and with them."""
 
 
 @routes.add("GET", "/v1/mesh/history/{service:.*}", access=requires_read("service"), response=ServiceHistory)

@@ -39,7 +39,10 @@ class HostAddresses:
     """The addresses of one host and port. They are refreshed in the background, so only the first call waits."""
 
     def __init__(self, host: str, port: int, tasks: Tasks, mesh_addresses: MeshAddresses | None) -> None:
-        """Without ``mesh_addresses``, internal addresses are allowed: for a host from the gateway's own flags."""
+        """If ``mesh_addresses`` is not given, internal addresses are allowed.
+
+        That is for hosts set by the gateway's own flags.
+        """
         self.host, self.port = host, port
         literal = numeric_address(host, port)
         self.is_literal = literal is not None

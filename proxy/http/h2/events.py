@@ -15,7 +15,7 @@ class Event:
 
 
 class RequestReceived(Event):
-    """The head of a request; ``end``: it has no body."""
+    """The head of a request; ``end`` is set if it has no body."""
 
     def __init__(self, stream_id: int, message: FieldList, head: Http2Request, *, end: bool) -> None:
         super().__init__(stream_id)
@@ -81,7 +81,7 @@ class StreamReset(Event):
 
 
 class SettingsReceived(Event):
-    """The peer's settings; ``windows``: its initial window size changed."""
+    """The peer's settings; ``windows`` is set if its initial window size changed."""
 
     def __init__(self, *, windows: bool) -> None:
         super().__init__(0)

@@ -79,7 +79,7 @@ class Stream(Window):
         """Bytes of the body so far."""
 
     def expect(self, length: int, *, end: bool) -> None:
-        """Set the declared length of the body; ``end``: the message has none. Raises
+        """Set the declared length of the body; ``end`` is set if the message has no body. Raises
         :class:`~proxy.http.h2.errors.StreamError`."""
         self._length = length
         if end and length > 0:

@@ -120,7 +120,7 @@ SERVICE_INTENTIONS = Kind(
             "Name": "the calling service, or * for all",
             "Action": "allow or deny",
             "Permissions": "rules for HTTP requests by path and method, instead of an Action",
-            "JWT": "Providers whose tokens are required; in a permission, only for its requests",
+            "JWT": "Providers whose tokens are required, for all requests or in one permission",
         },
         template={"Sources": [{"Name": "web", "Action": "allow"}]},
     ),

@@ -52,7 +52,7 @@ def unreachable_permissions(permissions: Sequence[Permission | PermissionPart]) 
 def _unreachable(
     field: str, written: Sequence[Match], is_final: Callable[[int, int], bool] = lambda earlier, later: True
 ) -> Problems:
-    """``is_final``: whether an earlier rule that includes a later one really keeps all requests from it."""
+    """Yield the unreachable rules. ``is_final`` confirms that an earlier, broader rule really shadows a later one."""
     matches = [with_lower_case_headers(match) for match in written]
     for later, match in enumerate(matches):
         if reason := contradiction(match):

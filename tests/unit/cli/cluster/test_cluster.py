@@ -195,7 +195,7 @@ def test_a_port_conflict_at_startup_suggests_free_ports(tmp_path: Path, capsys: 
     with closing(socket.create_server((HOST, Plan(1, 0, offset).ports()["server-1"]["http_port"]))):
         typed = ["cluster", "up", "-servers", "1", "-clients", "0", "-dir", str(tmp_path / "c")]
         assert main([*typed, "-port-offset", str(offset)]) == 1
-    named = re.search(r"ports are free: -port-offset (\d+)$", capsys.readouterr().err)
+    named = re.search(r"free ports, use -port-offset (\d+)$", capsys.readouterr().err)
     assert named is not None
     assert int(named[1]) != offset
     assert not (tmp_path / "c").exists(), "so that the next attempt takes the ports"

@@ -77,7 +77,7 @@ def test_a_list_emptied_by_acls_is_an_error(typed: str, capsys: pytest.CaptureFi
         ("catalog instances web", "/v1/catalog/service/web", [], "Nothing is registered as 'web'"),
         ("session list", "/v1/session/list", [], "There are no sessions"),
         ("kv get -keys a/", "/v1/kv/a/", [], "No key begins with 'a/'"),
-        ("intentions match web", "/v1/connect/intentions/match", {"web": []}, "No intention names 'web'"),
+        ("intentions match web", "/v1/connect/intentions/match", {"web": []}, "No intention has 'web'"),
     ],
 )
 def test_an_empty_result_says_what_is_missing(

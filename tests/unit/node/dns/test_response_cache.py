@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from dnslib import DNSRecord
 
-from node.dns.response_cache import BYTES_MAX, IsCurrent, PendingEntry, ResponseCache, never_current
+from node.dns.response_cache import BYTES_MAX, IsCurrent, PendingEntry, ResponseCache, always_stale
 from raftstate.metrics import Counter
 from tests.support.promises import PATIENCE_S
 from tests.unit.node.dns.test_server import ask, resolving, settle, values
@@ -36,7 +36,7 @@ def test_a_cached_response_is_reused_with_the_new_id_while_still_valid() -> None
     assert repeated.find(message(8, 0)) is None
 
 
-@pytest.mark.parametrize("entry", [made(), made(lambda: True, never_current)])
+@pytest.mark.parametrize("entry", [made(), made(lambda: True, always_stale)])
 def test_responses_computed_per_query_are_not_cached(entry: PendingEntry) -> None:
     repeated = ResponseCache()
     repeated.store(message(1, 0), message(1, 1), entry, Counter())

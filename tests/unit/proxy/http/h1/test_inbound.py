@@ -73,7 +73,7 @@ async def test_a_denied_request_gets_a_403_and_never_reaches_the_app() -> None:
         assert data.count(b"HTTP/1.1 400 Bad Request") == 1
         assert r.app.connections == 0
         body = json.loads(data.partition(b"\r\n\r\n")[2].partition(b"\n")[0])
-        assert body == {"error": "destination 'db' denies this request of source 'web'"}
+        assert body == {"error": "destination 'db' denies this request from source 'web'"}
         assert b"secret" not in data
         assert r.stats.requests[("GET", 403, "denied")] == 2
         assert r.stats.requests[("GET", 400, "malformed")] == 1
