@@ -132,7 +132,7 @@ class MeshReports:
 
     def report(self) -> AgentTraffic:
         """Return the next report."""
-        pairs = self._traffic.ledger.rows(time.time())
+        pairs = self._traffic.pairs(time.time())
         return AgentTraffic(pairs, tuple(self._sidecars()), self._since)
 
     def _sidecars(self) -> list[SidecarState]:

@@ -6,7 +6,7 @@ Pairs are kept for a week, even after their sidecar has stopped, so that intenti
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from dataclasses import dataclass, field
 
 import msgspec
@@ -216,13 +216,13 @@ class Ledger:
         for id in gone[: max(0, len(gone) - ENDED_MAX)]:
             del self._sidecars[id]
 
-    def rows(self, at: float) -> tuple[PairTraffic, ...]:
-        """Return all pairs."""
+    def rows(self, at: float, unresponsive: Container[str] = ()) -> tuple[PairTraffic, ...]:
+        """Return all pairs. The ``unresponsive`` sidecars add to the totals, but not to the rates."""
         for key in [key for key, pair in self._pairs.items() if pair.last < at - KEEP_S]:
             del self._pairs[key]
         live: dict[tuple[str, str], list[_Part]] = {}
-        for sidecar in self._sidecars.values():
-            if sidecar.live:
+        for sidecar_id, sidecar in self._sidecars.items():
+            if sidecar.live and sidecar_id not in unresponsive:
                 for key, part in sidecar.parts.items():
                     live.setdefault(key, []).append(part)
         rows = []

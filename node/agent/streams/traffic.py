@@ -9,7 +9,7 @@ import msgspec
 
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
 from node.mesh.ledger import Ledger
-from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, SidecarState
+from node.mesh.reports import EJECTED_MAX, MESSAGE_CHARS_MAX, PairTraffic, SidecarState
 from raftstate.model.external import STATES_MAX
 from raftstate.model.intention import AUDIT, ENFORCE
 from raftstate.model.observations import merged_observations
@@ -68,6 +68,10 @@ class TrafficReports:
         else:
             self._complete.discard(sidecar.id)
 
+    def pairs(self, at: float) -> tuple[PairTraffic, ...]:
+        """Return the traffic between services, without the stale rates of unresponsive sidecars."""
+        return self.ledger.rows(at, {sidecar.id for sidecar in self._connected.values() if sidecar.unresponsive})
+
     def forget(self, sidecar_id: str) -> None:
         """Forget a sidecar that was deregistered."""
         self._complete.discard(sidecar_id)
@@ -99,5 +103,5 @@ class TrafficReports:
             outside=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
             dependencies=sidecar.feed.dependencies(),
-            routes=sidecar.routes.rows(),
+            routes=() if sidecar.unresponsive else sidecar.routes.rows(),  # its last rates are stale
         )

@@ -6,12 +6,19 @@ import asyncio
 import json
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from node.agent.definitions import CheckDefinition
 from node.agent.registrations import NotRegistered
 from node.agent.store import AgentStore
+from node.agent.streams.connected import ConnectedSidecar
+from node.agent.streams.traffic import TrafficReports
+from node.mesh.reports import SidecarState
+from raftstate.model.route_traffic import RouteCounts
+from raftstate.model.sidecar import SidecarAck
+from raftstate.model.traffic import CallerCounts, SidecarTraffic
 from tests.support.http_api import Node, eventually, serving
 from tests.unit.node.http.test_walkthrough import SERVER_SIDECAR, register
 
@@ -204,3 +211,22 @@ async def test_an_older_sidecar_is_reported_as_not_enforcing_limits(tmp_path: Pa
         assert (
             f"request-limits '{service}': not applied, because this sidecar runs an older release" in status(node)[1]
         )
+
+
+def test_the_last_rates_of_an_unresponsive_proxy_are_not_reported() -> None:
+    feed = Mock(tests=(), describe_tests=lambda at: "")
+    proxy = ConnectedSidecar("edge", feed, Mock(), "edge", "edge", Mock(), acked_at=1.0)
+    reports = TrafficReports({"edge": proxy})
+    for calls in (10, 20):
+        proxy.acked_at += 2
+        traffic = SidecarTraffic(1.0, (CallerCounts("web", calls=calls),), routes=(RouteCounts("http", "a", calls),))
+        reports.record_ack(proxy, SidecarAck(traffic=traffic))
+
+    def rates() -> tuple[float, float]:
+        routes = reports.with_reported_state("edge", SidecarState("edge", "edge", True)).routes
+        return reports.pairs(0.0)[0].calls_per_s, sum(route.calls_per_s for route in routes)
+
+    assert rates() == (5.0, 5.0)
+    proxy.unresponsive = True
+    assert rates() == (0.0, 0.0)
+    assert reports.pairs(0.0)[0].calls == 20
