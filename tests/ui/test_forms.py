@@ -175,3 +175,40 @@ async def test_acme_form_keeps_an_empty_dns_block(empty: Node, page: Page) -> No
     await control(page, "Contact email").fill("ops@example.com")
     await submit(page, "Save")
     assert await stored(empty, "acme-certificate/all") == entry | {"Email": "ops@example.com"}
+
+
+TLS = {"Certificates": [{"Kind": "inline-certificate", "Name": "site"}], "ClientValidation": {"CAFile": "/ca.pem"}}
+MOVED = {"Filters": {"RequestRedirect": {"Path": {"ReplaceFullPath": "/new"}}}}
+PER_KEY = {"RequestsPerSecond": 1, "Per": "header", "Header": "x-api-key"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "fields", "label", "choices"),
+    [
+        ("api-gateway", {"Listeners": [{"Port": 443, "TLS": TLS}]}, "TLS", "off terminate passthrough terminate"),
+        ("http-route", {"Parents": ROUTE["Parents"], "Rules": [MOVED]}, "Action", "forward redirect"),
+        ("http-route", {"Parents": ROUTE["Parents"], "Rules": ROUTE["Rules"][1:]}, "Action", "redirect forward"),
+        ("request-limits", {"Limits": [PER_KEY]}, "Applies to", "client claim header"),
+    ],
+)
+async def test_returning_to_a_choice_restores_its_fields(
+    empty: Node, page: Page, kind: str, fields: dict[str, Any], label: str, choices: str
+) -> None:
+    await empty.put("/v1/config", GATEWAY)
+    await empty.put("/v1/config", {"Kind": kind, "Name": "edge", **fields})
+    expected = await stored(empty, f"{kind}/edge")
+    await page.goto(f"/ui/configuration?kind={kind}&name=edge")
+    for choice in choices.split():
+        await control(page, label).select_option(choice)
+    await submit(page, "Save")
+    assert await stored(empty, f"{kind}/edge") == expected
+
+
+async def test_clearing_the_scheme_keeps_the_redirect(empty: Node, page: Page) -> None:
+    await empty.put("/v1/config", ROUTE | {"Rules": [{"Filters": {"RequestRedirect": {"Scheme": "https"}}}]})
+    await page.goto("/ui/configuration?kind=http-route&name=shop")
+    await control(page, "Scheme").select_option("")
+    await control(page, "Hostname").fill("new.example")
+    await submit(page, "Save")
+    [rule] = (await stored(empty, "http-route/shop"))["Rules"]
+    assert rule["Filters"] == {"RequestRedirect": {"Hostname": "new.example"}}

@@ -144,9 +144,10 @@ async def test_a_service_has_charts_and_a_live_tap(shop: Node, page: Page) -> No
 async def test_a_narrow_token_sees_the_listeners_but_no_routes(browser: Browser, tmp_path: Path) -> None:
     async with guarded(tmp_path) as node, await browser.new_context(base_url=node.url) as context:
         edge = {"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "https", "Port": 8443}]}
-        for entry in (edge, route("payroll", "", rule("/", {"payroll": 1}))):
+        egress = {"Kind": "terminating-gateway", "Name": "edge-out", "Services": [{"Name": "bank"}]}
+        for entry in (edge, egress, route("payroll", "", rule("/", {"payroll": 1}))):
             assert (await ask(node, "PUT", "/v1/config", ROOT, json=entry))[0] == 200
-        token = await token_with(node.backend, 'service "edge" { policy = "read" }')
+        token = await token_with(node.backend, 'service_prefix "edge" { policy = "read" }')
         await context.add_init_script(f"sessionStorage.setItem('lictor-token', '{token}')")
         page = await context.new_page()
         await page.goto("/ui/gateways/edge")
@@ -155,3 +156,8 @@ async def test_a_narrow_token_sees_the_listeners_but_no_routes(browser: Browser,
         await expect(page.get_by_role("main")).not_to_contain_text("payroll")
         await page.get_by_role("button", name="Start tap").click()
         await expect(page.get_by_role("region", name="Live tap")).to_contain_text("Permission denied")
+        await page.goto("/ui/gateways/edge-out")
+        await expect(page.get_by_role("region", name="Mesh listener")).to_contain_text("No visible services")
+        await expect(page.get_by_role("main")).not_to_contain_text("0/s")
+        await page.goto("/ui/gateways")
+        await expect(page.get_by_role("row", name="API gateway")).to_contain_text("0 visible routes")

@@ -38,6 +38,7 @@ const certificateSummary = (names) =>
 export function egressBranches(gateway, traffic) {
   const reported = Map.groupBy(traffic.Sidecars.filter((one) => one.Service === gateway.Name).flatMap((one) => one.Outside ?? []), (one) => one.Service);
   const calls = Map.groupBy(traffic.Pairs, (pair) => pair.Destination);
+  const incomplete = Boolean(gateway.Unverified); // some calls may be hidden, so a sum could be too low
   const routes = gateway.ExternalServices.map(({ Name, Health }) => {
     const [pairs, states] = [calls.get(Name) ?? [], reported.get(Name) ?? []];
     const endpoints = [...new Set(states.flatMap((state) => state.Places))];
@@ -46,7 +47,7 @@ export function egressBranches(gateway, traffic) {
       Kind: "", Name, Health, Hostnames: [], Rules: [], RuleCount: 0,
       href: path`/ui/services/${Name}`,
       tcp: pairs.length > 0 && pairs.every((pair) => pair.Protocol === "tcp"),
-      Traffic: ratesOf(pairs),
+      Traffic: incomplete && !pairs.length ? null : ratesOf(pairs),
       Endpoints: endpoints.length ? endpoints : ["not reported"],
       Notes: states.length ? [states[0].TLS ? "TLS origination" : "no TLS origination", expires && `expires ${expires.slice(0, 10)}`].filter(Boolean) : [],
     };
@@ -54,7 +55,7 @@ export function egressBranches(gateway, traffic) {
   const pairs = routes.flatMap((route) => calls.get(route.Name) ?? []);
   const callers = [...new Set(pairs.map((pair) => pair.Source))].sort();
   const head = {
-    label: "Mesh listener", title: "Mesh mTLS", Health: gateway.Health, explained: true, Traffic: ratesOf(pairs),
+    label: "Mesh listener", title: "Mesh mTLS", Health: gateway.Health, explained: true, Traffic: incomplete ? null : ratesOf(pairs),
     lines: [plural(routes.length, "external service"), callers.length > 0 && `Called by ${callers.length > CALLERS_MAX ? plural(callers.length, "service") : callers.join(", ")}`],
   };
   return [{ id: "mesh", head, routes }];

@@ -1,5 +1,5 @@
 // The gateway list, with each gateway's listeners, routes and traffic.
-import { path } from "../api.js";
+import { access, path } from "../api.js";
 import { h } from "../dom.js";
 import { listenerAddress } from "../gateways/branches.js";
 import { needsAttention } from "../gateways/certificates.js";
@@ -17,10 +17,11 @@ const LISTENERS_MAX = 4;
 function summarize({ Kind, Name, Health, Traffic, Listeners, UnattachedRoutes, Certificates, ExternalServices }) {
   const routes = [...new Map([...Listeners.flatMap((one) => one.Routes), ...UnattachedRoutes].map((route) => [`${route.Kind}/${route.Name}`, route])).values()];
   const problems = [...[...Listeners, ...routes, ...ExternalServices].filter(isFailing), ...Certificates.filter(needsAttention)];
+  const visible = access.cut ? "visible " : "";
   return {
     Kind, Name, Health, Traffic,
     listeners: Listeners.map(listenerAddress),
-    serves: Kind === "terminating-gateway" ? plural(ExternalServices.length, "external service") : plural(routes.length, "route"),
+    serves: Kind === "terminating-gateway" ? plural(ExternalServices.length, `${visible}external service`) : plural(routes.length, `${visible}route`),
     problems: new Set(problems.map((part) => part.Health.Text)).size,
     hosts: [...routes.flatMap((route) => route.Hostnames), ...ExternalServices.map((service) => service.Name)].join(" "),
   };

@@ -36,7 +36,10 @@ export const pem = (path, label, options) => text(path, label, { lines: 7, size:
 
 export const checkbox = (path, label, options) => text(path, label, { checkbox: true, size: "full", format: Boolean, parse: Boolean, ...options });
 
-/** `choices`: [value, label] pairs, of which the first is the default. `changed(object, value)` adjusts other fields. */
+/**
+ * `choices`: [value, label] pairs, of which the first is the default. `changed(object, value)` adjusts other fields.
+ * `restores`: the paths of those that get their values back when the user returns to an earlier choice.
+ */
 export const select = (path, label, choices, options) => text(path, label, { choices, ...options });
 
 /** A choice that is derived from several fields. `current(object)` returns it, and `changed(object, value)` applies it. */

@@ -29,7 +29,7 @@ const LISTENER = [
   select("Protocol", "Protocol", [["http", "HTTP"], ["tcp", "TCP"]], { size: "narrow" }),
   newRow(),
   text("Hostname", "Hostname", { placeholder: "Any" }),
-  mode("TLS", [["off", "Off"], ["terminate", "Terminate"], ["passthrough", "Passthrough"]], { current: tlsMode, changed: setTlsMode, covers: ["TLS.Mode"] }),
+  mode("TLS", [["off", "Off"], ["terminate", "Terminate"], ["passthrough", "Passthrough"]], { current: tlsMode, changed: setTlsMode, restores: ["TLS", "Protocol"], covers: ["TLS.Mode"] }),
   list("TLS.Certificates", "Certificates", "certificate", CERTIFICATE, { when: terminates, fresh: newCertificate, min: 1 }),
   section("Security", [
     strings("TrustedProxies", "Trusted proxies", { hint: "Load balancers whose X-Forwarded-For is trusted, such as 10.0.0.0/8" }),

@@ -11,7 +11,7 @@ function dropKey(limit) {
 const LIMIT = [
   number("RequestsPerSecond", "Requests per second", { required: true, size: null }),
   number("RequestsMaxBurst", "Burst"),
-  select("Per", "Applies to", PER, { changed: dropKey }),
+  select("Per", "Applies to", PER, { changed: dropKey, restores: ["Header", "Claim"] }),
   text("Header", "Header", { required: true, size: "full", when: is("Per", "header") }),
   strings("Claim", "Claim", { required: true, size: "full", when: is("Per", "claim"), hint: "For a nested claim, separate the names with commas." }),
   text("Match.HTTP.PathPrefix", "Path prefix", { placeholder: "Any", when: (limit) => !limit.Match?.HTTP?.PathExact && !limit.Match?.HTTP?.PathRegex }),

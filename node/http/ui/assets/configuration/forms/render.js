@@ -28,6 +28,8 @@ const pathsOf = (controls, object) =>
 export function entryForm({ known, stored, changed, showJson }) {
   const element = h("div", { class: "entry-form" });
   const expanded = new Map();
+  /** By object, then by control and choice: the fields that were replaced when the user left that choice. */
+  const replaced = new WeakMap();
   let shown;
   let fields = [];
 
@@ -41,6 +43,15 @@ export function entryForm({ known, stored, changed, showJson }) {
   function restructured(focus) {
     changed(shown.entry);
     draw(focus);
+  }
+
+  function switchChoice({ label, restores, changed: apply }, object, from, to) {
+    const byChoice = replaced.get(object) ?? new Map();
+    const before = restores.map((path) => [path, read(object, path)]);
+    apply(object, to);
+    for (const [path, value] of byChoice.get(`${label}/${to}`) ?? []) write(object, path, value);
+    byChoice.set(`${label}/${from}`, before.filter(([path, value]) => read(object, path) !== value));
+    replaced.set(object, byChoice);
   }
 
   function group(controls, object, key, implied = []) {
@@ -69,7 +80,8 @@ export function entryForm({ known, stored, changed, showJson }) {
     input.addEventListener(choices ? "change" : "input", () => {
       const next = control.parse(one.read());
       if (path) write(object, path, next);
-      control.changed?.(object, next);
+      if (control.restores) switchChoice(control, object, value, next);
+      else control.changed?.(object, next);
       if (choices) restructured(key);
       else changed(shown.entry);
     });

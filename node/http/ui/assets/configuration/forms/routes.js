@@ -54,16 +54,19 @@ function setAction(rule, action) {
   write(rule, "Services", action === "forward" && [{}]);
 }
 
+/** A rule remains a redirect when its last redirect field is cleared. */
+const REDIRECT_FIELD = { when: redirects, changed: (rule) => redirects(rule) || write(rule, REDIRECT, {}) };
+
 const RULE = [
   text("Name", "Rule name"),
-  mode("Action", [["forward", "Forward"], ["redirect", "Redirect"]], { current: (rule) => (redirects(rule) ? "redirect" : "forward"), changed: setAction }),
+  mode("Action", [["forward", "Forward"], ["redirect", "Redirect"]], { current: (rule) => (redirects(rule) ? "redirect" : "forward"), changed: setAction, restores: [REDIRECT, "Services"] }),
   list("Matches", "Matches (any of)", "match", MATCH, { fresh: newMatch, none: "All requests" }),
   list("Services", "Forward to", "service", [service, number("Weight", "Weight", { placeholder: "1" })], { when: forwards, min: 1 }),
   newRow("Redirect to", { when: redirects }),
-  select(`${REDIRECT}.Scheme`, "Scheme", [["", "Same"], ["https", "https"], ["http", "http"]], { when: redirects, size: "narrow" }),
-  text(`${REDIRECT}.Hostname`, "Hostname", { when: redirects, placeholder: "Same" }),
-  number(`${REDIRECT}.Port`, "Port", { when: redirects }),
-  number(`${REDIRECT}.StatusCode`, "Status", { when: redirects, placeholder: "308" }),
+  select(`${REDIRECT}.Scheme`, "Scheme", [["", "Same"], ["https", "https"], ["http", "http"]], { ...REDIRECT_FIELD, size: "narrow" }),
+  text(`${REDIRECT}.Hostname`, "Hostname", { ...REDIRECT_FIELD, placeholder: "Same" }),
+  number(`${REDIRECT}.Port`, "Port", REDIRECT_FIELD),
+  number(`${REDIRECT}.StatusCode`, "Status", { ...REDIRECT_FIELD, placeholder: "308" }),
   section(
     "Rewrite, timeout, retries and JWT",
     [
