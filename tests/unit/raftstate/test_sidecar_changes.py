@@ -33,7 +33,7 @@ def upstream(endpoints: tuple[Endpoint, ...] = (), **fields: object) -> SidecarU
 
 
 @given(st.tuples(lists, lists, lists), st.tuples(lists, lists, lists))
-def test_changes_lead_from_one_list_to_the_other(
+def test_a_delta_transforms_one_list_into_the_other(
     old: tuple[tuple[Endpoint, ...], ...], new: tuple[tuple[Endpoint, ...], ...]
 ) -> None:
     before, after = (
@@ -48,7 +48,7 @@ def test_changes_lead_from_one_list_to_the_other(
     assert len(put) == len(set(map(id, new[0])) - set(map(id, old[0]))), "what stays is not sent again"
 
 
-def test_whatever_else_changes_is_sent_whole() -> None:
+def test_other_changes_are_sent_in_full() -> None:
     before = (upstream(EVERYONE, targets={"a": ()}),)
     for after in (
         (upstream(EVERYONE, targets={"a": ()}, protocol="http"),),

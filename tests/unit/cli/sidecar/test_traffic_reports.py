@@ -1,4 +1,4 @@
-"""When a sidecar reports its traffic, and what of it."""
+"""When a sidecar reports its traffic, and what the reports contain."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def test_nothing_is_reported_to_an_agent_that_has_not_asked() -> None:
     assert to_json(SidecarAck(draining=True)) == b'{"Draining":true}', "which refuses fields that it does not know"
 
 
-def test_what_older_agents_refuse_is_told_only_where_it_is_asked_for() -> None:
+def test_fields_that_older_agents_reject_are_sent_only_on_request() -> None:
     class Failing(Counted):
         def traffic(self) -> list[CallerCounts]:
             text, code = "api-1 answered 500", "server-error"
@@ -98,7 +98,7 @@ def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
     assert not reports.is_watched
 
 
-def test_only_what_has_changed_is_sent_and_again_until_it_is_taken() -> None:
+def test_only_changes_are_sent_and_are_resent_until_accepted() -> None:
     sidecar = Counted(web=1, cart=1)
     reports = TrafficReports(sidecar, 5.0)
     reports.watch(Watch(10.0))
@@ -113,7 +113,7 @@ def test_only_what_has_changed_is_sent_and_again_until_it_is_taken() -> None:
     assert reports.due(2.0) is not None, "somebody begins to look"
 
 
-def test_calls_are_observed_only_while_somebody_looks() -> None:
+def test_calls_are_observed_only_while_there_is_a_viewer() -> None:
     sidecar = Counted()
     reports = TrafficReports(sidecar, 5.0)
     told: list[int] = []
@@ -131,7 +131,7 @@ def test_calls_are_observed_only_while_somebody_looks() -> None:
     assert sidecar.taps == [1, 0]
 
 
-def test_calls_of_the_own_app_that_were_refused_are_told_apart() -> None:
+def test_rejected_calls_from_the_local_app_are_reported_separately() -> None:
     own = CallerCounts("web", refusals=1, destination="api")
 
     class Caller(Counted):

@@ -1,4 +1,4 @@
-"""The leader's orders. The certificate that is shown stays until another one is there."""
+"""ACME orders on the leader. The current certificate is served until its replacement is ready."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ async def test_an_issued_certificate_is_not_ordered_again_because_its_write_fail
     assert leader.unwritten == [leader.row.certificate]
 
 
-async def test_a_failure_leaves_the_old_one_and_a_changed_entry_is_tried_at_once(leader: Leader) -> None:
+async def test_a_failure_keeps_the_old_certificate_and_a_changed_entry_is_retried_immediately(leader: Leader) -> None:
     leader.want("shop.example")
     async with leader.leading():
         await eventually(lambda: bool(leader.row.certificate))
@@ -154,9 +154,7 @@ async def test_a_failure_leaves_the_old_one_and_a_changed_entry_is_tried_at_once
         assert (leader.row.failures, leader.row.problem) == (0, "")
 
 
-async def test_hosts_that_lead_nowhere_are_told_of_and_awaited(
-    leader: Leader, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_unreachable_hosts_are_reported_and_awaited(leader: Leader, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(orders, "PROPAGATION_S", 0.0)
     found = self_check.resolve_host
 
@@ -181,7 +179,7 @@ async def test_a_changed_entry_does_not_wait_for_its_old_order(leader: Leader) -
         await eventually(lambda: bool(leader.row.certificate))
 
 
-async def test_an_authority_is_asked_all_the_same_after_a_while(
+async def test_the_order_proceeds_after_a_while_even_if_the_self_check_fails(
     leader: Leader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may see gateways that a server does not."""
@@ -191,7 +189,7 @@ async def test_an_authority_is_asked_all_the_same_after_a_while(
         await eventually(lambda: bool(leader.row.certificate))
 
 
-async def test_what_another_cluster_has_sealed_is_ordered_anew(leader: Leader) -> None:
+async def test_a_certificate_encrypted_by_another_cluster_is_ordered_again(leader: Leader) -> None:
     leader.want("shop.example")
     async with leader.leading():
         await eventually(lambda: bool(leader.row.certificate))
@@ -200,7 +198,7 @@ async def test_what_another_cluster_has_sealed_is_ordered_anew(leader: Leader) -
         await eventually(lambda: leader.row.certificate != first.certificate)
 
 
-async def test_the_next_leader_begins_anew_where_one_was_lost(leader: Leader) -> None:
+async def test_a_new_leader_restarts_an_interrupted_order(leader: Leader) -> None:
     leader.want("shop.example")
     async with leader.leading():
         await eventually(lambda: bool(leader.row.challenges or leader.row.certificate))
@@ -253,7 +251,7 @@ async def test_entries_with_the_same_hosts_are_ordered_in_turn(
     assert steps == ["begin", "end", "begin", "end"]
 
 
-async def test_a_failed_host_is_left_out(leader: Leader) -> None:
+async def test_a_failed_host_is_omitted(leader: Leader) -> None:
     async def finish(self: directory.Directory, order: directory.Order) -> str:
         if any(one.challenge.host == "dead.example" for one in order.challenges):
             raise hosts_failed({"dead.example": "no response"})

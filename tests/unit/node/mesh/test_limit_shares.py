@@ -66,7 +66,7 @@ def test_a_client_gets_its_limit_through_three_gateways(rates: list[float], limi
     assert found[-1] - found[4] < 55 * limit.requests_per_second, "what it got too much at first is made up"
 
 
-def test_who_asks_for_less_than_the_limit_never_waits() -> None:
+def test_a_client_under_the_limit_never_waits() -> None:
     def moving(at: float) -> list[float]:
         return [8.0 if int(at / 3) % 3 == number else 0.0 for number in range(3)]
 
@@ -75,12 +75,12 @@ def test_who_asks_for_less_than_the_limit_never_waits() -> None:
     assert admitted(moving, 30, limit) == unlimited
 
 
-def test_a_client_that_turns_to_another_gateway_has_its_share_there_soon() -> None:
+def test_a_client_that_moves_to_another_gateway_soon_gets_its_share_there() -> None:
     found = admitted(lambda at: [100, 0] if at < 20 else [0, 100], 40, RequestLimit(10, per="client"))
     assert (found[-1] - found[25]) / 14 == pytest.approx(10, rel=0.1)
 
 
-def test_one_place_alone_and_a_limit_that_is_not_reached_have_no_shares() -> None:
+def test_no_shares_are_assigned_for_a_single_location_or_an_unreached_limit() -> None:
     shares = LimitShares()
     shares.take("one", ("a 0",), [Demand("a 0", "", requested=9.0, admitted_s=2.0, burst_s=1.0)], 2.0)
     assert shares.of("one", ("a 0",), 2.0) == ()

@@ -58,11 +58,11 @@ def found(
     return find_problems(Mesh(instances=tuple(instances), **more))
 
 
-def test_a_calm_mesh_has_no_trouble() -> None:
+def test_a_healthy_mesh_has_no_problems() -> None:
     assert found([meshes.pair("web", "api", 5.0, 3.0)], [app("api"), sidecar("api")]) == []
 
 
-def test_one_dead_database_is_one_trouble() -> None:
+def test_one_dead_database_is_one_problem() -> None:
     pairs = [
         meshes.pair("web", "api", 10.0, 5.0, errors=9.0),
         meshes.pair("app", "api", 2.0, 5.0, errors=2.0),
@@ -78,7 +78,7 @@ def test_one_dead_database_is_one_trouble() -> None:
     assert one.remedy == "fix the application or its health check: lictor health db"
 
 
-def test_limits_that_an_agent_of_an_older_release_does_not_know_are_named() -> None:
+def test_limits_that_an_older_agent_cannot_enforce_are_reported() -> None:
     rows = [meshes.sidecar("api", node) | {"Configuration": had} for node, had in (("n1", ""), ("n2", "present"))]
     entries = {("service-defaults", "api"): {"RateLimits": {"InstanceLevel": {"RequestsPerSecond": 5}}}}
     traffic = {"Pairs": [], "Sidecars": rows, "Silent": []}
@@ -88,7 +88,7 @@ def test_limits_that_an_agent_of_an_older_release_does_not_know_are_named() -> N
     assert found(traffic=traffic, entries={("service-defaults", "api"): {"Protocol": "http"}}) == []
 
 
-def test_a_limit_that_refuses_requests_is_named_and_where_it_stands() -> None:
+def test_a_limit_that_rejects_requests_is_reported_with_its_location() -> None:
     text = "web makes too many requests to api: the limit is 10 requests a second in all, by request-limits 'api'."
     why = {"Reason": "limited", "IntentionID": "", "Text": text}
     (one,) = found([meshes.refused("web", "api", 5.0) | {"RefusedBy": why}])
@@ -99,7 +99,7 @@ def test_a_limit_that_refuses_requests_is_named_and_where_it_stands() -> None:
     assert "-kind service-defaults" in one.remedy
 
 
-def test_errors_of_its_own_are_not_blamed_on_a_trickle_of_refusals() -> None:
+def test_a_services_own_errors_are_not_blamed_on_occasional_rejections() -> None:
     pairs = [meshes.pair("web", "api", 10.0, 5.0, errors=9.0), meshes.refused("api", "stats", 0.1)]
     errors, denied = found(pairs)
     assert (errors.cause, errors.service, errors.level) == ("errors", "api", STOPPED)
@@ -126,7 +126,7 @@ def test_the_remedy_follows_the_reason_code_and_not_the_text(reason: str, advice
     assert advice in one.remedy
 
 
-def test_the_remedy_of_errors_shows_calls_that_there_are() -> None:
+def test_the_remedy_for_errors_shows_calls_that_exist() -> None:
     for how, remedy in (
         ("answered 503", "check the application's log, and watch the failing requests: lictor tap api -status 5xx"),
         (
@@ -151,7 +151,7 @@ def test_the_remedy_of_errors_shows_calls_that_there_are() -> None:
     assert found(traffic=traffic)[0].remedy == "lictor why web api"
 
 
-def test_a_revoked_identity_is_the_trouble_of_the_caller() -> None:
+def test_a_revoked_identity_is_reported_as_the_callers_problem() -> None:
     text = "The sidecar of web sent the call to no instance: our own identity is revoked: service web is revoked."
     pairs = [unavailable("web", name, 9.0) for name in ("api", "db")]
     (one,) = found([pair | {"RefusedBy": pair["RefusedBy"] | {"Text": text}} for pair in pairs])
@@ -162,7 +162,7 @@ def test_a_revoked_identity_is_the_trouble_of_the_caller() -> None:
     assert found([pair | {"RefusedBy": coded, "RefusalCause": cause} for pair in pairs]) == [one]
 
 
-def test_errors_are_over_when_calls_have_succeeded_for_a_while() -> None:
+def test_errors_clear_once_calls_have_succeeded_for_a_while() -> None:
     often = meshes.pair("web", "api", 10.0, 5.0, errors=5.0)
     assert len(found([often])) == 1
     assert found([often | {"LastError": meshes.time_text(6.0)}]) == [], "the rate is of the last ten seconds"
@@ -170,12 +170,12 @@ def test_errors_are_over_when_calls_have_succeeded_for_a_while() -> None:
     assert len(found([seldom])) == 1
 
 
-def test_services_that_fail_in_a_circle_are_named() -> None:
+def test_services_in_a_failure_cycle_are_reported() -> None:
     pairs = [meshes.pair(a, b, 1.0, 5.0, errors=1.0) for a, b in (("a", "b"), ("b", "c"), ("c", "a"))]
     assert {one.cause for one in found(pairs)} == {"errors"}
 
 
-def test_a_sidecar_that_is_down_is_told_from_a_dead_app() -> None:
+def test_a_sidecar_that_is_down_is_distinguished_from_a_dead_app() -> None:
     (one,) = found((), [app("db"), sidecar("db", output="the sidecar has disconnected")])
     assert (one.cause, one.level) == ("sidecar", STOPPED)
     assert one.text.startswith("nobody can call db: the sidecar of db-1 on n1 is down")
@@ -184,7 +184,7 @@ def test_a_sidecar_that_is_down_is_told_from_a_dead_app() -> None:
     assert one.text.startswith("web cannot reach its upstreams: the sidecar of web-1 on n1 is down")
 
 
-def test_what_is_in_maintenance_is_told_from_what_fails() -> None:
+def test_maintenance_is_distinguished_from_failure() -> None:
     check = Check("n1", "_service_maintenance:db-1", status=CRITICAL, notes="new disk", service_id="db-1")
     row = msgspec.structs.replace(app("db"), checks=(check,))
     (one,) = found((), [row, sidecar("db")])
@@ -192,7 +192,7 @@ def test_what_is_in_maintenance_is_told_from_what_fails() -> None:
     assert one.remedy == "when maintenance is finished, on n1: lictor maint -disable -service db-1"
 
 
-def test_a_service_outside_of_the_mesh_needs_no_sidecar() -> None:
+def test_an_external_service_needs_no_sidecar() -> None:
     (one,) = found((), [app("ntp"), app("ntp", "n2", output="timeout")])
     assert (one.cause, one.level) == ("unhealthy", DEGRADED)
     assert one.text.startswith(
@@ -200,7 +200,7 @@ def test_a_service_outside_of_the_mesh_needs_no_sidecar() -> None:
     )
 
 
-def test_a_silent_agent_is_one_trouble_for_all_its_services() -> None:
+def test_an_unresponsive_agent_is_one_problem_for_all_its_services() -> None:
     rows = [app("db", silent=True), app("cart", silent=True), app("api", silent=True), app("api", "n2")]
     silent = Check("n1", SERF_HEALTH, status=CRITICAL, output="no heartbeat")
     (one,) = found([unavailable("web", "cart", 2.0)], rows, checks=[silent])
@@ -208,7 +208,7 @@ def test_a_silent_agent_is_one_trouble_for_all_its_services() -> None:
     assert "Unreachable as a result: cart and db. Calls from web are failing" in one.text
 
 
-def test_without_a_quorum_that_comes_first_and_its_servers_have_no_trouble_of_their_own() -> None:
+def test_loss_of_quorum_comes_first_and_its_servers_are_not_reported_separately() -> None:
     down = [Check(f"s{n}", SERF_HEALTH, status=CRITICAL) for n in (2, 3)]
     lost = "2 of 3 servers are down: s2, s3"
     servers = frozenset(("s1", "s2", "s3"))
@@ -225,7 +225,7 @@ def test_without_a_quorum_that_comes_first_and_its_servers_have_no_trouble_of_th
     assert one.remedy == "lictor cluster up"
 
 
-def test_a_refusal_goes_with_its_cause() -> None:
+def test_a_rejection_clears_with_its_cause() -> None:
     old = meshes.refused("web", "api", 0.0)
     assert [one.cause for one in found([old])] == ["denied"]
     assert found([old], allowed=frozenset({("web", "api")})) == []
@@ -233,14 +233,14 @@ def test_a_refusal_goes_with_its_cause() -> None:
     assert found([unavailable("web", "db", 0.0)]) == [], "nobody calls now, and it has an instance again"
 
 
-def test_one_intention_is_one_trouble() -> None:
+def test_one_intention_is_one_problem() -> None:
     pairs = [meshes.refused(f"web-{n}", "db", 1.0, "all-to-db") for n in range(5)]
     (one,) = found(pairs)
     assert one.text.startswith("calls from web-0, web-1, web-2 and 2 more to db are denied: ")
     assert one.failing_per_second == 5.0
 
 
-def test_an_instance_that_callers_leave_out_is_named_unless_its_service_fails() -> None:
+def test_an_ejected_instance_is_reported_unless_its_service_is_failing() -> None:
     until = meshes.time_text(-20.0)
     out = [{"Service": "api", "Instance": "api-2", "Reason": "answered 500 too often in a row", "Until": until}]
     sidecars = [meshes.sidecar(name) | {"LeftOut": out} for name in ("cart", "web")]
@@ -252,7 +252,7 @@ def test_an_instance_that_callers_leave_out_is_named_unless_its_service_fails() 
     assert found(traffic=meshes.traffic([], sidecars), now=time.time() + 60) == []
 
 
-def test_what_only_warns_comes_last() -> None:
+def test_warnings_come_last() -> None:
     clock = Check("n1", f"{NODE_WARNING}clock", status="warning", output="the clock of n1 is 9 s behind")
     traffic = meshes.traffic([meshes.audited("web", "api", 2.0)], [meshes.sidecar("api", trouble="no certificate")])
     rows = found(checks=[clock], traffic=traffic | {"Silent": ["n7"]})
@@ -260,7 +260,7 @@ def test_what_only_warns_comes_last() -> None:
     assert sorted(one.cause for one in rows) == ["audited", "sidecar", "silent", "warning"]
 
 
-def test_services_outside_are_named_that_are_not_reached_or_whose_certificate_ends() -> None:
+def test_unreachable_external_services_and_expiring_certificates_are_reported() -> None:
     def outside(**more: Any) -> list[Problem]:
         one = {"Service": "bank", "Trouble": "", "CertificateExpires": "2099-01-01T00:00:00Z"} | more
         return found(traffic=meshes.traffic([], [meshes.sidecar("egress") | {"Outside": [one]}] * 2), now=time.time())
@@ -273,7 +273,7 @@ def test_services_outside_are_named_that_are_not_reached_or_whose_certificate_en
     assert (ending.level, "its certificate expires on 2001-01-01" in ending.text) == (INFO, True)
 
 
-def test_what_is_done_on_purpose_is_named_with_how_copies_compare_and_why_they_are_lost() -> None:
+def test_injected_faults_and_mirrors_are_reported_with_comparisons_and_drop_reasons() -> None:
     def tested(*copied: MirrorCounts) -> Problem:
         done = {
             "Tested": "all requests are copied to next, by request-tests 'api'",

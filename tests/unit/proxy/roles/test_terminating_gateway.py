@@ -25,7 +25,7 @@ from tests.support.gateways import Mirror, stored
 from tests.support.sidecars import Mesh, allow, naming, until
 
 
-async def test_a_call_goes_out_by_tls_and_needs_an_intention_on_its_own_service(tmp_path: Path) -> None:
+async def test_an_egress_call_uses_tls_and_needs_an_intention_for_the_external_service(tmp_path: Path) -> None:
     certificate, tls = trusting(tmp_path, "db.example", "127.0.0.1")
     async with serving_tls(server_tls(tmp_path, certificate)) as port, Mesh() as mesh, egress(mesh) as way:
         db, other = outside("db", port, tls=tls), outside("other", port, intentions=())
@@ -38,7 +38,7 @@ async def test_a_call_goes_out_by_tls_and_needs_an_intention_on_its_own_service(
         assert await way.caller.ask() == b""
 
 
-async def test_nothing_that_a_caller_sent_is_lost_when_another_address_answers(tmp_path: Path) -> None:
+async def test_no_caller_data_is_lost_when_another_address_is_used(tmp_path: Path) -> None:
     certificate, tls = trusting(tmp_path, "127.0.0.1")
     other, _ = trusting(tmp_path / "other", "127.0.0.1")
     async with (
@@ -80,9 +80,7 @@ async def test_a_database_that_moves_is_followed_without_a_lost_call(monkeypatch
             assert await way.caller.ask() == b"new\n"
 
 
-async def test_callers_that_speak_tls_get_the_host_that_they_ask_for(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_tls_callers_reach_the_host_that_they_request(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     async def here(name: str, port: int) -> tuple[list[Address], float]:
@@ -113,7 +111,7 @@ async def test_callers_that_speak_tls_get_the_host_that_they_ask_for(
         assert sorted(asked) == ["db.localhost", "localhost"], "each is resolved once while it is valid"
 
 
-async def test_live_calls_end_when_the_intention_goes(tmp_path: Path) -> None:
+async def test_open_calls_close_when_the_intention_is_removed(tmp_path: Path) -> None:
     certificate, tls = trusting(tmp_path, "127.0.0.1")
     async with serving_tls(server_tls(tmp_path, certificate)) as port, Mesh() as mesh, egress(mesh) as way:
         db = outside("db", port, tls=tls)
@@ -139,7 +137,7 @@ async def trouble(way: object, endpoint: Endpoint) -> str:
     return f"{tried.cause}: {tried.text}" if tried.cause else ""
 
 
-async def test_a_trial_says_which_of_the_usual_troubles_it_is(tmp_path: Path) -> None:
+async def test_a_probe_identifies_common_failures(tmp_path: Path) -> None:
     good, tls = trusting(tmp_path, "127.0.0.1", "db.example")
     old, old_tls = trusting(tmp_path / "old", "127.0.0.1", days=-1, age=9)
     async with (
@@ -174,13 +172,13 @@ async def test_a_trial_says_which_of_the_usual_troubles_it_is(tmp_path: Path) ->
         assert await way.caller.ask() == b"hi\n"
 
 
-async def test_a_caller_that_names_no_service_outside_is_told_that_its_release_may_be_older() -> None:
+async def test_a_caller_that_names_no_external_service_gets_a_hint_about_its_release() -> None:
     async with serving_tls(None) as port, Mesh() as mesh, egress(mesh) as way:
         await way.lead(outside("db", port))
         assert "callers must name an external service" in await trouble(way, way.endpoint("egress"))
 
 
-async def test_a_gateway_reports_the_certificates_outside(tmp_path: Path) -> None:
+async def test_a_gateway_reports_external_certificates(tmp_path: Path) -> None:
     certificate, tls = trusting(tmp_path, "127.0.0.1", "db.example")
     async with serving_tls(server_tls(tmp_path, certificate)) as port, Mesh() as mesh, egress(mesh) as way:
         sidecar = way.gateway.sidecar
@@ -193,7 +191,7 @@ async def test_a_gateway_reports_the_certificates_outside(tmp_path: Path) -> Non
         await until(lambda: "is not for x.example" in sidecar.report().external[0].error)
 
 
-async def test_requests_have_the_name_of_the_outside_and_no_identity_of_the_mesh() -> None:
+async def test_requests_carry_the_external_hostname_and_no_mesh_identity() -> None:
     with serving_http(Mirror) as port:
         async with Mesh() as mesh, egress(mesh) as way:
             site = outside("site", port, host="localhost", protocol="http")
@@ -215,7 +213,7 @@ async def asked_for(way: object) -> str:
     return str(headers["host"])
 
 
-async def test_a_request_is_told_why_a_service_outside_is_not_reached() -> None:
+async def test_a_request_reports_why_an_external_service_is_unreachable() -> None:
     async with serving_tls(None) as port, Mesh() as mesh, egress(mesh) as way:
         site = outside("site", port, protocol="http")
         await way.lead(site)
@@ -236,7 +234,7 @@ async def test_an_older_name_is_no_service() -> None:
         await until(lambda: way.gateway.sidecar.live_calls() == 0)
 
 
-async def test_a_host_that_is_not_known_outside_is_named() -> None:
+async def test_an_unresolvable_external_host_is_reported() -> None:
     class Strict(Mirror):
         def do_GET(self) -> None:
             self.answer(200 if self.headers["Host"] == "shop" else 421, b"{}")
@@ -251,7 +249,7 @@ async def test_a_host_that_is_not_known_outside_is_named() -> None:
             assert "DisableAutoHostRewrite" in await trouble(way, way.endpoint("site"))
 
 
-async def test_a_server_that_speaks_tls_is_named_where_plain_requests_are_sent(tmp_path: Path) -> None:
+async def test_plain_requests_to_a_tls_server_are_diagnosed(tmp_path: Path) -> None:
     certificate, _ = trusting(tmp_path, "127.0.0.1")
     async with serving_tls(server_tls(tmp_path, certificate)) as port, Mesh() as mesh, egress(mesh) as way:
         await way.lead(outside("site", port, protocol="http"))
@@ -260,7 +258,7 @@ async def test_a_server_that_speaks_tls_is_named_where_plain_requests_are_sent(t
         assert "if it expects TLS, set SNI" in await trouble(way, way.endpoint("site"))
 
 
-async def test_requests_to_a_service_outside_have_limits_and_faults_of_their_own() -> None:
+async def test_an_external_service_has_its_own_limits_and_faults() -> None:
     limits = (RequestLimits("request-limits 'shop'", (RequestLimit(0.01, 1, per="caller"),), shared=True),)
     fault = Fault(100, status=503, match=Match(path_prefix="/broken"))
     tests = (RequestTests("request-tests 'shop'", time.time() + 60, (fault,)),)

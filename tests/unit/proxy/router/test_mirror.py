@@ -22,7 +22,7 @@ async def serve(mesh: Mesh, app: App) -> int:
     return (await mesh.app(app.handle)).port
 
 
-async def test_a_copy_goes_to_the_other_service_and_its_answer_is_compared() -> None:
+async def test_a_mirrored_request_reaches_the_other_service_and_its_response_is_compared() -> None:
     answered = asyncio.Event()
 
     async def later(app: App, seen: Seen, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -104,7 +104,7 @@ async def test_a_request_is_mirrored_once_to_each_service() -> None:
     assert mirrored_to((Mirror("next", 100), Mirror("next", 50), Mirror("other", 100)), 0.0) == ["next", "other"]
 
 
-def test_the_comparison_in_words() -> None:
+def test_the_comparison_summary() -> None:
     one = MirrorCounts("next", 90, 0, "", 1, 0, 1.0, 2.0)
     (both,) = merged_mirror_counts((one, MirrorCounts("next", 0, 10, "404 in place of 200", 0, 0, 0.0, 1.0)))
     assert both.description == (

@@ -37,7 +37,7 @@ def test_routes_come_first_and_the_general_limit_last() -> None:
 
 
 @pytest.mark.parametrize("level", [{}, {"RequestsPerSecond": 0, "RequestsMaxBurst": 0, "Routes": None}])
-def test_what_limits_nothing_is_taken(level: dict[str, Any]) -> None:
+def test_settings_that_limit_nothing_are_accepted(level: dict[str, Any]) -> None:
     assert rate_limits(stored(level)) == ()
 
 
@@ -55,7 +55,7 @@ def test_what_limits_nothing_is_taken(level: dict[str, Any]) -> None:
         ({"Routes": [{"PathPrefix": "a", "RequestsPerSecond": 1}]}, "Routes[0].PathPrefix"),
     ],
 )
-def test_what_is_unclear_is_refused_by_its_field(level: dict[str, Any], field: str) -> None:
+def test_ambiguous_input_is_rejected_by_field(level: dict[str, Any], field: str) -> None:
     with pytest.raises(BadEntry) as error:
         stored(level)
     assert error.value.field == f"RateLimits.InstanceLevel.{field}"

@@ -17,7 +17,7 @@ def stored(*limits: dict[str, Any]) -> dict[str, Any]:
     return check_new_entry("request-limits", "api", {"Limits": list(limits)})
 
 
-def test_limits_as_people_write_them() -> None:
+def test_limits_in_common_notations() -> None:
     entry = stored(
         {"per": "Client", "requests_per_second": "10", "requests_max_burst": 20},
         {"Per": "header", "Header": "x-key", "RequestsPerSecond": 0.5, "Match": {"HTTP": {"PathPrefix": "/v1"}}},
@@ -49,7 +49,7 @@ def test_limits_as_people_write_them() -> None:
         ({"RequestsPerSecond": 5, "Match": {"HTTP": {"PathRegex": "("}}}, "Match.HTTP.PathRegex"),
     ],
 )
-def test_what_is_unclear_is_refused_by_its_field(limit: dict[str, Any], field: str) -> None:
+def test_ambiguous_input_is_rejected_by_field(limit: dict[str, Any], field: str) -> None:
     with pytest.raises(BadEntry) as error:
         stored(limit)
     assert error.value.field == f"Limits[0].{field}"

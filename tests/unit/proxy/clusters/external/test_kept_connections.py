@@ -214,7 +214,7 @@ async def test_a_call_is_refused_while_no_endpoint_is_reachable(stage: Stage) ->
     assert counts.failed_by.endswith("Connection refused")
 
 
-async def test_a_request_on_a_kept_connection_is_told_why_no_endpoint_is_reachable(stage: Stage) -> None:
+async def test_a_request_on_a_keep_alive_connection_reports_why_no_endpoint_is_reachable(stage: Stage) -> None:
     await stage.endpoints(ExternalEndpoint("one.example", stage.one.port))
     caller = stage.gateway.caller
     await caller.route("backend", stage.gateway.endpoint("api"), protocol=stage.protocol)
