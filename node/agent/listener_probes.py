@@ -24,6 +24,7 @@ from raftstate.model.sidecar import GatewayListener, ListenerTls, ProbeResult, S
 
 TIMEOUT_S = 2.0
 _RESET_ON_CLOSE = struct.pack("ii", 1, 0)
+_CONNECTING = "the connection attempt"
 _SETTINGS_FRAME = 4
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, _SETTINGS_FRAME, 0, 0, 0, 0, 0))
 """Starts a connection without starting a request. The server responds with SETTINGS (RFC 9113, section 3.4)."""
@@ -36,7 +37,7 @@ async def probe_listener(listeners: Mapping[str, SidecarUpstream], name: str, ho
     """
     spec = listeners[name]
     ip = {"": LOOPBACK, "0.0.0.0": LOOPBACK, "::": "::1"}.get(spec.bind_address, spec.bind_address)
-    address, stage = host_port(ip, spec.bind_port), "the connection attempt"
+    address, stage = host_port(ip, spec.bind_port), _CONNECTING
     if not is_ip(ip) or spec.listener is None:
         return ProbeResult(address=address)
     if host and spec.listener.tls is not None and (selected := _selected(listeners, spec.bind_port, host)) != name:
@@ -57,6 +58,8 @@ async def probe_listener(listeners: Mapping[str, SidecarUpstream], name: str, ho
     except ssl.SSLError as error:
         return ProbeResult("tls", f"the TLS handshake failed: {error.reason or error}", address)
     except OSError as error:
+        if isinstance(error, ConnectionResetError) and stage == _CONNECTING:
+            return ProbeResult(address=address)  # accepted and closed at once, as by a TCP listener without a route
         return ProbeResult("refused", os.strerror(error.errno) if error.errno else str(error), address)
 
 

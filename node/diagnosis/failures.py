@@ -19,7 +19,17 @@ from node.mesh.older import Entries
 from node.mesh.problems import DEGRADED, ERRORS_MANY, ERRORS_MIN, STOPPED, Problem
 from proxy.message import local_reply
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
-from raftstate.model.observations import ABANDONED, HANDSHAKE, INBOUND, INGRESS, REGRESSION_S, FailureStreak
+from raftstate.model.observations import (
+    ABANDONED,
+    APP_BAD_REQUEST,
+    CONNECTION,
+    HANDSHAKE,
+    INBOUND,
+    INGRESS,
+    OUTBOUND,
+    REGRESSION_S,
+    FailureStreak,
+)
 from raftstate.model.traffic import SERVER_ERROR
 
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
@@ -84,6 +94,10 @@ def _is_problem(streak: FailureStreak) -> bool:
         return True
     if streak.reason == SERVER_ERROR:
         return streak.count >= ERRORS_MIN * streak.attempts
+    if streak.reason == APP_BAD_REQUEST:  # in the other directions, clients outside the mesh can cause it
+        return is_all and streak.direction == OUTBOUND
+    if (streak.reason, streak.origin, streak.direction) == (ABANDONED, CONNECTION, INGRESS):
+        return is_all
     if streak.reason == ABANDONED:
         return streak.count >= ALL_SHARE * streak.attempts
     if streak.direction != INGRESS or streak.reason == NO_CERTIFICATE:
@@ -151,6 +165,11 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
         kind, name, setting = found
         remedy = f"find out why {streak.destination} is slow, or raise the timeout: {read_command(kind, name)}"
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
+    if (streak.reason, streak.origin) == (ABANDONED, CONNECTION):
+        return "errors", "get no response", f"{streak.destination} may be hung: check its log or restart it"
+    if streak.reason == APP_BAD_REQUEST:
+        remedy = f"check the log of {streak.destination}; a port that expects TLS responds to plain HTTP with 400"
+        return "errors", "are rejected by the application", remedy
     if streak.origin == local_reply.MALFORMED and streak.direction != INGRESS:
         kind, name = _protocol_entry(streak.destination, entries)
         where = f"; the protocol is set in {kind} {name}" if kind else ""

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
 from node.diagnosis.certificates import covers as certificate_covers
-from node.diagnosis.objects import LISTENER, ObjectState
+from node.diagnosis.objects import FAILING, LISTENER, ObjectState, object_id
 from raftstate.chain.gateway_routes import covers
+from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
 from raftstate.model.plan import Backend, GatewayRule, Match, Plan, ResolverNode, Route
 from raftstate.model.route_filters import RouteFilters
 from raftstate.model.wire import Wire, consul_name
@@ -80,6 +81,13 @@ def rule_for(url: Url, method: str, plan: Plan) -> tuple[str, int, GatewayRule, 
     if match is None:
         return None
     return match.route, plan.http_routes[match.route].rules.index(match.rule) + 1, match.rule, match.match
+
+
+def broken_provider(rule: GatewayRule, plan: Plan, states: Mapping[str, ObjectState]) -> ObjectState | None:
+    """Return a JWT provider that a rule requires, if none of the rule's providers can verify a token."""
+    required = plan.jwt if rule.listener_jwt else rule.action.jwt
+    found = [states.get(object_id(JWT_PROVIDER.name, ref.name)) for ref in (required.providers if required else ())]
+    return found[0] if found and all(item is not None and item.state == FAILING for item in found) else None
 
 
 def forwarded_target(url: Url, rule: GatewayRule, match: Match, backend: Backend) -> str | None:

@@ -11,6 +11,8 @@ from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import Wire
 
 OUTPUT_CHARS = 300
+HUNG = "its process is stopped or hung"
+"""Ends the output of the health check of a sidecar that is connected but does not respond."""
 NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"
 
 
@@ -84,11 +86,10 @@ def blockers(party: Party, service: str) -> Iterator[Reason]:
         yield token_reason(f"the sidecar of {party.named}", party.node, party.acl_token)
     if party.sidecar:
         new = f"lictor connect -name {service} -service-id {party.id}, with -upstreams for the services that it calls"
-        yield Reason(
-            "sidecar",
-            f"{party.named} has no running sidecar: {party.sidecar}",
-            f"on {party.node}: {party.restart or new}",
-        )
+        remedy = f"on {party.node}: {party.restart or new}"
+        if party.sidecar.endswith(HUNG):  # a second process would be rejected while this one is connected
+            remedy = f"resume its process, or kill it and then run {remedy}"
+        yield Reason("sidecar", f"{party.named} has no running sidecar: {party.sidecar}", remedy)
     if party.revoked:
         subject = f"-service {service}" if party.service_revoked else f"-service-id {party.id}"
         yield Reason(

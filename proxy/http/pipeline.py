@@ -16,7 +16,7 @@ from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
 from proxy.message.local_reply import FILTER_FAILED, LocalReply
 from proxy.net.mypyc_hints import mypyc_attr
-from raftstate.model.observations import ABANDONED
+from raftstate.model.observations import ABANDONED, APP_BAD_REQUEST
 from raftstate.model.traffic import SERVER_ERROR
 
 log = logging.getLogger("lictor.proxy.http")
@@ -177,7 +177,7 @@ class Pipeline:
             route.counters.request(exchange.status, exchange.grpc_status, bucket)
         if exchange.received.grpc:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
-        if exchange.local_reply is not None or not 0 < exchange.status < 500:
+        if exchange.local_reply is not None or not 0 < exchange.status < 500 or exchange.status == 400:
             _count_failure(exchange)
         elif counters.on_success is not None:
             _sample_success(exchange)
@@ -205,7 +205,8 @@ def _count_failure(exchange: Exchange) -> None:
     if reply is not None:
         reason, status, message = reply.reason.code, reply.status, reply.message
     elif status:
-        reason, message = SERVER_ERROR, f"{exchange.instance or 'the application'} responded with {status}"
+        reason = APP_BAD_REQUEST if status == 400 else SERVER_ERROR
+        message = f"{exchange.instance or 'the application'} responded with {status}"
     else:
         reason, message = ABANDONED, f"the request ended after {exchange.seconds:.1f} s without a response"
     if status >= 400 or (reply is None and not exchange.response_bytes):

@@ -110,11 +110,21 @@ class AppConnection(SocketChannel):
         self._stats.active += 1
         self.call.start()
 
+    def eof_received(self) -> bool:
+        if self.received and not self.sent and not self._closing:
+            instance = self.call.instance
+            if instance is not None:
+                key, seconds = instance.key, time.monotonic() - self._started
+                self._calls.router.telemetry.connection_abandoned(key.service, key.instance, seconds)
+        return super().eof_received()
+
     def on_closed(self) -> None:
         self._stats.active -= 1
         self._stats.bytes_in += self.received
         self._stats.bytes_out += self.sent
         telemetry = self._calls.router.telemetry
+        if self.sent:
+            telemetry.responded += 1
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (

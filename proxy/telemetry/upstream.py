@@ -18,6 +18,9 @@ from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
 
 log = logging.getLogger("lictor.proxy.outbound")
 
+ABANDONED_MIN_S = 0.5
+"""A client that closes sooner has not given up: some half-close right after sending a request."""
+
 
 class UpstreamTelemetry:
     """Counts and logs the connections to one upstream, and the calls that reached no instance."""
@@ -27,6 +30,9 @@ class UpstreamTelemetry:
         self.stats: PairStats = metrics.pair("outbound", "", name)
         self.refusals = LocalRejections()
         self._connections, self._handshakes = FailureLog(), FailureLog()
+        self._abandoned = FailureLog()
+        self.responded = 0
+        """The number of finished TCP connections that got a response."""
         self._name, self._metrics = name, metrics
         self._spec: SidecarUpstream | None = None
         self._me: SidecarSelf | None = None
@@ -43,6 +49,16 @@ class UpstreamTelemetry:
         self._metrics.count("lictor_refused_total", direction="outbound", reason=cause)
         self._log.warning(f"{cause} {text}", f"upstream {self._name}: closed the app's connection: {text}")
         self._connections.add(cause, observations.CONNECTION, text, self.stats.total, time.time())
+
+    def connection_abandoned(self, service: str, instance: str, seconds: float) -> None:
+        """Record that a client sent data, and closed its TCP connection before any response."""
+        if self.responded and seconds >= ABANDONED_MIN_S:  # a one-way protocol never responds
+            text = f"the client closed its connection after {seconds:.1f} s without a response from {instance}"
+            calls = self._finished_count() + 1
+            self._abandoned.add(observations.ABANDONED, observations.CONNECTION, text, calls, time.time(), 0, service)
+
+    def _finished_count(self) -> int:
+        return self.responded + self._abandoned.by_reason.total()
 
     def client_denied(self, text: str) -> None:
         """Count and log a connection that a listener's address lists rejected, which is not a mesh failure."""
@@ -72,6 +88,7 @@ class UpstreamTelemetry:
         )
         yield from self._handshakes.streaks(self._handshake_count(), now, *where, self._name)
         yield from self._connections.streaks(self.stats.total, now, *where, self._name)
+        yield from self._abandoned.streaks(self._finished_count(), now, *where, self._name)
         yield from requests.streaks(request_count, now, *where, self._name)
 
     def not_forwarded(self, text: str, routed_to: str = "") -> None:

@@ -13,7 +13,9 @@ INGRESS, OUTBOUND, INBOUND = "ingress", "outbound", "inbound"
 HANDSHAKE, CONNECTION = "handshake", "connection"
 """The origins of failures that have no HTTP request."""
 ABANDONED = "abandoned"
-"""The reason code of a request that ended before any response."""
+"""The reason code of a request or TCP connection that its client ended before any response."""
+APP_BAD_REQUEST = "app-bad-request"
+"""The reason code of a 400 response from the application."""
 REGRESSION_S = 900.0
 """How long after a configuration change the requests that it breaks are attributed to it."""
 STREAKS_MAX = 64

@@ -13,9 +13,12 @@ import pytest
 
 from cli.commands.tap import format_call
 from cli.commands.top import build_view
+from node.agent.listener_probes import probe_listener
 from node.diagnosis import failures
 from node.diagnosis.evidence import proxies_of
 from node.mesh.why import CAUSES
+from proxy.telemetry.upstream import ABANDONED_MIN_S
+from raftstate.model.sidecar import GatewayListener, SidecarUpstream
 from tests.support.gateways import certificate_for
 from tests.support.ports import free_ports
 from tests.support.provider import Signer
@@ -117,6 +120,71 @@ async def test_a_provider_is_reported_only_if_it_rejects_tokens_that_used_to_pas
 
     mesh.keep_sending(Authorization=f"Bearer {signer.token(aud='shop', sub='new')}")
     assert "must be for 'shpo'" in (await mesh.problem("since jwt-provider login"))["Text"]
+
+
+async def test_why_names_a_missing_provider_of_the_matching_rule(mesh: SmallMesh) -> None:
+    protected = route("/admin", "admin")
+    protected["Rules"][0]["Filters"] = {"JWT": {"Providers": [{"Name": "logn"}]}}
+    await mesh.write(protected)
+    assert await why(mesh, f"http://shop.example:{mesh.port}/admin", "jwt-provider 'logn'") == CAUSES["token"]
+    assert await why(mesh, f"http://shop.example:{mesh.port}/cart", "nothing is blocking") == 0
+
+
+async def test_an_app_that_rejects_every_request_is_reported_only_for_callers_in_the_mesh(mesh: SmallMesh) -> None:
+    mesh.patch.setattr(failures, "ALL_S", 0.2)
+    mesh.app_status = 400
+    mesh.keep_sending()
+    status = await poll(mesh.status, lambda status: any(" (400 " in note for note in status["Notes"]))
+    assert status["Troubles"] == []
+    mesh.keep_sending(via="web")
+    await mesh.problem("from web to shop are rejected by the application")
+
+
+async def test_a_tcp_app_that_stops_responding_is_reported(mesh: SmallMesh) -> None:
+    resumed = asyncio.Event()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        if await reader.read(4) == b"ping":
+            writer.write(b"pong")
+        else:
+            await resumed.wait()
+        writer.close()
+
+    async def call(data: bytes) -> bytes:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port)
+        writer.write(data)
+        try:
+            return await asyncio.wait_for(reader.read(), 2 * ABANDONED_MIN_S)
+        except (TimeoutError, ConnectionError):
+            return b""
+        finally:
+            writer.close()
+
+    async def status_after_a_call() -> str:
+        await call(b"hang")
+        return str((await mesh.status())["Troubles"])
+
+    async with await asyncio.start_server(serve, "127.0.0.1", 0) as server:
+        await mesh.write({"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"})
+        await mesh.run("intentions", "create", "cron", "db")
+        await mesh.start("db", server.sockets[0].getsockname()[1])
+        (port,) = (await mesh.start("cron", upstreams="db")).ports.upstreams.values()
+        try:
+            await poll(lambda: call(b"ping"))
+            await poll(status_after_a_call, lambda text: "from cron to db get no response" in text)
+            assert (await mesh.lictor("why", "cron", "db"))[0] == CAUSES["errors"]
+        finally:
+            resumed.set()
+
+
+async def test_a_listener_that_resets_a_connection_is_not_blamed_on_a_firewall() -> None:
+    async def reset(*_: object) -> None:
+        raise ConnectionResetError
+
+    spec = SidecarUpstream("db", "/edge/db", "127.0.0.1", 1, listener=GatewayListener())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(asyncio.get_running_loop(), "sock_connect", reset)
+        assert (await probe_listener({"db": spec}, "db")).cause == ""
 
 
 def has_sustained_failure(traffic: dict[str, Any]) -> bool:

@@ -13,6 +13,7 @@ from node.agent.definitions import CheckDefinition
 from node.agent.local import LocalState
 from node.agent.options import AgentOptions
 from node.agent.streams.connected import ConnectedSidecar, ConnectedSidecars
+from node.mesh.parties import HUNG
 from raftstate.model.catalog import CRITICAL, PASSING, TOKEN_CHECK_SUFFIX, WARNING
 from raftstate.model.intention import AUDIT
 from raftstate.model.sidecar import SidecarAck
@@ -109,7 +110,7 @@ class StreamHealth:
                 self._set(
                     sidecar.id,
                     CRITICAL,
-                    f"{CONNECTED_OUTPUT} but has not responded for {idle_s:.0f} s; its process is stopped or hung",
+                    f"{CONNECTED_OUTPUT} but has not responded for {idle_s:.0f} s; {HUNG}",
                 )
 
     def start_grace(self, check_id: str) -> None:

@@ -6,7 +6,16 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
 from node.diagnosis.objects import WORKING, ObjectState
-from node.diagnosis.request import Step, Url, certificate_for, filters_of, forwarded_target, listeners_for, rule_for
+from node.diagnosis.request import (
+    Step,
+    Url,
+    broken_provider,
+    certificate_for,
+    filters_of,
+    forwarded_target,
+    listeners_for,
+    rule_for,
+)
 from node.http.context import Context
 from node.http.endpoints.mesh_status import report_of
 from node.http.evidence import run_probes
@@ -73,6 +82,8 @@ async def _trace_request(
     backends = [item for item in rule.backends if item.weight]
     if rule.action.redirect is not None or (backends and all(item.redirect is not None for item in backends)):
         return Reason(NOTHING, "the gateway responds with a redirect")
+    if (provider := broken_provider(rule, plan, states)) is not None:
+        return Reason("token", provider.text, provider.remedy)
     if not rule.backends:
         return Reason("route", f"rule {number} of the route {route} has no service", "add one to its Services")
     for backend in [item for item in backends if item.redirect is None]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from node.mesh.parties import HUNG, Party, blockers
 from node.mesh.restart import restart_command
 from raftstate.model.catalog import ENVOY_NOTE, Check, InstanceHealth, Node, ServiceInstance, ServiceProxy
 from tests.ui import meshes
@@ -33,6 +34,11 @@ def test_the_restart_command_matches_the_original_start(
     app: ServiceInstance, proxies: list[InstanceHealth], command: str
 ) -> None:
     assert restart_command(app, proxies) == command
+
+
+def test_a_hung_sidecar_is_to_be_killed_before_another_one_starts() -> None:
+    (reason,) = blockers(Party("web-1", "n1", sidecar=f"no response; {HUNG}", restart="start"), "web")
+    assert reason.remedy == "resume its process, or kill it and then run on n1: start"
 
 
 def test_no_plain_intention_is_advised_where_it_would_override_permissions() -> None:
