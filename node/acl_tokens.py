@@ -173,7 +173,10 @@ class TokenResolver:
         return principal
 
     def resolve_nowait(self, hashed: str) -> Principal | None:
-        """Return the principal if it is available without waiting: the same object until its permissions change."""
+        """Return the principal if it is available without waiting.
+
+        The object is reused until its permissions change.
+        """
         if hashed and hashed == self._management_hash:
             return self._management_principal
         found = self._backend.query_now("acl.resolve", self._params(hashed))
@@ -412,7 +415,10 @@ class AccessControl:
         return self.tokens.resolve_nowait(hashed) is principal
 
     async def principal(self, secret: str, kind: str = "default") -> Principal:
-        """Return the principal of a request's secret; without one, of the agent's own token. Raises Refused (403)."""
+        """Return the principal of a request's secret, or of the agent's own token if it has none.
+
+        Raises Refused (403).
+        """
         if len(secret) > SECRET_CHARS_MAX:
             raise Refused(NOT_FOUND, http_status=403)
         return await self.tokens.resolve_hash(self.hash_for(secret, kind))

@@ -209,7 +209,7 @@ any identity, or give itself a management token. Batches may contain such comman
 QUERIES_SERVERS_ONLY = frozenset({"internal.ca_signing_material", "acl.tokens"})
 """Queries that a client agent may not run, because they return the CA's encrypted key or tokens."""
 VERBS_SERVERS_ONLY = frozenset({"raft.add_peer", "raft.leave", "raft.standing"})
-"""Verbs that a client agent may not use. A joining server adds itself, using a server certificate."""
+"""Operator RPCs that a client agent may not use. A joining server adds itself, using a server certificate."""
 
 TOKEN_QUERIES = ("kv.", "acl.token", "acl.list")
 """Prefixes of the queries whose result depends on the caller's token."""

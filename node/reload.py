@@ -14,7 +14,7 @@ LIVE_KEYS = (
 )  # fmt: skip
 """Keys of the node's own section that can change without a restart."""
 LIVE_CLIENT_KEYS = ("bind_address", "advertise_address")
-"""On a server these need a restart: it listens on the first, and the second is part of the Raft membership."""
+"""On a server these need a restart: it listens on the bind address, and Raft stores the advertise address."""
 
 
 class Changes(msgspec.Struct, frozen=True, rename="pascal"):

@@ -50,7 +50,7 @@ class SmallDisks:
         return self._supervisor.config.nodes[node].data_dir
 
     def mount(self, nodes: Iterable[str]) -> None:
-        """Mount a disk for each node, where that is permitted. Call it before their first start."""
+        """Mount a disk for each node, where that is permitted. Call it before the nodes first start."""
         for node in nodes:
             directory = self._directory(node)
             directory.mkdir(parents=True, exist_ok=True, mode=0o700)

@@ -123,7 +123,7 @@ def _check(api: Api, changes: list[Change]) -> None:
 
 
 def _warn(api: Api, desired: DesiredState, changes: list[Change]) -> None:
-    """Print the warnings about the files. If the agent cannot check all of their rows, it checks the changed ones."""
+    """Print the warnings about the files. If the agent cannot check all rows, only the changed ones are checked."""
     changed = {(change.row.kind, change.row.name) for change in changes}
     unchanged = [Change(row, row) for row in desired.rows if (row.kind, row.name) not in changed]
     for candidates in ([*changes, *unchanged], changes if unchanged else []):

@@ -165,7 +165,7 @@ def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStor
 
 
 def _checked_unless_stored(checked: Callable[[], Row], literal: Row | None, is_stored: IsStored) -> Row:
-    """Return the validated row, or the row as it is written if the cluster has exactly that."""
+    """Return the validated row. A row that the cluster already stores in this exact form is not validated."""
     try:
         row = checked()
     except ValueError as error:

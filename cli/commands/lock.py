@@ -37,7 +37,7 @@ class _Interrupted(CliError):
 
 @contextmanager
 def _forward_signals(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
-    """Forward signals to the program; before it starts, they abort the wait. It gets Ctrl-C from the terminal."""
+    """Forward signals to the program, or abort the wait if it has not started. Ctrl-C reaches it directly."""
 
     def handle(number: int, _: FrameType | None) -> None:
         if not child:

@@ -122,7 +122,7 @@ class SessionLock(ABC):
         return ""
 
     def release(self) -> None:
-        """Release the lock immediately and end the session. The session's end would do the same, later."""
+        """Release the lock immediately and end the session. Ending the session alone would release the lock later."""
         if not self.session:
             return
         try:

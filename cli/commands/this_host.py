@@ -51,7 +51,7 @@ def interfaces() -> list[Interface]:
 
 
 def _default_interface() -> str:
-    """Return the interface with the default route, that of IPv4 if there is one; empty if there is none."""
+    """Return the interface with the default route, preferring IPv4; empty if there is none."""
     rows = [line.split() for line in _lines(ROUTES)[1:]]
     ipv4 = [(int(row[6]), row[0]) for row in rows if row[1] == row[7] == "00000000"]
     rows = [line.split() for line in _lines(IPV6_ROUTES)]

@@ -67,8 +67,9 @@ def failing_checks(api: Api, node: str) -> dict[str, str]:
 
 
 def health_problem(api: Api, node: str, already_failing: dict[str, str]) -> str:
-    """Return why the next node must wait; empty if healthy. ``already_failing``: checks of ``node`` that already
-    failed.
+    """Return why the next node must wait; empty if healthy.
+
+    ``already_failing``: the checks of ``node`` that were failing before its upgrade.
     """
     members, unresponsive = list_members(api)
     if unresponsive:

@@ -75,8 +75,9 @@ def _run_from_bootstrap(args: Args) -> int:
 
 
 def _resolve_kind(api: Api, name: str, last_kind: str) -> str:
-    """Return the kind of the configuration entry with this name; an API gateway if there is none. ``last_kind`` is
-    the kind that it last ran as, used while no server is reachable.
+    """Return the kind of the configuration entry with this name; an API gateway if there is none.
+
+    ``last_kind`` is the kind from the gateway's last run, used while no server is reachable.
     """
     client = with_short_timeout(api) if last_kind else api
     try:

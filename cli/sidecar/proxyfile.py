@@ -1,4 +1,4 @@
-"""``proxy.json``: the services that sidecars run for.
+"""``proxy.json``: describes the services that have a sidecar.
 
     {"services": [{"name": "web", "port": 8080, "id": "web-1", "protocol": "http", "public_port": 20000,
                    "upstreams": [{"name": "backend", "service": "api", "port": 8080, "bind_port": 21000,

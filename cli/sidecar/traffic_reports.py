@@ -186,7 +186,7 @@ def _compatible(counts: CallerCounts, watch: Watch) -> CallerCounts:
 
 
 _DEFAULTS = CallerCounts("")
-"""Holds the default objects themselves: fields are omitted by identity, so equal copies would be sent."""
+"""Supplies the default values. The encoder omits a field only if it is the default object itself, not a copy."""
 
 
 def _key(counts: CallerCounts) -> tuple[str, str]:

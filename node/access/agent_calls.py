@@ -83,7 +83,7 @@ class RpcAuthorizer:
         await self._require(node, token, permissions)
 
     async def _query_own_registration(self, query: str, params: dict[str, Any]) -> Any:
-        """Run a query for a node's own registration, which may replace whatever checks the node has."""
+        """Run a query to authorize a node's own registration, which may replace any of the node's checks."""
         return [] if query == "health.node" else await self._run_query(query, params)
 
     async def read(self, node: str, token: str | None, name: str, params: Mapping[str, Any]) -> ResultFilter | None:

@@ -196,7 +196,7 @@ async def _delete_intention(command: c.DeleteIntention, run_query: RunQuery) -> 
 
 
 async def _destination(run_query: RunQuery, name: str, service: str) -> Permission:
-    """An intention needs the permission for its destination; for an instance, that of its service."""
+    """An intention needs the permission for its destination service, even if it names an instance."""
     if not service and name != "*":
         found = await run_query("intentions.resolve", {"reference": name})
         service = found.get("Service") or ""

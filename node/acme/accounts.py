@@ -17,9 +17,9 @@ def account_id(spec: AcmeEntry, email: str = "") -> str:
 def account_for(spec: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount | None:
     """Return the stored account for an entry; None if there is none.
 
-    Release 0.3.0 stored one account per email address. An external account binding may be single-use, so the oldest
-    account is the one that it was used for. Without a binding, an entry keeps its previous account, because CAA
-    records may name it.
+    Release 0.3.0 stored one account per email address. An external account binding may be single-use, and then
+    belongs to the oldest account. Without a binding, an entry keeps its previous account, because CAA records may
+    name it.
     """
     found = [
         account for account in accounts if account.id in (account_id(spec), account_id(spec, _email_in(account.id)))

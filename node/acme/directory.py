@@ -210,7 +210,7 @@ class Directory:
             raise hosts_failed(failed)
 
     async def _poll(self, url: str, status: str, timeout_s: float) -> dict[str, Any]:
-        """Return a resource once it has left a status. An outage of the CA does not end the wait."""
+        """Poll a resource until its status changes, and return it. An outage of the CA does not end the wait."""
         deadline, delay_s = time.monotonic() + timeout_s, POLL_MIN_S
         while time.monotonic() < deadline:
             try:

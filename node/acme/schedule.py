@@ -65,7 +65,7 @@ def retry_after_s(header: str, now: float) -> float:
 
 
 def fallback_hosts(spec: AcmeEntry, row: AcmeCertificate, failed: Mapping[str, str], now: float) -> tuple[str, ...]:
-    """Return the hosts to order a certificate for after others have failed; empty if the current one should stay.
+    """After some hosts have failed, return the hosts for a new order; empty to keep the current certificate.
 
     A certificate that covers a failed host is kept until halfway between its renewal time and its expiry.
     """

@@ -52,8 +52,7 @@ class KeySet(Observable):
         self.text = ""
         self.problem = "the JWKS is still being fetched"
         self.refreshes = 0
-        """One more than the number of times that the source was read because of `request_refetch`; 0 for inline
-        keys."""
+        """Starts at 1, and increases with each fetch that `request_refetch` triggers; 0 for inline keys."""
         self.refcount = 0
         self._issuer = issuer
         self._path = cache_path

@@ -82,7 +82,7 @@ class StreamOwner:
 
 
 class SidecarFeed:
-    """The updates for one sidecar. ``close`` ends them; leaving :meth:`updates` releases all views."""
+    """The updates for one sidecar. ``close`` ends them, and all views are released when `updates` exits."""
 
     def __init__(
         self,

@@ -39,10 +39,11 @@ PUSH_TIMEOUT_S = 10.0
 PAUSE_FACTOR = 20
 """Comparisons use at most 5% of a CPU. With many services each takes longer, so they run less often."""
 SETTLE_S = 3.0
-"""This long after the last write, the views reflect every write that changed a row."""
+"""The delay after the last write until the views are assumed to reflect all writes."""
 VERSION_DELAY_S = 5.0
-"""How long a new version alone waits to be pushed. If the servers were upgraded at the same time, they raise the
-feature level meanwhile, and the node keeps its ``ModifyIndex`` (see `raftstate.state.catalog.HIDDEN_VERSION_LEVEL`).
+"""How long to delay the push if only the agent's version has changed. If the servers were upgraded at the same time,
+they raise the feature level meanwhile, and the node keeps its ``ModifyIndex`` (see
+`raftstate.state.catalog.HIDDEN_VERSION_LEVEL`).
 """
 
 
@@ -164,7 +165,7 @@ class AntiEntropy:
             return None
 
     def _owning_item(self, item: Item) -> Item:
-        """Return the item whose push includes this check: its service's, while that is being pushed."""
+        """Return the item that this check is pushed with: its service if that is being pushed, else the check."""
         check = self._local.checks.get(item[1])
         if check is not None and check.row.service_id:
             service: Item = ("service", check.row.service_id)
@@ -245,7 +246,7 @@ class AntiEntropy:
         return True
 
     def _resume(self) -> None:
-        """Push under the name that the catalog has for this node, and compare once that is the configured name."""
+        """Push under the node's current name in the catalog. Comparisons start once the rename has finished."""
         self._start_pushes()
         self._compare_soon()
 
@@ -374,7 +375,7 @@ class AntiEntropy:
             self._compare_soon()
 
     def _adopt(self, health: View) -> None:
-        """Take over statuses from the catalog, before the first comparison. They are not pushed back."""
+        """Adopt check statuses from the catalog, before the first comparison. They are not pushed back."""
         self._adopted = True
         self._muted = True
         try:

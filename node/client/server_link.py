@@ -28,7 +28,7 @@ RACE_HANDSHAKE_AFTER_S = 1.0
 """The same for a host that has accepted the connection but not completed the handshake. Its server is usually busy
 with other connections, so dialling another too soon would double the load on all servers."""
 TIMEOUT_FACTOR_MAX = 4.0
-"""Each failed round doubles the timeout of the next, up to this factor. When all agents reconnect at once, servers
+"""Each failed round of dialling doubles the timeout, up to this factor. When all agents reconnect at once, servers
 need longer for each; with a fixed timeout, agents would give up just before being served."""
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.05, 1.0
 OVERLOADED_S_MIN, OVERLOADED_S_MAX = 1.0, 4.0

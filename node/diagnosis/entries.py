@@ -1,4 +1,4 @@
-"""The states of JWT providers, of entries of all other kinds, and of entries that are needed but missing."""
+"""The states of JWT providers, other configuration entries, and entries that are referenced but missing."""
 
 from __future__ import annotations
 

@@ -35,10 +35,9 @@ from raftstate.model.traffic import SERVER_ERROR
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
 """A streak is sustained once it has this many failures, over this time."""
 ALL_COUNT, ALL_S, ALL_SHARE = 8, 4.0, 0.9
-"""Failures that clients can cause are a problem only with this count, over this time, and as this share of
-a listener's calls."""
+"""Thresholds above which client-caused failures are a problem: count, duration, and share of a listener's calls."""
 SAME_FAILURES_S = 6.0
-"""A streak is already in a pair's counters if they record a failure within this time of its last failure."""
+"""A streak counts as already reported if the pair's counters show a failure within this time of its last one."""
 NO_CERTIFICATE = "no-certificate-here"
 _DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
 _TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code)

@@ -9,7 +9,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 SKEW = datetime.timedelta(minutes=5)
-"""Certificates are valid from this long before they are signed, since the clocks of hosts differ."""
+"""Certificates are backdated by this much, since the clocks of hosts differ."""
 
 
 def key_pem(key: ec.EllipticCurvePrivateKey) -> bytes:

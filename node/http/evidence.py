@@ -60,7 +60,7 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
 
 
 async def _probe_path(ctx: Context, caller: ProxyState, callees: Sequence[ProxyState]) -> list[PathProbe]:
-    """Probe sidecars from a caller, unless plain connections from its host, which the apps do not notice, succeed."""
+    """Probe sidecars from a caller, but only if plain TCP connections from its host fail. Apps never see those."""
     targets = tuple((callee.service, callee.node, callee.instance) for callee in callees)
     connected = await run_probes(ctx, AgentProbeRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)
     if connected and all(result.cause != "timeout" for result in connected):

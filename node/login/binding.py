@@ -62,8 +62,11 @@ def bind(
     policies: Mapping[str, str],
     datacenter: str,
 ) -> Bindings:
-    """Return the bindings for a bearer. ``roles``, ``policies``: IDs by name; a rule for one that does not exist has
-    no effect. Raises Refused (403) if the claims do not produce a valid name."""
+    """Return the bindings for a login.
+
+    ``roles`` and ``policies`` map names to IDs. A rule that names a missing role or policy has no effect. Raises
+    Refused (403) if the claims do not produce a valid name.
+    """
     bindings = Bindings()
     row = identity.selectable()
     for rule in rules:

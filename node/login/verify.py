@@ -83,8 +83,8 @@ def verify_token(
 ) -> dict[str, Any]:
     """Return the claims of a token that one of these public keys signed. Raises BadToken, UnknownKey.
 
-    ``algorithms``: those that the provider advertises, if any. ``client_id``: must be among its audiences.
-    ``strict``: without ``BoundAudiences`` a token that has an audience is rejected.
+    ``algorithms``: those that the provider advertises, if any. ``client_id`` must be among the token's audiences.
+    With ``strict``, a token that has an audience is rejected unless ``BoundAudiences`` is set.
     """
     skew_s = _leeway_s(config.clock_skew_leeway, DEFAULT_SKEW_S)
     allowed = (

@@ -36,11 +36,11 @@ from raftstate.model.wire import Wire
 STOPPED, REFUSED, DEGRADED, INFO = range(4)
 """Severity: calls or writes fail; calls are denied; degraded; informational."""
 ERRORS_MIN, ERRORS_MANY = 0.01, 0.2
-"""Error-rate thresholds for a service: below the first it is ignored, and from the second it counts as failing."""
+"""Error rate thresholds. Rates below the first are ignored; at the second, the service counts as failing."""
 CAUSED_MIN = 0.5
 """A service's errors are attributed to an upstream if at least this many calls to the upstream fail per error."""
 RECENT_S = 900.0
-"""How long a denied call that was not retried is reported, provided it would be denied again."""
+"""How long a single denied call stays in the report, as long as it would still be denied."""
 REPORTED_S = 15.0
 """Maximum delay between a call and its sidecar's report."""
 SOON_S = 7 * 86400.0

@@ -156,7 +156,7 @@ class AgentProbeRequest(_Row, frozen=True):
     listeners: tuple[str, ...] = ()
     """If set, the instance is a gateway, and its agent connects to these listeners instead."""
     host: str = ""
-    """With ``listeners``: also perform a handshake as a client of this host would. It is never resolved."""
+    """With ``listeners``: also perform a handshake for this hostname, which is never resolved."""
 
 
 class AgentProbeReply(_Row, frozen=True):

@@ -39,7 +39,7 @@ thousands of services, a refresh takes tens of milliseconds and every registrati
 THROTTLED_PAUSE_FACTOR, THROTTLED_PAUSE_MAX_S = 20, 1.0
 SLICE_S = 0.004
 SUBSCRIBERS_PER_BATCH = 16
-"""Subscribers that are served between two refreshes of views, so that neither kind of work starves the other."""
+"""The number of subscribers served between two view refreshes, so that neither kind of work starves the other."""
 
 
 class Source(Protocol):

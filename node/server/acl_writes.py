@@ -152,7 +152,7 @@ async def open_secrets(backend: Backend, token: str, sealed: Mapping[str, bytes]
 async def write_acl(
     backend: Backend, token: str, command: AclCommand, request_id: str | None = None, secret: str = ""
 ) -> Any:
-    """Write an ACL command from any node; return its value. Raises Refused.
+    """Write an ACL command from any node, and return its result. Raises Refused.
 
     ``secret``: the secret of the token that the command writes.
     """

@@ -30,7 +30,7 @@ class GracePeriod:
     """Grace period for agents without heartbeats while servers are overloaded: they may be waiting to connect.
 
     Anyone on the network can overload a server, so the period is bounded: after `GRACE_S_MAX` missing heartbeats
-    count again, for the same time.
+    count again, and no grace is given for an equal period.
     """
 
     def __init__(self, ttl_s: float) -> None:

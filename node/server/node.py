@@ -103,7 +103,7 @@ log = logging.getLogger("lictor.server")
 PRECONNECT_INTERVAL_S = 1.0
 GC_INTERVAL_S = 1800.0
 QUIET_TTLS = 3
-"""After this many `node_ttl` periods without a heartbeat from an older agent, none is assumed to remain."""
+"""If no older agent sends a heartbeat for this many ``node_ttl`` periods, all count as upgraded."""
 
 
 class ServerNode:

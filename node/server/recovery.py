@@ -1,4 +1,4 @@
-"""``lictor operator raft recover``: let a stopped server whose raft data is damaged or lost rejoin its peers."""
+"""``lictor operator raft recover``: lets a stopped server rejoin its peers after its Raft data was damaged or lost."""
 
 from __future__ import annotations
 

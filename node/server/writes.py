@@ -213,7 +213,10 @@ class ServerWrites:
     def submit_raw(
         self, request: ApplyRequest, timeout_s: float, on_applied: Callable[[bytes | NodeError], None]
     ) -> bool:
-        """Like `submit`, for `apply_raw`: ``on_applied`` gets an encoded ApplyReply. False: nothing was started."""
+        """Like `submit`, for `apply_raw`: ``on_applied`` gets an encoded ApplyReply.
+
+        Returns False if nothing was started.
+        """
         if self._missing_level(request.command) or needs_admission(_name(request.command)):
             return False
         deadline = self._loop.time() + timeout_s

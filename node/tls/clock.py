@@ -7,7 +7,7 @@ import logging
 log = logging.getLogger("lictor.node")
 
 OFFSET_S_MAX = 300.0
-"""Certificates are valid from this long before they are issued (`node.ca.signing.SKEW`)."""
+"""Certificates are backdated by this much (`node.ca.signing.SKEW`)."""
 
 
 class HostClock:

@@ -11,7 +11,7 @@ from node.agent.views import View, Views, ViewSet
 from raftstate.model.catalog import InstanceHealth
 
 SIDECAR_SUFFIX = "-sidecar-proxy"
-"""Suffix of sidecars' names in the catalog; callers are apps."""
+"""Services with this suffix are sidecars, which never appear as callers."""
 WATCHED_SERVICES_MAX = 128
 """Maximum services whose instances are watched. Instances of other services share a filter chain."""
 

@@ -40,7 +40,7 @@ class InboundCalls:
         self.live = LiveCalls()
         self.draining = False
         self.was_called = False
-        """Whether a stream has ever arrived; until then an external service has no traffic to report."""
+        """Whether a stream has ever arrived. Until then, an external service has no traffic to report."""
         self.external_services: dict[str, InboundCalls] = {}
         """For a terminating gateway: the admission of each external service, by lowercase name."""
         self._config = config

@@ -17,7 +17,10 @@ class HeadEdit:
 
     def __init__(self) -> None:
         self.replaced: dict[bytes, dict[bytes, bytes]] = {}
-        """By header name: each value that held the token, with its replacement. An empty one drops the header."""
+        """By header name: each value that held the token, with its replacement.
+
+        An empty replacement drops the header.
+        """
         self.parameters: list[bytes] = []
         """Query parameters that are dropped."""
         self.claims: list[tuple[HeaderNames, Headers]] = []

@@ -39,7 +39,7 @@ class CompiledPermission:
     requirements: tuple[JwtRequirement, ...] = ()
     """The JWT requirements for the requests that it allows."""
     loose_conditions: tuple[Condition, ...] = ()
-    """Set if it has JWT requirements: its conditions, each satisfied by any one interpretation of a request."""
+    """Its conditions in a looser form that matches any interpretation of a request. Set only if it requires a JWT."""
 
     def may_require_jwt(self, request: Request) -> bool:
         """Return whether it has JWT requirements, and an app may read the request as one that it matches."""

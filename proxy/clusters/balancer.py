@@ -70,7 +70,7 @@ class BalancerOptions(NamedTuple):
     """The first ejection time. It doubles with each ejection, or grows linearly with a passive health check."""
     max_ejection_s: float = 30.0
     passive_health_check: bool = False
-    """Passive health checking: a 5xx response counts as a failure, and only another response as a success."""
+    """Passive health checking: a 5xx response counts as a failure, and only a non-5xx response as a success."""
     server_errors_to_eject: int = 5
     """Consecutive 5xx responses that eject an instance, unless ``passive_health_check`` is set. 0 disables this."""
     enforced_share: float = 1.0
@@ -312,8 +312,10 @@ class Balancer:
         self._degraded_until = max(self._degraded_until, instance.avoid_until)
 
     def _pick_by_hash(self, usable: list[Instance], hashed: int) -> Instance | None:
-        """Return the usable instance for a hash. The table holds all instances, so only the calls of unusable ones
-        move."""
+        """Return the usable instance for a hash.
+
+        The table holds all instances, so only keys of unusable ones are remapped.
+        """
         options = self.options
         wanted = (options.policy, options.ring_size_min, options.ring_size_max)
         if self._table is None or self._table_options != wanted:
@@ -371,7 +373,7 @@ class Balancer:
         return usable[-1]
 
     def _least_loaded(self, usable: list[Instance], first: Instance, slow_start_now: float | None) -> Instance:
-        """Return the least loaded of ``choice_count`` instances, of which ``first`` is one.
+        """Return the least loaded of ``choice_count`` instances, including ``first``.
 
         They are drawn by weight and compared by active calls per unit of weight. The next call itself is not counted:
         that would apply the weight twice and leave an idle light instance without calls.

@@ -201,8 +201,10 @@ class Http2Pool(Http2Source):
         return link
 
     def _ended(self, key: Key, link: Http2UpstreamConnection, error: Exception | None) -> None:
-        """Forget a link. Report an instance that accepted it and never responded on it; refused requests report
-        themselves."""
+        """Forget a link.
+
+        Report its instance if it accepted the link but never responded. Refused requests are reported separately.
+        """
         self._opening.pop(link, None)
         if (settings_received := self._awaiting_settings.get(link)) is not None:
             _resolve(settings_received)

@@ -45,8 +45,8 @@ class MeshCluster(Cluster):
         """Apply a new configuration; return the instances that no longer exist.
 
         An instance that merely gets no more calls, because the plan or the service changed, is not among them: its
-        calls in flight may finish. The agent reports it when it is deregistered. Nor is a gateway that drains after
-        its deregistration.
+        calls in flight may finish. The agent reports it when it is deregistered. A gateway that drains after its
+        deregistration is not returned either.
         """
         before, self._spec = self._spec, spec
         self._source = me.service if me is not None else ""

@@ -119,7 +119,7 @@ def _non_numeric(part: Mapping[str, object], names: AbstractSet[str], prefix: st
 
 
 def resolvers_by_target(plan: Plan | None) -> dict[str, ResolverNode]:
-    """Return for each target the resolver that names it, else one that fails over to it."""
+    """Map each target to its resolver, or to a resolver that fails over to it."""
     nodes = [node for node in plan.nodes.values() if isinstance(node, ResolverNode)] if plan is not None else []
     failing_over = {target: node for node in reversed(nodes) for target in node.failover}
     return failing_over | {node.target: node for node in nodes}

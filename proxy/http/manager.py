@@ -21,7 +21,7 @@ log = logging.getLogger("lictor.proxy.http")
 SWEEP_S_MIN: Final = 0.02
 """Shortest interval between checks of deadlines."""
 SWEEP_S_PER_CONNECTION: Final = 1e-5
-"""Added to that interval for each connection: checking 10,000 takes 2 ms, which is then done every 120 ms."""
+"""Added to that interval for each connection. For example, 10,000 are checked every 120 ms, which takes 2 ms."""
 
 
 class DownstreamConnection(Protocol):

@@ -32,11 +32,11 @@ class HttpOptions:
     head_timeout_s: float = 30.0
     """Time from the first byte of a request to the end of its head; then 408."""
     settings_timeout_s: float = 10.0
-    """HTTP/2: time until SETTINGS were exchanged and acknowledged; then the connection is closed."""
+    """HTTP/2: timeout for exchanging and acknowledging SETTINGS, after which the connection is closed."""
     idle_timeout_s: float = 3600.0
     """Time between requests of a connection; then it is closed."""
     response_timeout_s: float = 0.0
-    """Time from the end of a request to the end of its response; then 504, or an abort if it has begun."""
+    """Timeout from the end of a request to the end of its response. It causes a 504, or aborts a started response."""
     stream_idle_timeout_s: float = 0.0
     """Idle timeout of a request in flight, unless its route sets one. It has the same effect as the timeout above."""
     dial_timeout_s: float = 5.0

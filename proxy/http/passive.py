@@ -1,8 +1,8 @@
 """Passively counts the HTTP requests on connections that have no declared protocol.
 
 No byte is changed or delayed. The caller's first bytes identify HTTP/1, HTTP/2 and gRPC; anything else is not
-inspected further. Unlike with a declared protocol, a request's duration ends when its response starts. That of a gRPC
-call ends with its status.
+inspected further. Unlike with a declared protocol, a request's duration ends when its response starts. A gRPC call's
+duration ends with its status.
 """
 
 from __future__ import annotations

@@ -133,5 +133,8 @@ class IngressPort:
 
 
 def _default_first(member: tuple[IngressListenerSpec, IngressListener]) -> tuple[bool, bool]:
-    """Sort key for the default listener. One whose routes failed to compile would close the others' connections."""
+    """Sort key for choosing the default listener.
+
+    Those whose routes failed to compile come last, because they would close the other listeners' connections.
+    """
     return not member[0].http, bool(member[0].hostname)

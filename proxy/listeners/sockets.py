@@ -36,7 +36,7 @@ def bind(host: str, port: int, first_free_from: int = 0, *, shared: bool = False
 
 
 def share(sockets: list[socket.socket], count: int) -> list[socket.socket]:
-    """Return ``count`` sockets at the address of those given, among which the kernel distributes connections.
+    """Return ``count`` sockets at the same address as the given ones, among which the kernel distributes connections.
 
     The first was bound exclusively, so that no other program has the port, and is then opened to the others. Raises
     :class:`PortUnavailable`.

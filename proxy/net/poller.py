@@ -205,7 +205,7 @@ class Poller:
         self._readable.clear()
 
     def check_peers(self) -> None:
-        """Check the peers of one in :data:`PEER_CHECKS` connections, to spread the work over time."""
+        """Check the peers of a fraction (1 / ``PEER_CHECKS``) of the connections, to spread the work over time."""
         self._checked_group = (self._checked_group + 1) % PEER_CHECKS
         for handler in self._handlers[self._checked_group :: PEER_CHECKS]:
             if handler is not None:

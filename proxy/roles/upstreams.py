@@ -37,7 +37,7 @@ class Upstreams:
         self.ingress_mirrors = Mirrors(self.mirror_target)
         """The requests that ingress listeners mirror."""
         self._draining: list[tuple[float, Upstream]] = []
-        """Removed upstreams that still have connections, each with the deadline for those."""
+        """Removed upstreams that still have connections, each with its drain deadline."""
 
     def get(self, name: str) -> Upstream:
         """Return the upstream of that name, creating it if necessary."""
@@ -107,7 +107,7 @@ class Upstreams:
                 _terminate_all(upstream, upstream.router.blocked)
 
     def tick(self, now: float, *, sweep: bool) -> None:
-        """Run timers. ``sweep``: also close idle connections."""
+        """Run timers. If ``sweep`` is set, also close idle connections."""
         for deadline, upstream in self._draining:
             if now >= deadline:
                 _terminate_all(upstream, f"{upstream.name} is no longer an upstream")

@@ -67,7 +67,7 @@ class Destination:
         self.hash_policies = node.balancing.hash_policies
 
     def pick(self, now: float, exclude: Collection[Key] = (), hashed: int | None = None) -> Instance | None:
-        """Return an instance of the first target that has a healthy one; of any target when none has."""
+        """Return an instance of the first target that has a healthy one. If no target does, return any instance."""
         for balancer in self.balancers:
             if balancer.has_usable_instance(now, exclude):
                 return balancer.pick(now, exclude, hashed)

@@ -16,7 +16,7 @@ from raftstate.model.observations import FailureStreak
 KINDS_MAX = 256
 """Combinations of reason, status and destination that one log tracks at a time."""
 GAPS = 3.0
-"""A streak ends after this multiple of the usual gap between its failures, in time or in calls."""
+"""A streak ends when no failure occurs for this multiple of its usual gap, measured in time or in calls."""
 RECOVERED_S = 3.0
 """The minimum time since the last failure before successful calls can end a streak."""
 IDLE_S_MIN, IDLE_S_MAX = 10.0, 60.0

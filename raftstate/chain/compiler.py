@@ -1,8 +1,8 @@
 """Compiles configuration entries into the plan (discovery chain) of one service. Pure.
 
-A route or split names a service and optionally a subset. With a subset it points to that service's resolver; without,
-to its splitter if it has one. A splitter that names its own service points to that service's resolver. A resolver may
-redirect to another service, and may have a default subset.
+A route or split names a service and optionally a subset. With a subset, it points to that service's resolver. Without
+one, it points to the splitter if there is one. A splitter that names its own service points to that service's
+resolver. A resolver may redirect to another service, and may have a default subset.
 
 Two things differ from Consul: a ``tcp`` service may have a splitter, which splits connections, and there is only one
 datacenter.

@@ -126,7 +126,7 @@ def _backends(rule: Rule) -> tuple[Backend, ...]:
 
 
 def _service_rewrite(filters: Filters | None, rule: Rule) -> str:
-    """Return a service's rewrite in Consul's form, unless the rule's action is enough to apply it.
+    """Return a service's Consul-style rewrite, unless the rule's action already applies it.
 
     If a rule has only one service, that service's rewrite is stored in the action, which release 0.3.0 also reads.
     The action's rewrite is discarded if the rule has its own path modifier or the service has a redirect.

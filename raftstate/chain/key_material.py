@@ -142,7 +142,7 @@ def _normalized(kind: str, entry: Entry) -> dict[str, Any]:
 
 
 def _normalized_pem(text: str) -> str:
-    """Return only the certificates of a text. One that needs no change keeps its comments and line endings."""
+    """Return only the certificates of a text. A text that needs no change keeps its comments and line endings."""
     found = [block for block in pem.blocks(text) if block.is_certificate and not has_private_key(block.text)]
     if not found or pem.is_truncated(text):
         return text  # validation rejects it

@@ -107,7 +107,8 @@ class SidecarJwtProvider(Wire, frozen=True):
     problem: str = ""
     """Why there are no keys."""
     refreshes: int = 0
-    """Changes whenever the agent has looked for an unknown key; 0 if it cannot, so that requests do not wait."""
+    """Changes whenever the agent refetches the keys for an unknown one. 0 if it cannot refetch: requests do not wait.
+    """
 
 
 def provider_names(requirements: tuple[JwtRequirement | None, ...]) -> tuple[str, ...]:

@@ -52,7 +52,7 @@ class FailureStreak(Wire, frozen=True):
 
     @property
     def key(self) -> tuple[object, ...]:
-        """What the streaks of several processes have in common if they describe the same failure."""
+        """The key by which streaks from several processes are merged."""
         return self.reason, self.status, self.direction, self.listener, self.source, self.destination, self.entry
 
     def merge(self, other: FailureStreak) -> FailureStreak:

@@ -186,9 +186,9 @@ class ListenerTls(Wire, frozen=True):
     certificates: tuple[ListenerCertificate, ...] = ()
     """The first is the default when none matches the SNI. With no certificates, every client is rejected."""
     min_version: str = ""
-    """``TLSv1_2`` or ``TLSv1_3``; empty or ``TLS_AUTO``: 1.2."""
+    """``TLSv1_2`` or ``TLSv1_3``; empty or ``TLS_AUTO`` means 1.2."""
     max_version: str = ""
-    """Like ``min_version``; empty or ``TLS_AUTO``: 1.3."""
+    """Like ``min_version``; empty or ``TLS_AUTO`` means 1.3."""
     cipher_suites: tuple[str, ...] = ()
     """For TLS 1.2, by IANA or OpenSSL name; empty uses OpenSSL's defaults."""
     client_validation: ClientValidation | None = None
@@ -287,7 +287,8 @@ class UpstreamChange(Wire, frozen=True, omit_defaults=True):
     targets: dict[str, tuple[Splice, ...]] = {}
     deregistered: tuple[Splice, ...] = ()
     frame: SidecarUpstream | None = None
-    """The upstream without its instances, its plan's tables and its certificates, if that has changed."""
+    """The upstream's other settings, if they have changed: everything except instances, plan tables and certificates.
+    """
     plan: PlanChange = PlanChange()
     certificates: tuple[CertificateSplice, ...] = ()
     added_targets: tuple[str, ...] = ()

@@ -90,7 +90,10 @@ class FollowerReplication(Election):
         self._send_after_sync.append((peer, AppendReply(self.term, message.round, True, match)))
 
     def _conflict_hint(self, previous: int, previous_term: int) -> int:
-        """The greatest index below `previous` that may match: its term is not above the leader's (never < commit)."""
+        """The highest index below `previous` that may match, because its term is not above the leader's.
+
+        It is never below the commit index.
+        """
         index = min(previous - 1, self.last_index)
         while index > self.commit and (self.term_at(index) or 0) > previous_term:
             index -= 1

@@ -40,7 +40,7 @@ from raftstate.state.table import in_order
 
 HIDDEN_VERSION_LEVEL = 2
 """From this feature level on, an agent's new version does not change its node's ``ModifyIndex``, because the catalog
-API shows no change. Older servers would raise the index, so below this level all servers do.
+API shows no change. Older servers would raise the index, so below this level all servers raise it.
 """
 
 OUTPUT_MAX = 64 * 1024

@@ -36,25 +36,25 @@ class Command(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
 
 class RegisterNode(Command, frozen=True):
-    """Register or update a node. Value: True."""
+    """Register or update a node. Result: True."""
 
     node: Node
 
 
 class RegisterService(Command, frozen=True):
-    """Register or update an instance; its node must be registered. Value: True."""
+    """Register or update an instance; its node must be registered. Result: True."""
 
     service: ServiceInstance
 
 
 class RegisterCheck(Command, frozen=True):
-    """Register or update a check; its node, and its service if it has one, must be registered. Value: True."""
+    """Register or update a check; its node, and its service if it has one, must be registered. Result: True."""
 
     check: Check
 
 
 class CatalogRegister(Command, frozen=True):
-    """Register a node with an instance and checks, all or nothing. Value: True."""
+    """Register a node with an instance and checks, all or nothing. Result: True."""
 
     node: Node
     service: ServiceInstance | None = None
@@ -68,13 +68,13 @@ class CatalogRegister(Command, frozen=True):
 
 
 class DeregisterNode(Command, frozen=True):
-    """Remove a node with its instances and checks; its sessions end. Value: whether it existed."""
+    """Remove a node with its instances and checks; its sessions end. Result: whether it existed."""
 
     node: str
 
 
 class RenameNode(Command, frozen=True):
-    """Rename a node, keeping its instances, checks and sessions. Value: whether it existed."""
+    """Rename a node, keeping its instances, checks and sessions. Result: whether it existed."""
 
     since_level: ClassVar[int] = 1
     node: str
@@ -85,21 +85,21 @@ class RenameNode(Command, frozen=True):
 
 
 class DeregisterService(Command, frozen=True):
-    """Remove an instance and its checks. Value: whether it existed."""
+    """Remove an instance and its checks. Result: whether it existed."""
 
     node: str
     service_id: str
 
 
 class DeregisterCheck(Command, frozen=True):
-    """Remove a check. Value: whether it existed."""
+    """Remove a check. Result: whether it existed."""
 
     node: str
     check_id: str
 
 
 class UpsertIntention(Command, frozen=True):
-    """Create or update an intention. Value: the stored intention as built-in types (``value["ID"]``).
+    """Create or update an intention. Result: the stored intention as built-in types (``value["ID"]``).
 
     If ``intention.id`` exists, it identifies the intention to update. Otherwise the source and destination do, and
     ``id`` is used if a new one is created. The state machine sets ``created_at``, ``updated_at`` and ``precedence``.
@@ -113,7 +113,7 @@ class UpsertIntention(Command, frozen=True):
 
 
 class DeleteIntention(Command, frozen=True):
-    """Delete by id, or by the pair as ``intentions.exact`` finds it. Value: whether there was one."""
+    """Delete by id, or by the pair as ``intentions.exact`` finds it. Result: whether there was one."""
 
     id: str = ""
     source: str = ""
@@ -121,7 +121,7 @@ class DeleteIntention(Command, frozen=True):
 
 
 class SetEntryJwt(Command, frozen=True):
-    """Set the top-level ``JWT`` of a ``service-intentions`` entry without changing its sources. Value: True."""
+    """Set the top-level ``JWT`` of a ``service-intentions`` entry without changing its sources. Result: True."""
 
     since_level: ClassVar[int] = 2
     service: str
@@ -129,7 +129,7 @@ class SetEntryJwt(Command, frozen=True):
 
 
 class SetCAConfig(Command, frozen=True):
-    """Set the CA configuration. Value: whether it was set (False: ``cas_index`` did not match)."""
+    """Set the CA configuration. Result: whether it was set (False if ``cas_index`` did not match)."""
 
     provider: str = "consul"
     config: dict[str, Any] = {}
@@ -141,14 +141,14 @@ class SetCAConfig(Command, frozen=True):
 
 
 class SetAutopilot(Command, frozen=True):
-    """Set the autopilot configuration. Value: whether it was set (False: ``cas_index`` did not match)."""
+    """Set the autopilot configuration. Result: whether it was set (False if ``cas_index`` did not match)."""
 
     config: AutopilotConfig
     cas_index: CasIndex = None
 
 
 class AddCARoot(Command, frozen=True):
-    """Add a root to the bundle, or update the one with the same ID. Value: True."""
+    """Add a root to the bundle, or update the one with the same ID. Result: True."""
 
     root: CARoot
     sealed_key: bytes = b""
@@ -158,13 +158,13 @@ class AddCARoot(Command, frozen=True):
 
 
 class RetireCARoot(Command, frozen=True):
-    """Drop a root that is not active, with its key. Value: whether it existed."""
+    """Drop a root that is not active, with its key. Result: whether it existed."""
 
     root_id: str
 
 
 class Revoke(Command, frozen=True):
-    """Revoke an identity. ``kind``: ``instance``, ``service`` or ``serial``. Value: True."""
+    """Revoke an identity. ``kind``: ``instance``, ``service`` or ``serial``. Result: True."""
 
     kind: str
     value: str
@@ -173,7 +173,7 @@ class Revoke(Command, frozen=True):
 
 
 class Unrevoke(Command, frozen=True, tag="Restore"):
-    """Lift a revocation. Value: whether there was one."""
+    """Lift a revocation. Result: whether there was one."""
 
     kind: str
     value: str
@@ -181,7 +181,7 @@ class Unrevoke(Command, frozen=True, tag="Restore"):
 
 
 class KVSet(Command, frozen=True):
-    """Set a key, keeping any lock on it. Value: True."""
+    """Set a key, keeping any lock on it. Result: True."""
 
     key: str
     value: bytes = b""
@@ -189,14 +189,14 @@ class KVSet(Command, frozen=True):
 
 
 class KVDelete(Command, frozen=True):
-    """Delete a key. Value: True, even if it does not exist; False if ``cas_index`` did not match."""
+    """Delete a key. Result: True, even if it does not exist; False if ``cas_index`` did not match."""
 
     key: str
     cas_index: CasIndex = None
 
 
 class KVDeleteTree(Command, frozen=True):
-    """Delete every key that begins with ``prefix``, except those that begin with ``keep_prefix``. Value: True."""
+    """Delete every key that begins with ``prefix``, except those that begin with ``keep_prefix``. Result: True."""
 
     prefix: str
     keep_prefix: str = ""
@@ -206,7 +206,7 @@ class KVDeleteTree(Command, frozen=True):
 class KVCas(Command, frozen=True):
     """Set a key if its ModifyIndex is ``index``; 0 requires that the key does not exist.
 
-    Value: whether it was set.
+    Result: whether it was set.
     """
 
     key: str
@@ -216,7 +216,7 @@ class KVCas(Command, frozen=True):
 
 
 class KVLock(Command, frozen=True):
-    """Set a key and lock it for a session. Value: whether the session now holds it."""
+    """Set a key and lock it for a session. Result: whether the session now holds it."""
 
     key: str
     value: bytes
@@ -225,7 +225,7 @@ class KVLock(Command, frozen=True):
 
 
 class KVUnlock(Command, frozen=True):
-    """Set a key and release its lock. Value: False if the session does not hold it."""
+    """Set a key and release its lock. Result: False if the session does not hold it."""
 
     key: str
     value: bytes
@@ -234,19 +234,19 @@ class KVUnlock(Command, frozen=True):
 
 
 class SessionCreate(Command, frozen=True):
-    """Create a session. Its node and checks must exist, and the checks must not be critical. Value: its ID."""
+    """Create a session. Its node and checks must exist, and the checks must not be critical. Result: its ID."""
 
     session: Session
 
 
 class SessionDestroy(Command, frozen=True):
-    """End a session: its locks are released, or the keys deleted. Value: True."""
+    """End a session: its locks are released, or the keys deleted. Result: True."""
 
     id: str
 
 
 class SessionRenew(Command, frozen=True):
-    """Log a session's renewal, without changing any row. Value: the session as built-in types, or None."""
+    """Log a session's renewal, without changing any row. Result: the session as built-in types, or None."""
 
     id: str
 
@@ -308,14 +308,14 @@ TXN_OPERATIONS_MAX = 128
 class Txn(Command, frozen=True):
     """Up to `TXN_OPERATIONS_MAX` operations, all or none.
 
-    Value: ``{"Results": [...], "Errors": None}``, or ``Results`` None and ``Errors`` ``[{"OpIndex", "What"}]``.
+    Result: ``{"Results": [...], "Errors": None}``, or ``Results`` None and ``Errors`` ``[{"OpIndex", "What"}]``.
     """
 
     ops: tuple[TxnOp, ...]
 
 
 class SetConfigEntry(Command, frozen=True):
-    """Write a configuration entry (Consul's JSON form without the indexes). Value: whether it was written."""
+    """Write a configuration entry (Consul's JSON form without the indexes). Result: whether it was written."""
 
     kind: str
     name: str
@@ -324,7 +324,7 @@ class SetConfigEntry(Command, frozen=True):
 
 
 class DeleteConfigEntry(Command, frozen=True):
-    """Delete a configuration entry. Value: True; False when ``cas_index`` did not match."""
+    """Delete a configuration entry. Result: True; False when ``cas_index`` did not match."""
 
     kind: str
     name: str
@@ -332,7 +332,7 @@ class DeleteConfigEntry(Command, frozen=True):
 
 
 class UpsertToken(Command, frozen=True):
-    """Write a token. Value: True; False when ``only_first`` is set and a token exists."""
+    """Write a token. Result: True; False when ``only_first`` is set and a token exists."""
 
     token: Token
     only_first: bool = False
@@ -341,13 +341,13 @@ class UpsertToken(Command, frozen=True):
 
 
 class DeleteToken(Command, frozen=True):
-    """Delete a token. Value: whether it existed."""
+    """Delete a token. Result: whether it existed."""
 
     accessor_id: str
 
 
 class BootstrapACL(Command, frozen=True):
-    """Write the first token. Value: True; False if already bootstrapped and ``reset_index`` does not match."""
+    """Write the first token. Result: True; False if already bootstrapped and ``reset_index`` does not match."""
 
     token: Token
     reset_index: int = 0
@@ -355,33 +355,33 @@ class BootstrapACL(Command, frozen=True):
 
 
 class UpsertPolicy(Command, frozen=True):
-    """Write a policy. Value: whether it was written (False: ``cas_index`` did not match)."""
+    """Write a policy. Result: whether it was written (False if ``cas_index`` did not match)."""
 
     policy: Policy
     cas_index: CasIndex = None
 
 
 class DeletePolicy(Command, frozen=True):
-    """Delete a policy. Value: whether it existed."""
+    """Delete a policy. Result: whether it existed."""
 
     id: str
 
 
 class UpsertRole(Command, frozen=True):
-    """Write a role. Value: whether it was written (False: ``cas_index`` did not match)."""
+    """Write a role. Result: whether it was written (False if ``cas_index`` did not match)."""
 
     role: Role
     cas_index: CasIndex = None
 
 
 class DeleteRole(Command, frozen=True):
-    """Delete a role. Value: whether it existed."""
+    """Delete a role. Result: whether it existed."""
 
     id: str
 
 
 class UpsertPreparedQuery(Command, frozen=True):
-    """Write a prepared query. Value: its id."""
+    """Write a prepared query. Result: its id."""
 
     query: PreparedQuery
     new: bool = True
@@ -389,60 +389,60 @@ class UpsertPreparedQuery(Command, frozen=True):
 
 
 class DeletePreparedQuery(Command, frozen=True):
-    """Delete a prepared query, which must exist. Value: True."""
+    """Delete a prepared query, which must exist. Result: True."""
 
     id: str
 
 
 class UpsertAuthMethod(Command, frozen=True):
-    """Write an auth method. Value: whether it was written (False: ``cas_index`` did not match)."""
+    """Write an auth method. Result: whether it was written (False if ``cas_index`` did not match)."""
 
     method: AuthMethod
     cas_index: CasIndex = None
 
 
 class DeleteAuthMethod(Command, frozen=True):
-    """Delete an auth method with its rules and tokens. Value: whether it existed."""
+    """Delete an auth method with its rules and tokens. Result: whether it existed."""
 
     name: str
 
 
 class UpsertBindingRule(Command, frozen=True):
-    """Write a binding rule. Value: whether it was written (False: ``cas_index`` did not match)."""
+    """Write a binding rule. Result: whether it was written (False if ``cas_index`` did not match)."""
 
     rule: BindingRule
     cas_index: CasIndex = None
 
 
 class DeleteBindingRule(Command, frozen=True):
-    """Delete a binding rule. Value: whether it existed."""
+    """Delete a binding rule. Result: whether it existed."""
 
     id: str
 
 
 class SetAcmeCertificate(Command, frozen=True, tag="SetPublicCertificate"):
-    """Store the certificate and order status of an ``acme-certificate``. Value: True."""
+    """Store the certificate and order status of an ``acme-certificate``. Result: True."""
 
     since_level: ClassVar[int] = 1
     certificate: AcmeCertificate
 
 
 class DeleteAcmeCertificate(Command, frozen=True, tag="DeletePublicCertificate"):
-    """Delete a certificate whose entry is gone. Value: whether it existed."""
+    """Delete a certificate whose entry is gone. Result: whether it existed."""
 
     since_level: ClassVar[int] = 1
     name: str
 
 
 class SetAcmeAccount(Command, frozen=True):
-    """Write the account for an ACME directory. Value: True."""
+    """Write the account for an ACME directory. Result: True."""
 
     since_level: ClassVar[int] = 1
     account: AcmeAccount
 
 
 class ForgetRequests(Command, frozen=True):
-    """Forget the outcome of requests older than ``before`` (RFC 3339). Value: how many were forgotten."""
+    """Forget the outcome of requests older than ``before`` (RFC 3339). Result: how many were forgotten."""
 
     before: str
 
@@ -459,7 +459,7 @@ class BatchChange(Command, frozen=True):
 
 
 class Batch(Command, frozen=True):
-    """Apply several operator changes atomically. Value: True.
+    """Apply several operator changes atomically. Result: True.
 
     Configuration entries are validated together after all changes, so their order does not matter.
     """

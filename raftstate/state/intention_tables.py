@@ -18,7 +18,7 @@ def intention_key(row: Intention) -> IntentionKey:
 
 
 def intention_watch_keys(key: IntentionKey) -> list[WatchKey]:
-    """Return an intention's watch keys: per side, its service, or else its instance and the instance wildcard."""
+    """Return an intention's watch keys. Each side gives its service, or its instance and the instance wildcard."""
     keys: list[WatchKey] = []
     for family, service, name in (("intention-source", *key[:2]), ("intention-destination", *key[2:])):
         keys.extend([(family, service, name), (family, service, "*")] if service else [(family, name)])

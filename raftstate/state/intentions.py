@@ -294,7 +294,7 @@ def _interpretations(reference: str) -> list[tuple[str | None, str]]:
 
 
 def _match_rank(requested: str | None, service: str) -> int | None:
-    """Return how well a side matches: 0 exactly, 1 as a bare instance ID, None not at all."""
+    """Return 0 if a side matches exactly, 1 if it matches as a bare instance ID, and None if it does not match."""
     if requested is not None:
         return 0 if requested == service else None
     return 1 if service else 0

@@ -54,7 +54,7 @@ def truncate_with_total(text: str, limit: int) -> str:
 class Thresholds:
     """Success and failure thresholds: how many results in a row change a check's status. Pure.
 
-    As in Consul the first result counts at once, unless ``has_status``, and a warning counts as a success.
+    As in Consul, a warning counts as a success. The first result applies at once unless ``has_status`` is set.
     """
 
     def __init__(self, definition: CheckDefinition, *, has_status: bool = False) -> None:

@@ -14,7 +14,7 @@ from raftstate.acl import READ, Authorizer
 from raftstate.acl.rules import INTENTION
 
 RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
-"""``all``: the anonymous token may read nothing that the endpoint lists. ``some``: it may not read everything."""
+"""``all`` if the anonymous token may read nothing that the endpoint lists, ``some`` if it may read only part."""
 
 _SERVICE_PATHS = ("/v1/catalog/service/", "/v1/health/service/", "/v1/health/checks/")
 _RESOURCES = {

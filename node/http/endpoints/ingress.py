@@ -70,7 +70,7 @@ def _without_hidden_auth(ctx: Context, path: IngressPath) -> IngressPath:
 
 
 def _service_problem(path: IngressPath, reasons: Mapping[tuple[str, str], Reason]) -> Reason:
-    """Return the problem with a path's service or, if requests can reach that, with its authentication service."""
+    """Return the problem with a path's service. If that is reachable, check its authentication service."""
     backend, auth = reasons[path.gateway, path.service], reasons.get((path.gateway, path.auth_service))
     if auth is None or auth.cause == NOTHING or backend.cause not in (NOTHING, "errors"):
         return backend

@@ -148,7 +148,7 @@ async def diagnose_calls(
 
 
 async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool) -> Reason | None:
-    """Return a sustained failure of the calls that probes and the destination's counts do not explain."""
+    """Return a sustained call failure that neither the probes nor the destination's counters explain."""
     traffic = (await ctx.mesh.read())[1]
     services = (facts.destination, *facts.routed_to)
     streaks = [

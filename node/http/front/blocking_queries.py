@@ -65,7 +65,7 @@ class ParkedQueries:
         self._park(reader, head, parked, parked.wait_s)
 
     def park_if_unchanged(self, reader: Client, head: Head, stale_read: StaleRead) -> bool:
-        """Park a request without running its handler, if that would find nothing newer; else return False."""
+        """Park a request without running its handler, if there is no newer result. Otherwise return False."""
         parked = head.parked
         try:
             result = stale_read(parked.name, parked.params)

@@ -106,7 +106,7 @@ C = TypeVar("C")
 
 
 class Deadlines(Generic[C]):
-    """Deadlines of connections that all have the same timeout, so that the first to start is the first to expire."""
+    """A queue of connection deadlines. All have the same timeout, so they expire in the order they were added."""
 
     def __init__(self, timeout_s: float, on_expired: Callable[[C], None]) -> None:
         self._timeout_s, self._on_expired = timeout_s, on_expired

@@ -66,8 +66,10 @@ class FastWrites:
         self._idle = asyncio.Event()
 
     def submit(self, head: Head, body: bytes, connection: Client) -> bool:
-        """Propose a request's command; ``connection.send_response`` gets the response later. False: nothing was
-        proposed."""
+        """Propose a request's command; ``connection.send_response`` gets the response later.
+
+        Return False if nothing was proposed.
+        """
         if head.method not in self._methods:
             return False
         found = self._find(head)

@@ -237,7 +237,7 @@ class ExternalConnector:
                 self.status.set_certificate(*certificate)
 
     async def _probe_for_status(self) -> None:
-        """Learn the certificate before the first call, and notice when the service is reachable again."""
+        """Probe the service to fetch its certificate before the first call, and to detect when it recovers."""
         try:
             async with asyncio.timeout(PROBE_TIMEOUT_S):
                 await self.probe()

@@ -21,7 +21,7 @@ TUNNEL_REUSE_S = 30.0
 """How long a pooled tunnel is reused. The proxy resolves the name, so only a new tunnel sees a DNS change."""
 
 _HOSTNAME = re.compile(r"([a-z0-9_-]{1,63}\.)*[a-z_][a-z0-9_-]{0,62}", re.IGNORECASE)
-"""The last label starts with a letter, or the proxy could read the name as an IP address."""
+"""The last label must start with a letter. Otherwise the proxy could read the name as an IP address."""
 _STATUS_LINE = re.compile(rb"HTTP/1\.[01] (\d{3})\b")
 _END_OF_HEAD = re.compile(rb"\n\r?\n")
 
@@ -53,7 +53,10 @@ class Tunnels:
         self.addresses = HostAddresses(proxy.host, proxy.port, tasks, None)
 
     async def open(self, host: str, port: int) -> Connected:
-        """Return a connection whose next byte is the host's first. Raises OSError; has no timeout."""
+        """Open a tunnel, and return the connection with the proxy's response consumed.
+
+        Raises OSError; has no timeout.
+        """
         credentials = read_credentials(self.proxy)
         request = connect_request(host, port, credentials)
         try:

@@ -43,7 +43,10 @@ class Message:
     def __init__(self, head: Http1Request | None, rejection: BadRequest | None = None) -> None:
         self.head = head
         self.rejection = rejection
-        """If set: reply with it, then close. On a message with a head, the body is malformed."""
+        """If set, this reply is sent and the connection is closed.
+
+        On a message with a head, the body is malformed.
+        """
         self.body: list[bytes] = []
         """Parsed pieces of the body that the caller has not consumed yet."""
         self.trailers: list[Field] = []
@@ -76,7 +79,7 @@ class RequestParser:
         self.stopped = False
         """Whether parsing has ended, after a rejection or the connection's last request."""
         self.after_upgrade: Data | None = None
-        """What follows a request for an upgrade: raw bytes if the server switches, otherwise to be parsed
+        """The bytes after an upgrade request. They are relayed if the server switches protocols, and otherwise parsed
         (:meth:`resume`)."""
         self._rewriter: HeadRewriter | None = None
         """A head that llhttp rejected, and that may be rewritten once it is complete."""
@@ -125,7 +128,7 @@ class RequestParser:
         self._account_buffered(0)
 
     def _account_buffered(self, size: int) -> bool:
-        """Set how many bytes the memory budget counts; return False when that is too much."""
+        """Update the bytes charged to the memory budget; return False if that exceeds the budget."""
         before, self._accounted_bytes = self._accounted_bytes, size
         return before == size or self._memory.recount(before, size)
 

@@ -27,7 +27,9 @@ class FloodGuard:
         self._opened += 1
 
     def record_reset(self) -> bool:
-        """Count a stream that was reset or malformed; return whether most end that way (CVE-2023-44487)."""
+        """Count a stream that was reset or malformed; return whether most streams have ended that way
+        (CVE-2023-44487).
+        """
         self._resets += 1
         return self._resets > self._resets_max and self._resets * 2 > self._opened
 

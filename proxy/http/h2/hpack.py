@@ -420,7 +420,9 @@ class Encoder:
             self._first = 0
 
     def _announce_size(self, out: BytesWriter) -> None:
-        """Announce the new table size, and before it the smallest one in between (RFC 7541, section 4.2)."""
+        """Announce the smallest table size since the last header block, and then the new size (RFC 7541, section
+        4.2).
+        """
         if self._smallest_size < self._size_max:
             _write_integer(out, self._smallest_size, 0x1F, 0x20)
         _write_integer(out, self._size_max, 0x1F, 0x20)

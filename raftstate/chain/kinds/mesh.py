@@ -1,4 +1,7 @@
-"""``mesh``: mesh-wide settings. Except for request normalization, a value must match what sidecars already do."""
+"""``mesh``: mesh-wide settings.
+
+Except for request normalization, only values that match the sidecars' fixed behavior are accepted.
+"""
 
 from __future__ import annotations
 
