@@ -468,5 +468,5 @@ class ShareLimits(Verb[LimitAllocation], frozen=True):
 
     verb = "mesh.limits"
     node: str
-    places: dict[str, ProxyDemands]
+    proxies: dict[str, ProxyDemands] = msgspec.field(name="places")
     """The demand, by sidecar ID."""

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 READY_TIMEOUT_S = 40.0
 STOP_TIMEOUT_S = 10.0
 PROBE_WAIT_S = 0.8
-START_LISTENING_S = 15.0
+LISTEN_TIMEOUT_S = 15.0
 _POLL_S = 0.1
 _LOG_LINES_SHOWN = 12
 
@@ -140,7 +140,7 @@ class Supervisor:
         return missing if len(missing) * 2 >= len(self.servers) else []
 
     def wait_ready(
-        self, names: Sequence[str], say: Printer, timeout_s: float = READY_TIMEOUT_S, *, leader: bool = True
+        self, names: Sequence[str], report: Printer, timeout_s: float = READY_TIMEOUT_S, *, leader: bool = True
     ) -> None:
         """Wait until each node serves its API and, with ``leader``, knows the leader.
 
@@ -154,7 +154,7 @@ class Supervisor:
                     raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_end(name)}")
                 if self._has_leader(name) if leader else self._api(name, 0.0).is_reachable():
                     waiting.remove(name)
-                    say(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
+                    report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
             if not waiting:
                 return
             if time.monotonic() - started_at > timeout_s:
@@ -227,7 +227,7 @@ class Supervisor:
 
     def _block(self, name: str, peers: Sequence[str], *, one_way: bool = False) -> None:
         """Set the peers that one node must ignore; a process that was just started may not listen yet."""
-        deadline = time.monotonic() + START_LISTENING_S
+        deadline = time.monotonic() + LISTEN_TIMEOUT_S
         while True:
             try:
                 body = {"Peers": list(peers), "OneWay": one_way}
@@ -332,10 +332,10 @@ def remove(layout: Layout) -> None:
             directory.rmdir()
 
 
-def advice(tried: str) -> str:
+def advice(error_text: str) -> str:
     """Return a hint about a running node of the cluster in ``./lictor-data``; empty if there is none.
 
-    ``tried`` is the error message; nodes whose address appears in it are skipped.
+    ``error_text`` is the error message; nodes whose address appears in it are skipped.
     """
     layout = Layout(Path(DEFAULT_DIR))
     try:
@@ -345,6 +345,6 @@ def advice(tried: str) -> str:
     nodes = sorted(supervisor.names, key=lambda name: supervisor.config.nodes[name].is_server)
     for name in nodes:
         address = supervisor.http_addr(name)
-        if address not in tried and supervisor.state(name) == RUNNING:
+        if address not in error_text and supervisor.state(name) == RUNNING:
             return f"{name} of the cluster in {layout.directory} is running: export LICTOR_HTTP_ADDR={address}"
     return ""

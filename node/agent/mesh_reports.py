@@ -84,7 +84,7 @@ class MeshReports:
         instructions = msgspec.convert(response, ReportInstructions)
         self._watched = instructions.every_s < REPORT_INTERVAL_S
         self._traffic.watch(Watch(instructions.every_s, instructions.taps))
-        for request in instructions.trials:
+        for request in instructions.probes:
             self._tasks.spawn(self._probe(request))
 
     def _report_now(self) -> None:

@@ -103,6 +103,6 @@ async def run_probes(
             if request.node == ctx.agent.options.node:
                 return await ctx.agent.mesh_reports.run_probes(request)
             reply = await ctx.unfiltered.operator(PROBE, {"request": to_msgpack(request)})
-            return msgspec.convert(reply, AgentProbeReply).tried
+            return msgspec.convert(reply, AgentProbeReply).results
     except (NodeError, TimeoutError):
         return ()

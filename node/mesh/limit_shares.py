@@ -29,7 +29,7 @@ SPARE = 0.02
 class _Key:
     """The demand of one client, caller or header value."""
 
-    asked: dict[str, tuple[float, float]] = field(default_factory=dict)
+    demands: dict[str, tuple[float, float]] = field(default_factory=dict)
     """By proxy: the demand as a multiple of the limit, and when it was reported."""
     ahead_s: float = 0.0
     """How far the admitted requests are ahead of the rate limit, in seconds."""
@@ -41,9 +41,9 @@ class _Key:
 
     def total(self, reported: Mapping[str, float]) -> float:
         """Return the total demand as a multiple of the limit. ``reported``: the time of each proxy's last report."""
-        for proxy in [proxy for proxy, (_, at) in self.asked.items() if reported.get(proxy) != at]:
-            del self.asked[proxy]
-        return sum(requested for requested, _ in self.asked.values())
+        for proxy in [proxy for proxy, (_, at) in self.demands.items() if reported.get(proxy) != at]:
+            del self.demands[proxy]
+        return sum(requested for requested, _ in self.demands.values())
 
     def debt_s(self, now: float) -> float:
         """Return the admitted excess, in seconds of the limit. A negative value means there is room for a burst."""
@@ -72,7 +72,7 @@ class LimitShares:
                     continue
                 key = keys[demand.key] = _Key(at=now)
                 self._count += 1
-            key.asked[proxy] = demand.requested, now
+            key.demands[proxy] = demand.requested, now
             key.ahead_s = max(0.0, key.ahead_s - (now - key.at)) + demand.admitted_s
             key.burst_s, key.at = demand.burst_s, now
 
@@ -89,7 +89,7 @@ class LimitShares:
                     continue
                 pace = PACE if debt_s > 0 else 1.0
                 spare = SPARE * total / count
-                requested = key.asked.get(proxy, (0.0, now))[0]
+                requested = key.demands.get(proxy, (0.0, now))[0]
                 share = pace * (requested + spare) / (total + count * spare)
                 found.append(LimitShare(limit, name, round(share, 4)))
         return tuple(found)

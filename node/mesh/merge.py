@@ -32,16 +32,16 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Kind": sidecar.kind,
                 "Ready": sidecar.ready,
                 "CertificateExpires": sidecar.certificate_expires,
-                "Trouble": sidecar.trouble,
+                "Trouble": sidecar.error,
                 "Intentions": sidecar.mode,
                 "Configuration": sidecar.configuration,
                 "Tested": sidecar.tested,
                 "TestedBy": sidecar.tested_by,
                 "Copied": msgspec.to_builtins(sidecar.copied),
-                "Outside": [_external_service_row(one) for one in sidecar.outside],
+                "Outside": [_external_service_row(one) for one in sidecar.external],
                 "Observations": msgspec.to_builtins(sidecar.observations),
                 "Dependencies": msgspec.to_builtins(sidecar.dependencies),
-                "LeftOut": [{**msgspec.to_builtins(one), "Until": time_text(one.until)} for one in sidecar.left_out],
+                "LeftOut": [{**msgspec.to_builtins(one), "Until": time_text(one.until)} for one in sidecar.ejected],
             }
             for sidecar in report.sidecars
         ]

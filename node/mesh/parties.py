@@ -52,7 +52,7 @@ class Party(Wire, frozen=True):
     """Callees only: why the caller's sidecar has ejected it."""
     jwt_error: str = ""
     """Callees only: why its sidecar cannot verify the JWTs that the intentions require."""
-    tried: ProbeResult | None = None
+    probe: ProbeResult | None = None
     """Callees only: the result of the probe; None if it was not probed."""
     lacks_gateway: bool = False
     """Whether it is on an external node that no running terminating gateway serves."""

@@ -104,20 +104,20 @@ class SidecarState(_Row, frozen=True):
     ready: bool
     certificate_expires: str = ""
     """RFC 3339; empty while there is none."""
-    trouble: str = ""
+    error: str = msgspec.field(default="", name="trouble")
     mode: str = ENFORCE
     """How it applies intentions: one of ``raftstate.model.intention.MODES``."""
     counts: bool = True
     """Whether it has reported admitted calls to the agent."""
     configuration: str = ""
     """``present`` if its configuration is current, ``old`` if it is out of date, and empty if not reported."""
-    left_out: tuple[EjectedInstance, ...] = ()
+    ejected: tuple[EjectedInstance, ...] = msgspec.field(default=(), name="left_out")
     """Instances that it has ejected because calls to them failed."""
     tested: str = ""
     """A description of its active fault injection and mirroring."""
     copied: tuple[MirrorCounts, ...] = ()
     """The results of its mirrored requests."""
-    outside: tuple[ExternalState, ...] = ()
+    external: tuple[ExternalState, ...] = msgspec.field(default=(), name="outside")
     """Terminating gateways only: the external services that it serves."""
     tested_by: str = ""
     """The name of the last ``request-tests`` entry described in ``tested``."""
@@ -163,7 +163,7 @@ class AgentProbeReply(_Row, frozen=True):
     """Probe results, in the order of the callees; empty if no agent could run the probes."""
 
     id: str = ""
-    tried: tuple[ProbeResult, ...] = ()
+    results: tuple[ProbeResult, ...] = msgspec.field(default=(), name="tried")
 
 
 class ReportInstructions(_Row, frozen=True):
@@ -173,7 +173,7 @@ class ReportInstructions(_Row, frozen=True):
     """How often the agent's sidecars should report."""
     taps: tuple[Tap, ...] = ()
     """Active taps, whose matching calls are forwarded as they happen."""
-    trials: tuple[AgentProbeRequest, ...] = ()
+    probes: tuple[AgentProbeRequest, ...] = msgspec.field(default=(), name="trials")
     """Probes that the agent should run now."""
 
 

@@ -16,7 +16,7 @@ from raftstate.model.wire import Wire
 from raftstate.state.intention_tables import IntentionKey, intention_key
 from raftstate.state.intentions import describe
 
-CUT, ALLOWED, DEPENDS = "cut", "allowed", "depends"
+BLOCKED, ALLOWED, DEPENDS = "cut", "allowed", "depends"
 
 
 class Effect(Wire, frozen=True):
@@ -97,7 +97,7 @@ def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tupl
         if new_decision.allowed and (not old_decision.allowed or pair["Refusals"]):
             yield ALLOWED, _reason(new_decision)
         elif not new_decision.allowed and (pair["Calls"] or pair["Active"]):
-            yield CUT, _reason(new_decision)
+            yield BLOCKED, _reason(new_decision)
         return
     known = [request for request in pair["Requests"] if request["Path"]]
     for request in known:
@@ -105,7 +105,7 @@ def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tupl
         old_result = old.decide_request(source, destination, "", requested)
         new_result = new.decide_request(source, destination, "", requested)
         if old_result.allowed != new_result.allowed:
-            yield ALLOWED if new_result.allowed else CUT, _reason(new_result), request["Method"], request["Path"]
+            yield ALLOWED if new_result.allowed else BLOCKED, _reason(new_result), request["Method"], request["Path"]
     if _has_headers(old_decision) or _has_headers(new_decision):
         yield DEPENDS, "the permissions match on headers, which are not recorded"
     elif len(known) < len(pair["Requests"]) or not known:

@@ -131,9 +131,11 @@ def explain(facts: Facts) -> Reason:
 
 
 def _success_text(facts: Facts) -> str:
-    tried = sum(callee.tried is not None for callee in facts.callees)
+    probed = sum(callee.probe is not None for callee in facts.callees)
     proof = (
-        f"{tried} of {len(facts.callees)} instances were probed" if tried else "no instance could be probed from here"
+        f"{probed} of {len(facts.callees)} instances were probed"
+        if probed
+        else "no instance could be probed from here"
     )
     text = f"nothing is blocking calls from {facts.source} to {facts.destination}: {proof}"
     if facts.tested:
@@ -328,10 +330,10 @@ def _cannot_verify_jwts(facts: Facts) -> Iterator[Reason]:
 
 def _failed_probes(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
     """Yield the first failed probe, if no probe of a usable instance succeeded."""
-    tried = [callee for callee in callees if callee.tried is not None and not (callee.failing or callee.revoked)]
-    if not tried or any(item.tried is not None and not item.tried.cause for item in tried):
+    probed = [callee for callee in callees if callee.probe is not None and not (callee.failing or callee.revoked)]
+    if not probed or any(item.probe is not None and not item.probe.cause for item in probed):
         return
-    yield from _counted([_probe_reason(facts, item, item.tried) for item in tried if item.tried is not None])
+    yield from _counted([_probe_reason(facts, item, item.probe) for item in probed if item.probe is not None])
 
 
 _CERTIFICATE = frozenset(
@@ -351,54 +353,54 @@ EGRESS_REMEDY = (
 _PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
 
 
-def _probe_reason(facts: Facts, callee: Party, tried: ProbeResult) -> Reason:
+def _probe_reason(facts: Facts, callee: Party, probe: ProbeResult) -> Reason:
     clocks = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
-    if tried.cause in _CERTIFICATE and clocks:
-        return Reason("clock", f"{clocks} ({tried.text})", CLOCK_REMEDY)
-    if tried.cause in _CERTIFICATE:
+    if probe.cause in _CERTIFICATE and clocks:
+        return Reason("clock", f"{clocks} ({probe.text})", CLOCK_REMEDY)
+    if probe.cause in _CERTIFICATE:
         return Reason(
             "certificate",
-            f"certificate verification failed between {facts.source} and {callee.named}: {tried.text}",
+            f"certificate verification failed between {facts.source} and {callee.named}: {probe.text}",
             "check that both agents can reach a server to renew certificates, and that their clocks agree: "
             "lictor check",
         )
-    if tried.cause == "revoked":
-        return Reason("revoked", f"{callee.named} does not accept the call: {tried.text}", "lictor identity list")
-    if tried.cause in _PORT:
+    if probe.cause == "revoked":
+        return Reason("revoked", f"{callee.named} does not accept the call: {probe.text}", "lictor identity list")
+    if probe.cause in _PORT:
         return Reason(
             "port",
-            f"the sidecar of {callee.named} cannot be reached at {tried.address}: {tried.text}",
-            f"allow traffic to {tried.address} from the hosts of {facts.source}, and check that no other "
+            f"the sidecar of {callee.named} cannot be reached at {probe.address}: {probe.text}",
+            f"allow traffic to {probe.address} from the hosts of {facts.source}, and check that no other "
             "process listens there",
         )
-    if tried.cause == "app-down" and facts.is_external:
+    if probe.cause == "app-down" and facts.is_external:
         return Reason(
             "outside",
-            f"the gateway {callee.named} cannot reach {(facts.routed_to or (facts.destination,))[0]}: {tried.text}",
+            f"the gateway {callee.named} cannot reach {(facts.routed_to or (facts.destination,))[0]}: {probe.text}",
             EGRESS_REMEDY,
         )
-    if tried.cause == "app-down":
+    if probe.cause == "app-down":
         return Reason(
             "app",
-            f"the application {callee.named} is not accepting connections: {tried.text}",
+            f"the application {callee.named} is not accepting connections: {probe.text}",
             "start the application, and check that it listens on the registered port: lictor catalog instances "
             f"{(facts.routed_to or (facts.destination,))[0]}",
         )
-    if tried.cause == "unusable-answer" and facts.is_external:
-        return Reason("outside", f"{facts.destination} is reachable, but {tried.text}", EGRESS_REMEDY)
-    if tried.cause == "unusable-answer":
+    if probe.cause == "unusable-answer" and facts.is_external:
+        return Reason("outside", f"{facts.destination} is reachable, but {probe.text}", EGRESS_REMEDY)
+    if probe.cause == "unusable-answer":
         service = (facts.routed_to or (facts.destination,))[0]
         return Reason(
             "app",
-            f"the application {callee.named} sent {facts.source} no valid response: {tried.text}",
+            f"the application {callee.named} sent {facts.source} no valid response: {probe.text}",
             "check the application's log, and that it uses the declared protocol: lictor config read -kind "
             f"service-defaults -name {service}",
         )
-    if tried.cause == "denied":
+    if probe.cause == "denied":
         return Reason(
-            "denied", f"denied by {callee.named}: {tried.text}", f"lictor intentions match {facts.destination}"
+            "denied", f"denied by {callee.named}: {probe.text}", f"lictor intentions match {facts.destination}"
         )
-    return Reason("unclear", f"{callee.named} does not accept the call: {tried.text}", "check the log of its sidecar")
+    return Reason("unclear", f"{callee.named} does not accept the call: {probe.text}", "check the log of its sidecar")
 
 
 def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
@@ -408,14 +410,14 @@ def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
     """
     found = []
     for party in parties:
-        tried = party.tried.text if party.tried is not None and party.tried.cause not in ("", cause) else ""
+        detail = party.probe.text if party.probe is not None and party.probe.cause not in ("", cause) else ""
         known = (
             party.agent,
             party.sidecar,
             party.revoked,
             party.failing,
             party.jwt_error,
-            tried,
+            detail,
             party.ejected,
             party.clock,
         )

@@ -35,14 +35,14 @@ class SharedLimits:
         self._agents[request.node] = now
         workers = {
             (sidecar, worker): [demand for demand in sidecar_report.demands if demand.worker == worker]
-            for sidecar, sidecar_report in request.places.items()
+            for sidecar, sidecar_report in request.proxies.items()
             for worker in {demand.worker for demand in sidecar_report.demands} or {0}
         }
         for (sidecar, worker), demands in workers.items():
-            self._shares.take(f"{request.node}/{sidecar}/{worker}", request.places[sidecar].limits, demands, now)
+            self._shares.take(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, demands, now)
         shares: dict[str, tuple[LimitShare, ...]] = {}
         for sidecar, worker in workers:
-            found = self._shares.of(f"{request.node}/{sidecar}/{worker}", request.places[sidecar].limits, now)
+            found = self._shares.of(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, now)
             worker_shares = (msgspec.structs.replace(item, worker=worker) for item in found)
             shares[sidecar] = (*shares.get(sidecar, ()), *worker_shares)
         return LimitAllocation(shares=shares, every_s=max(REPORT_INTERVAL_S, len(self._agents) / AGENTS_PER_S))

@@ -254,7 +254,7 @@ class MeshTraffic:
             ]
         try:
             for completed in asyncio.as_completed(requests):
-                if (reply := await completed) is not None and reply.tried:
+                if (reply := await completed) is not None and reply.results:
                     return reply
             return AgentProbeReply()
         finally:

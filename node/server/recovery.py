@@ -1,4 +1,4 @@
-"""``lictor operator raft recover``: lets a stopped server rejoin its peers after its Raft data was damaged or lost."""
+"""``lictor operator raft recover``: lets a stopped server with damaged or lost Raft data rejoin its peers."""
 
 from __future__ import annotations
 

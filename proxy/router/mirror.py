@@ -152,7 +152,7 @@ class _MirrorClient:
                 self._service,
                 same=int(same),
                 other=int(not same),
-                differed="" if same else f"{outcome} in place of {self._original}",
+                last_difference="" if same else f"{outcome} in place of {self._original}",
                 request_s=self._original_s,
                 mirror_s=monotonic() - self._started,
             )

@@ -95,8 +95,8 @@ class Routing:
 
     def to_service(self, service: str, view: RequestView) -> PlanRoute | None:
         """Return the route of a gateway's own request to a service; None if the plan does not include it."""
-        entrance = self._plan.entrances.get(service)
-        return self._route_from(entrance, view, None, None) if entrance is not None else None
+        start_node = self._plan.entrances.get(service)
+        return self._route_from(start_node, view, None, None) if start_node is not None else None
 
     def optional_filters(self) -> frozenset[object]:
         """Return the settings of the optional filters that a gateway's rules use."""

@@ -59,7 +59,7 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
     """Mirrored requests that got the same status as the original."""
     other: int = 0
     """Mirrored requests that got a different status."""
-    differed: str = ""
+    last_difference: str = msgspec.field(default="", name="Differed")
     """The most recent difference, with both statuses."""
     lost: int = 0
     """Mirrored requests that got no response."""
@@ -74,7 +74,7 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
         """Return the sum of both; ``other`` is the newer one."""
         summed = ("same", "other", "lost", "skipped", "request_s", "mirror_s")
         changes: dict[str, Any] = {name: getattr(self, name) + getattr(other, name) for name in summed}
-        return MirrorCounts(self.service, differed=other.differed or self.differed, **changes)
+        return MirrorCounts(self.service, last_difference=other.last_difference or self.last_difference, **changes)
 
     @property
     def description(self) -> str:
@@ -89,7 +89,7 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
             f"{self.service} responded to {responses} mirrored requests, "
             f"{100 * self.same / responses:.0f} % with the same status"
         )
-        text += f" (last difference: {self.differed})" if self.differed else ""
+        text += f" (last difference: {self.last_difference})" if self.last_difference else ""
         return f"{text}, in an average of {times}" + (f"; {self.lost} got no response" if self.lost else "")
 
 

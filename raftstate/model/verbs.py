@@ -11,7 +11,7 @@ from raftstate.model.intention import ALLOW, HTTPMatch, Permission
 L4_VERBS = ("tcp", "any")
 HTTP_VERB = "http"
 METHODS = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE")
-"""RFC 9110, section 9, and RFC 5789, except CONNECT, which a sidecar always rejects."""
+"""RFC 9110, section 9, and RFC 5789, except CONNECT."""
 
 
 def verbs_to_permissions(verb: str) -> tuple[Permission, ...]:

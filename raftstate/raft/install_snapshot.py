@@ -161,7 +161,7 @@ class SnapshotTransfer(Replication):
             self._reply(peer, message, self._install.chunks)
             return
         if message.index <= self.commit:
-            # This server already has everything that it has committed, but may confirm only what is durable.
+            # The snapshot is not needed: those entries are committed here. Confirm that once they are durable.
             self._drop_receiving()
             self._send_after_sync.append((peer, SnapshotReply(self.term, message.index, 0, True, message.round)))
             return

@@ -34,7 +34,7 @@ class Reads:
 
     @property
     def wants_round(self) -> bool:
-        """Whether a round should begin now: reads are queued, and no earlier read is waiting for a round in flight."""
+        """Whether a round should begin now: reads are queued, and no earlier one waits for a round in flight."""
         return bool(self._next) and not self._waiting
 
     def begin_round(self, now: float) -> int:

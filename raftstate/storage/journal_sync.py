@@ -49,7 +49,7 @@ class Group(Protocol):
         """Write and fdatasync; blocks."""
 
     def write(self) -> int:
-        """Write if that only needs the page cache, and return the descriptor to sync, or -1 if `sync` must be called."""
+        """Write if that only needs the page cache, and return the descriptor to sync, or -1 if `sync` is needed."""
 
     def synced(self, error: OSError | None) -> None:
         """Record that the fdatasync after `write` finished. Raises JournalFailed for an `error`."""

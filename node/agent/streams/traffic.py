@@ -96,11 +96,11 @@ class TrafficReports:
             state,
             mode=sidecar.mode,
             configuration="" if not sidecar.applied else "present" if is_current else "old",
-            left_out=sidecar.ejected[:EJECTED_MAX],
+            ejected=sidecar.ejected[:EJECTED_MAX],
             tested=sidecar.feed.describe_tests(time.time())[:MESSAGE_CHARS_MAX],
             tested_by=next((test.name for test in reversed(sidecar.feed.tests) if test.description(time.time())), ""),
             copied=sidecar.mirrored,
-            outside=sidecar.external[:STATES_MAX],
+            external=sidecar.external[:STATES_MAX],
             observations=sidecar.observations,
             dependencies=sidecar.feed.dependencies(),
             routes=() if sidecar.unresponsive else sidecar.routes.rows(),  # its last rates are stale

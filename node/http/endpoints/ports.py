@@ -38,7 +38,7 @@ async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
             From=node, Service=service, Instance=instance, Address=item.address, Cause=item.cause, Text=item.text
         )
         for node, reply in zip(nodes, replies, strict=True)
-        for (service, _, instance), item in zip(callees, reply.tried, strict=False)
+        for (service, _, instance), item in zip(callees, reply.results, strict=False)
     ]
     return json_response(found)
 

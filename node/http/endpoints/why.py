@@ -96,9 +96,9 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     requested = (method or "GET", path or "/") if path or method else None
     facts, reason = await diagnose_calls(ctx, source, destination, requested)
     probes = tuple(
-        from_fields_of(InstanceProbe, callee.tried, instance=callee.id, node=callee.node)
+        from_fields_of(InstanceProbe, callee.probe, instance=callee.id, node=callee.node)
         for callee in facts.callees
-        if callee.tried is not None
+        if callee.probe is not None
     )
     problems = instance_problems((*facts.callers, *facts.callees), reason.cause)
     return json_response(from_fields_of(Why, reason, status=CAUSES[reason.cause], tried=probes, troubles=problems))
@@ -437,7 +437,7 @@ class _FactCollector:
         outcomes = await self._probe(caller, [(item.service, item.node, item.service_id) for item in targets])
         probes = {(item.node, item.service_id): outcome for item, outcome in zip(targets, outcomes, strict=False)}
         callees = [
-            msgspec.structs.replace(callee, tried=probes.get((callee.node, callee.id))) for callee in facts.callees
+            msgspec.structs.replace(callee, probe=probes.get((callee.node, callee.id))) for callee in facts.callees
         ]
         return msgspec.structs.replace(facts, callees=tuple(callees))
 
@@ -451,7 +451,7 @@ class _FactCollector:
             reply = await backend.operator(PROBE, {"request": to_msgpack(request)})
         except BadRequestFromServer:
             return ()  # a server of an older release
-        return msgspec.convert(reply, AgentProbeReply).tried
+        return msgspec.convert(reply, AgentProbeReply).results
 
 
 def _has_upstream(sidecar: InstanceHealth, service: str, ports: set[int]) -> bool:

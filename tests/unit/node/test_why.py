@@ -10,7 +10,7 @@ from node.mesh.parties import Party
 from node.mesh.why import CAUSES, Facts, RecentCalls, Share, Verdict, explain, instance_problems
 from raftstate.model.sidecar import ProbeResult
 
-WEB, API = Party("web-1", "n1"), Party("api-1", "n2", tried=ProbeResult(address="10.0.0.2:20000"))
+WEB, API = Party("web-1", "n1"), Party("api-1", "n2", probe=ProbeResult(address="10.0.0.2:20000"))
 CLOCK = "the clock of n2 is 900 s behind the servers'"
 
 
@@ -20,7 +20,7 @@ def _api(**changes: Any) -> tuple[Party, ...]:
 
 
 def _tried(cause: str, text: str = "why", **changes: Any) -> tuple[Party, ...]:
-    return _api(tried=ProbeResult(cause, text, "10.0.0.2:20000"), **changes)
+    return _api(probe=ProbeResult(cause, text, "10.0.0.2:20000"), **changes)
 
 
 BROKEN: list[tuple[str, dict[str, Any], str, str]] = [
@@ -172,7 +172,7 @@ def test_a_partial_failure_is_reported_even_though_other_calls_succeed() -> None
     assert found(Party("api-2", "n3", failing="'http': 503")).startswith(f"unhealthy: {led}: api has no healthy")
     (refused,) = _tried("app-down", "Connection refused", id="api-2", node="n3")
     assert found(refused).startswith(f"app: {led}: the application api-2 on n3 is not accepting connections")
-    assert found(Party("api-2", "n3", tried=ProbeResult())).startswith("nothing: ")
+    assert found(Party("api-2", "n3", probe=ProbeResult())).startswith("nothing: ")
 
 
 def test_calls_go_to_no_instance_whose_check_fails() -> None:

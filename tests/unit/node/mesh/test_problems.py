@@ -282,7 +282,9 @@ def test_injected_faults_and_mirrors_are_reported_with_comparisons_and_drop_reas
         (one,) = found(traffic=meshes.traffic([], [meshes.sidecar("api") | done] * 2))
         return one
 
-    one = tested(MirrorCounts("next", same=3, other=1, differed="404 in place of 200", request_s=0.04, mirror_s=0.08))
+    one = tested(
+        MirrorCounts("next", same=3, other=1, last_difference="404 in place of 200", request_s=0.04, mirror_s=0.08)
+    )
     assert (one.cause, one.level, one.service) == ("tested", INFO, "api")
     assert one.text == (
         "api: all requests are copied to next, by request-tests 'api'; next responded to 8 mirrored requests, "

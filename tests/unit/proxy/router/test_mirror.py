@@ -64,7 +64,7 @@ async def test_a_mirrored_request_reaches_the_other_service_and_its_response_is_
         assert (seen.method, seen.target, seen.body, seen.header("x-key")) == ("POST", "/a?b=1", b"hello", ["5"])
         assert seen.header("x-lictor-copy-of") == ["api"]
         (counts,) = api.sidecar.report().mirrored
-        assert (counts.same, counts.differed, counts.lost) == (0, "404 in place of 200", 0)
+        assert (counts.same, counts.last_difference, counts.lost) == (0, "404 in place of 200", 0)
         assert counts.mirror_s > counts.request_s > 0
         await ask(b"x" * (request_copies.BODY_BYTES_MAX + 1))
         assert api.sidecar.report().mirrored[0].skipped == 1
