@@ -365,7 +365,8 @@ class _Attribution:
             remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
         elif reason == NO_RESPONSE:
             remedy = (
-                f"the application may be hung: check its log or restart it; to watch its calls: lictor tap {service}"
+                "unless clients disconnected early, the application may be hung: check its log or restart it; to "
+                f"watch its calls: lictor tap {service}"
             )
         else:
             remedy = f"check the application's log, and watch its calls: lictor tap {service}"

@@ -187,6 +187,21 @@ async def test_a_listener_that_resets_a_connection_is_not_blamed_on_a_firewall()
         assert (await probe_listener({"db": spec}, "db")).cause == ""
 
 
+async def test_why_knows_that_a_wildcard_listener_does_not_match_an_external_service(mesh: SmallMesh) -> None:
+    await mesh.register("billing", mesh.app.port)
+    listener = {"Port": free_ports(1)[0], "Protocol": "http", "Services": [{"Name": "*"}]}
+    await mesh.write(
+        {"Kind": "terminating-gateway", "Name": "egress", "Services": [{"Name": "billing"}]},
+        {"Kind": "ingress-gateway", "Name": "all", "Listeners": [listener]},
+    )
+    await mesh.run("intentions", "create", "all", "*")
+    await mesh.start("egress", kind="terminating-gateway")
+    await mesh.start("all", kind="ingress-gateway")
+    await poll(lambda: mesh.lictor("why", "all", "shop"), lambda result: result[0] == 0)
+    code, output = await mesh.lictor("why", "all", "billing")
+    assert (code, "has no route to billing" in output) == (CAUSES["route"], True)
+
+
 def has_sustained_failure(traffic: dict[str, Any]) -> bool:
     return bool(failures.sustained(proxies_of(traffic)))
 

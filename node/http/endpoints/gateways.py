@@ -21,7 +21,7 @@ from raftstate.chain.ingress_paths import IngressPath, gateways, ingress_paths
 from raftstate.chain.kinds.acme_certificate import ACME_CERTIFICATE
 from raftstate.chain.kinds.api_gateway import API_GATEWAY
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
-from raftstate.model.catalog import InstanceHealth
+from raftstate.model.catalog import SIDECAR_SUFFIX, InstanceHealth
 from raftstate.model.external import GatewayLink
 from raftstate.model.plan import Plan
 
@@ -94,9 +94,18 @@ async def _problems(ctx: Context) -> dict[str, list[str]]:
     return found
 
 
+async def _wildcard_candidates(ctx: Context, entries: Entries) -> list[str]:
+    """Return the services that the ``*`` of an ingress listener can match: those that have a sidecar."""
+    names = set((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).value)
+    found = {name for name in names if name + SIDECAR_SUFFIX in names}
+    for gateway in gateways(entries):  # a sidecar may be registered under any name
+        found.update(await wildcard_destinations(ctx.unfiltered, ctx.agent.options.datacenter, gateway, entries))
+    return sorted(found & names)
+
+
 async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[IngressPath]:
     """Return the ingress routes to a service, including those that reach it through another service's entries."""
-    names = sorted((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).value)
+    names = await _wildcard_candidates(ctx, entries)
     backends = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
     entry_services = {service}
     for name in backends - entry_services:

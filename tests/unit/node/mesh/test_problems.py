@@ -135,7 +135,8 @@ def test_the_remedy_for_errors_shows_calls_that_exist() -> None:
         ),
         (
             "gave no whole answer",
-            "the application may be hung: check its log or restart it; to watch its calls: lictor tap api",
+            "unless clients disconnected early, the application may be hung: check its log or restart it; to watch "
+            "its calls: lictor tap api",
         ),
         ("answered with the gRPC status 14", "check the application's log, and watch its calls: lictor tap api"),
         (
