@@ -11,7 +11,7 @@ from typing import Any
 
 from cli.commands.apply_rows import Row, imported_intention, parse_rows
 from cli.errors import UsageError
-from node.external.sharing import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
+from node.external.assignment import EXTERNAL_NODE, NODE_HEALTH, is_runnable, is_set
 from raftstate.model.acl import ANONYMOUS_ID
 
 TOKEN, QUERY, NODE = "token", "prepared query", "external node"

@@ -30,7 +30,7 @@ from node.agent.views import Views
 from node.backend import Backend
 from node.config import NodeConfig
 from node.errors import NodeError
-from node.external.sharing import CAPABILITIES_META
+from node.external.assignment import CAPABILITIES_META
 from node.host.data_dir import node_id
 from node.tasks import Tasks
 from node.verbs import GetAutopilotHealth, RemovePeer, TransferLeader, call_verb

@@ -21,7 +21,7 @@ from node.agent.definitions import CheckDefinition
 from node.agent.options import AgentOptions
 from node.backend import Backend
 from node.errors import NodeError
-from node.external.sharing import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
+from node.external.assignment import CHECKS, INTERNAL_ADDRESSES, NODE_HEALTH, PING
 from node.external.verbs import AssignedCheck, AssignedChecks, GetAssignedChecks, RemoveInstance, ReportResult
 from node.input.consul_json import BadJson, convert
 from node.tasks import Tasks

@@ -10,7 +10,7 @@ from typing import Any
 from msgspec import UNSET
 from msgspec.structs import replace
 
-from node.external.sharing import CAPABILITIES_META
+from node.external.assignment import CAPABILITIES_META
 from node.http.responses.catalog import (  # fmt: skip
     AgentHealthCheckRow,
     AgentServiceRow,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 
-from node.external.sharing import EXTERNAL_NODE, is_set
+from node.external.assignment import EXTERNAL_NODE, is_set
 from node.mesh.restart import restart_command
 from raftstate.model.catalog import CRITICAL, SERF_HEALTH, TOKEN_CHECK_SUFFIX, Check, InstanceHealth
 from raftstate.model.sidecar import ProbeResult

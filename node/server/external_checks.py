@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from node.backend import Applied
 from node.errors import BadRequest, Refused
-from node.external.sharing import (
+from node.external.assignment import (
     EXTERNAL_NODE,
     EXTERNAL_PROBE,
     NODE_HEALTH,
@@ -79,7 +79,7 @@ class ExternalChecks:
         self._catalog_version: tuple[Any, ...] = ()
         self._next_read_at = 0.0
         self._nodes: dict[str, _NodeChecks] = {}
-        self._sharing = CheckAssigner(())
+        self._assigner = CheckAssigner(())
         self._versions: dict[str, str] = {}
         """By agent; agents without checks have no entry."""
 
@@ -88,7 +88,7 @@ class ExternalChecks:
         self._refresh()
         return self._versions.get(agent, "")
 
-    # -- verbs -----------------------------------------------------------------------------------------------------
+    # -- RPCs ------------------------------------------------------------------------------------------------------
 
     async def assigned(self, request: GetAssignedChecks) -> AssignedChecks:
         """Return the checks assigned to an agent."""
@@ -166,30 +166,30 @@ class ExternalChecks:
             return
         esm_service = _healthy_esm(store)
         checkers = () if esm_service else tuple(_checkers(store))
-        if self._sharing.checkers != checkers:
-            self._sharing = CheckAssigner(checkers)
+        if self._assigner.checkers != checkers:
+            self._assigner = CheckAssigner(checkers)
         for node in external:
             existing = store.checks.by_node.get(node.node, {}).values()
             assignments = _assign_checks(
-                node, {check.check_id: check for check in existing}, self._sharing, esm_service
+                node, {check.check_id: check for check in existing}, self._assigner, esm_service
             )
             yield _NodeChecks(node, {item.check.check_id: item for item in assignments})
 
 
 def _assign_checks(
-    node: Node, checks_by_id: dict[str, Check], sharing: CheckAssigner, esm_service: str
+    node: Node, checks_by_id: dict[str, Check], assigner: CheckAssigner, esm_service: str
 ) -> Iterator[_Assignment]:
     """Yield the checks of an external node, each with its assigned agent."""
-    default_checker = sharing.checker_of(node.node)
+    default_checker = assigner.checker_of(node.node)
     unassigned_reason = f"the service {esm_service} runs it" if esm_service else NO_AGENT
     if is_set(node.meta, EXTERNAL_PROBE) and node.address:
         ping = checks_by_id.pop(NODE_HEALTH, None) or Check(node.node, NODE_HEALTH, "External Node Status", status="")
         ping_needs = _PING | host_capabilities(node.address)
-        agent = sharing.checker_of(node.node, ping_needs) or sharing.checker_of(node.node, _PING)
+        agent = assigner.checker_of(node.node, ping_needs) or assigner.checker_of(node.node, _PING)
         yield _Assignment(ping, agent, "" if agent else NO_PING_REASON if default_checker else unassigned_reason)
     for check in checks_by_id.values():
         if is_runnable(check.definition):
-            agent = sharing.checker_of(node.node, required_capabilities(check.definition)) or default_checker
+            agent = assigner.checker_of(node.node, required_capabilities(check.definition)) or default_checker
             yield _Assignment(check, agent, "" if agent else unassigned_reason)
         else:
             yield _Assignment(check, unassigned_reason=NOT_RUNNABLE_REASON)

@@ -78,7 +78,7 @@ class Logins:
         except Refused as error:
             raise BadRequest(f"Invalid Auth Method: {error}") from None
 
-    # -- verbs -----------------------------------------------------------------------------------------------------
+    # -- RPCs ------------------------------------------------------------------------------------------------------
 
     async def login(self, request: Login) -> NewToken:
         """Exchange another system's token for an ACL token. Raises Refused (403)."""

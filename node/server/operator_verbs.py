@@ -125,7 +125,7 @@ class OperatorVerbs:
         names = self._names()
         return server if server in names else next((id for id, name in names.items() if name == server), server)
 
-    # -- leader verbs ----------------------------------------------------------------------------------------------
+    # -- leader RPCs -----------------------------------------------------------------------------------------------
 
     async def _configuration(self, request: v.GetRaftConfiguration) -> v.RaftConfiguration:
         await self._replica.reads.barrier("consistent" if request.consistent else "default")
@@ -180,7 +180,7 @@ class OperatorVerbs:
     async def _rotate_root(self, request: v.RotateRoot) -> Any:
         return await self._authority.rotate(request_id=request.request_id)
 
-    # -- local verbs -----------------------------------------------------------------------------------------------
+    # -- local RPCs ------------------------------------------------------------------------------------------------
 
     async def _raft_status(self, request: v.GetRaftStatus) -> v.RaftStatus:
         replica, names = self._replica, self._names()

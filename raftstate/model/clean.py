@@ -40,7 +40,7 @@ def bare_host(text: str) -> str | None:
 
 
 def clean_host(value: Any) -> Any:
-    """Return the `bare_host` of a string, and any other value unchanged. Raises ValueError if it is no host."""
+    """Return the `bare_host` of a string, and any other value unchanged. Raises ValueError for an invalid host."""
     if not isinstance(value, str):
         return value
     if (host := bare_host(value)) is not None:

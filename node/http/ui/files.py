@@ -71,15 +71,15 @@ def _file(body: bytes, suffix: str) -> File:
 
 def _kinds() -> bytes:
     """Return the editor's description of each kind of configuration entry."""
-    return msgspec.json.encode({name: _described(kind) for name, kind in KINDS.items()})
+    return msgspec.json.encode({name: _editor_schema(kind) for name, kind in KINDS.items()})
 
 
-def _described(kind: Kind) -> dict[str, object]:
+def _editor_schema(kind: Kind) -> dict[str, object]:
     return {
         "label": kind.page.label,
-        "what": kind.page.description,
+        "description": kind.page.description,
         "fields": kind.page.fields,
-        "fresh": kind.page.template,
+        "template": kind.page.template,
         "name": kind.only_name,
         "alwaysIncluded": kind.always_included,
         "secrets": SECRET_FIELDS.get(kind.name, ()),

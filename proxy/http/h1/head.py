@@ -234,7 +234,7 @@ def _without_listed(headers: Headers, connection: bytes) -> Headers:
 
 
 def without_upgrade(method: bytes, target: bytes, version: str, raw: Sequence[Field]) -> bytes:
-    """Return a head, as parsed, without its request for an upgrade, to be parsed again."""
+    """Rebuild a parsed request head without its upgrade request, so that it can be parsed again."""
     pieces = [method, b" ", target, b" HTTP/", version.encode(), b"\r\n"]
     for name, value in raw:
         lower = name.lower()
@@ -265,7 +265,7 @@ class Http1Response(ResponseHead):
         self.upgrade = b""
 
     def serialize(self, *, extra: bytes = b"", body: bytes = b"") -> bytes:
-        """Return the head to send, with the lines ``extra``, each with its line end, and then ``body``.
+        """Serialize the head, followed by ``body``. ``extra`` holds additional CRLF-terminated header lines.
 
         A final response without a date gets the current one (RFC 9110, section 6.6.1).
         """

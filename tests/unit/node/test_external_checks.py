@@ -17,7 +17,7 @@ from node.agent.external import ExternalChecker
 from node.agent.options import AgentOptions
 from node.backend import Applied
 from node.errors import Refused
-from node.external.sharing import CAPABILITIES_META, NODE_HEALTH
+from node.external.assignment import CAPABILITIES_META, NODE_HEALTH
 from node.external.verbs import ExternalCheck, ListExternal, RemoveInstance, ReportResult
 from node.server import external_checks
 from raftstate.model.catalog import CRITICAL, PASSING, SERF_HEALTH, Check, Node, ServiceInstance

@@ -92,4 +92,4 @@ async def test_every_kind_is_listed_exported_and_shown(tmp_path: Path, capsys: p
         assert exported == {"ConfigEntries": [ENTRY]}
         assert f"{KIND}, mesh" in (await put(node, ENTRY | {"Kind": "made-up"}))[1]
         shown = (await node.get(f"/ui/assets/{KINDS_FILE}"))[KIND]
-        assert (shown["label"], shown["fresh"]["Port"]) == ("Made-up gateway", 8443)
+        assert (shown["label"], shown["template"]["Port"]) == ("Made-up gateway", 8443)

@@ -20,7 +20,7 @@ const labelOf = (kind) => KINDS[kind]?.label ?? kind;
 
 const about = (kind) => [
   h("h2", {}, labelOf(kind)),
-  h("p", { class: "hint" }, KINDS[kind]?.what),
+  h("p", { class: "hint" }, KINDS[kind]?.description),
   h("dl", { class: "fields" }, Object.entries(KINDS[kind]?.fields ?? {}).map(([name, text]) => [h("dt", {}, h("code", {}, name)), h("dd", {}, text)])),
 ];
 

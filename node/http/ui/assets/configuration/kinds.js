@@ -30,4 +30,4 @@ export function editable({ CreateIndex, ModifyIndex, Status, ...entry }) {
 }
 
 /** Return the fields of a new entry. */
-export const template = (kind, name) => JSON.parse(JSON.stringify(KINDS[kind].fresh).replaceAll("$NAME", () => JSON.stringify(name).slice(1, -1)));
+export const template = (kind, name) => JSON.parse(JSON.stringify(KINDS[kind].template).replaceAll("$NAME", () => JSON.stringify(name).slice(1, -1)));
