@@ -38,7 +38,7 @@ CommandSpec = tuple[tuple[Flag, ...], str]
 
 
 @dataclass(frozen=True)
-class Family:
+class ObjectType:
     """One kind of ACL object and its commands."""
 
     noun: str
@@ -58,7 +58,7 @@ class Family:
 
     @property
     def command_name(self) -> str:
-        """The family's word in commands and paths."""
+        """The type's name in commands and paths."""
         return self.noun.replace(" ", "-")
 
     def _lookup(self, api: Api, args: Args) -> dict[str, Any]:
@@ -205,7 +205,7 @@ def _rule(args: Args, old: dict[str, Any]) -> dict[str, Any]:
     return body
 
 
-POLICIES = Family(
+POLICIES = ObjectType(
     "policy",
     "policies",
     {name: name for name in ("ID", "Name", "Description")},
@@ -213,7 +213,7 @@ POLICIES = Family(
     _ID_OR_NAME,
     "-name web",
 )
-ROLES = Family(
+ROLES = ObjectType(
     "role",
     "roles",
     {"ID": "ID", "Name": "Name", "Policies": names("Policies"), "Identities": identities},
@@ -221,7 +221,7 @@ ROLES = Family(
     _ID_OR_NAME,
     "-name ops",
 )
-METHODS = Family(
+METHODS = ObjectType(
     "auth method",
     "auth methods",
     {"Name": "Name", "Type": "Type", "Expires": "MaxTokenTTL", "Description": "Description"},
@@ -231,7 +231,7 @@ METHODS = Family(
     dependents="binding rules and tokens",
     purpose=", which lets clients log in with a JWT or OIDC",
 )
-RULES = Family(
+RULES = ObjectType(
     "binding rule",
     "binding rules",
     {name: name for name in ("ID", "AuthMethod", "BindType", "BindName", "Selector")},

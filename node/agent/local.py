@@ -33,7 +33,7 @@ class SidecarOrigin(msgspec.Struct, frozen=True):
 
     digest: str = ""
     """Digest of the definition that the process sent; empty if no sidecar process registered the service."""
-    overruled: bool = False
+    overridden: bool = msgspec.field(default=False, name="overruled")
     """Whether someone else has since registered the sidecar differently. That registration takes precedence."""
     declared: bool = False
     """Whether someone else registered the sidecar before its process did."""
@@ -41,7 +41,7 @@ class SidecarOrigin(msgspec.Struct, frozen=True):
     @property
     def is_declared(self) -> bool:
         """Whether the registration is owned by someone other than the sidecar's process."""
-        return self.declared or self.overruled or not self.digest
+        return self.declared or self.overridden or not self.digest
 
 
 NO_ORIGIN = SidecarOrigin()

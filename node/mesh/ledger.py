@@ -149,7 +149,7 @@ class Ledger:
         self._now = 0.0
         """When the last report arrived."""
 
-    def take(self, sidecar_id: str, service: str, report: SidecarTraffic, now: float) -> bool:
+    def record(self, sidecar_id: str, service: str, report: SidecarTraffic, now: float) -> bool:
         """Record a report from a sidecar of ``service``. Return whether calls have started to fail or be rejected."""
         self._now = now
         known = self._sidecars.get(sidecar_id)

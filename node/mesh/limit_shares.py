@@ -60,7 +60,7 @@ class LimitShares:
         """By limit: the proxies that enforce it, each with the time of its last report."""
         self._count = 0
 
-    def take(self, proxy: str, limits: Iterable[str], demands: Iterable[Demand], now: float) -> None:
+    def record(self, proxy: str, limits: Iterable[str], demands: Iterable[Demand], now: float) -> None:
         """Record a proxy's report: the shared limits that it enforces, and the demand since its last report."""
         for limit in limits:
             self._proxies.setdefault(limit, {})[proxy] = now

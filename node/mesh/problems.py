@@ -98,9 +98,9 @@ class Mesh:
     now: float = 0.0
     """Seconds since the epoch."""
     entries: Entries = field(default_factory=dict)
-    by_request: frozenset[tuple[str, str]] = frozenset()
+    per_request: frozenset[tuple[str, str]] = frozenset()
     """Pairs whose calls were denied and whose intention has per-request permissions."""
-    denied_by_name: frozenset[tuple[str, str]] = frozenset()
+    explicitly_denied: frozenset[tuple[str, str]] = frozenset()
     """Pairs whose calls were denied by an intention for exactly that pair."""
     exposed_keys: Sequence[ExposedKey] | None = None
     """None if the caller may not read certificates and JWT providers."""
@@ -165,8 +165,9 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
 
 
 def _failing_services(mesh: Mesh) -> dict[Key, Problem]:
-    """Return the problems of services with failing instances. Those caused by an agent are later merged into its
-    node's.
+    """Return the problems of services with failing instances.
+
+    If a failed agent is the cause, the problem is later merged into that of its node.
     """
     apps: dict[str, list[InstanceHealth]] = {}
     proxies: dict[str, list[InstanceHealth]] = {}
@@ -238,12 +239,12 @@ def _service_problem(service: str, failing: Sequence[Party], count: int, has_por
 
 def _allow_remedy(mesh: Mesh, source: str, destination: str) -> str:
     """Return how to allow a pair's calls. A plain intention would override permissions and open every path."""
-    if (source, destination) in mesh.by_request:
+    if (source, destination) in mesh.per_request:
         return (
             "to allow these calls, add a permission to the intention that applies: lictor intentions match "
             f"{destination}"
         )
-    replace = " -replace" if (source, destination) in mesh.denied_by_name else ""
+    replace = " -replace" if (source, destination) in mesh.explicitly_denied else ""
     return f"to allow these calls: lictor intentions create{replace} {source} {destination}"
 
 

@@ -39,7 +39,7 @@ class SharedLimits:
             for worker in {demand.worker for demand in sidecar_report.demands} or {0}
         }
         for (sidecar, worker), demands in workers.items():
-            self._shares.take(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, demands, now)
+            self._shares.record(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, demands, now)
         shares: dict[str, tuple[LimitShare, ...]] = {}
         for sidecar, worker in workers:
             found = self._shares.of(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, now)

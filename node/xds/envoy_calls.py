@@ -119,9 +119,9 @@ class EnvoyCalls:
             return Refusal(
                 "denied", "", f"The Envoy of {sidecar.service} denied the call under rules that have since changed."
             )
-        by_request = request is not None and (decision.permissions or decision.jwt_error)
+        per_request = request is not None and (decision.permissions or decision.jwt_error)
         requested = (
-            f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if by_request and request is not None else ""
+            f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if per_request and request is not None else ""
         )
         return refusal_of(decision, requested, caller.service, sidecar.service)
 

@@ -42,7 +42,7 @@ class Decision(msgspec.Struct, frozen=True):
     allowed: tuple[Rule, ...]
     """RBAC permissions, one of which must match; none if the source is denied."""
     permissions: tuple[Permission, ...]
-    by_request: bool
+    per_request: bool
     """Whether this depends on requests."""
     shadows: tuple[Source, ...]
     """Narrower sources that a higher-precedence intention overrides."""
@@ -85,8 +85,8 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
             allowed = permission_rules(permissions, jwt)
         else:
             allowed = [has_valid_jwt(jwt) if jwt is not None else ANY]
-        by_request = bool(permissions or jwt)
-        found.append(Decision(source, tuple(allowed), permissions, by_request, shadows))
+        per_request = bool(permissions or jwt)
+        found.append(Decision(source, tuple(allowed), permissions, per_request, shadows))
     return found
 
 
@@ -129,7 +129,7 @@ def access(snapshot: Snapshot) -> Access:
     headers = any(provider.forwarding != JwtForwarding() for provider in snapshot.jwt_providers)
     decided = decisions(snapshot)
     for item in decided:
-        http, headers = http or item.by_request, headers or bool(headers_used(item.permissions))
+        http, headers = http or item.per_request, headers or bool(headers_used(item.permissions))
         if not item.allowed:
             continue
         if item.source == ANY_CALLER:
@@ -152,7 +152,7 @@ def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
     see :func:`policies_for`.
     """
     decided = [
-        decision if http or not decision.by_request else msgspec.structs.replace(decision, allowed=())
+        decision if http or not decision.per_request else msgspec.structs.replace(decision, allowed=())
         for decision in decisions(snapshot)
     ]
     return policies_for(service, decided, snapshot)

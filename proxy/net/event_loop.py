@@ -1,6 +1,6 @@
 """The event loop of a sidecar's processes: an asyncio loop that waits for I/O in the data plane's poller.
 
-asyncio keeps its timers, callbacks, signals and transports. The sockets of the leading
+asyncio keeps its timers, callbacks, signals and transports. The sockets of the primary
 :class:`~proxy.net.poller.Poller` are handled within the loop's wait, so relaying a piece of data costs one
 ``epoll_wait`` and no callback; a poller nested in another loop needs two waits and one callback.
 
@@ -30,16 +30,16 @@ class SidecarLoop(asyncio.SelectorEventLoop):
     time = staticmethod(time.monotonic)  # without the base class's Python function around it
 
     def __init__(self) -> None:
-        self.host = WaitState()
-        """The state shared with the leading poller. A poller can lead only if its loop has this attribute."""
-        self.selector = Selector(self.host)
+        self.wait_state = WaitState()
+        """The state shared with the primary poller, which waits for I/O in place of the loop."""
+        self.selector = Selector(self.wait_state)
         super().__init__(self.selector)
 
     def call_soon(
         self, callback: Callable[[*_Args], object], *args: *_Args, context: Context | None = None
     ) -> asyncio.Handle:
         """As in the base class; also ends the wait that this is called from."""
-        self.host.has_callbacks = True
+        self.wait_state.has_callbacks = True
         return super().call_soon(callback, *args, context=context)
 
     def call_at(
@@ -47,22 +47,22 @@ class SidecarLoop(asyncio.SelectorEventLoop):
     ) -> asyncio.TimerHandle:
         """As in the base class; also shortens the wait that this is called from."""
         handle = super().call_at(when, callback, *args, context=context)
-        host = self.host
-        if when < host.next_timer_at:
-            host.next_timer_at = when
+        wait_state = self.wait_state
+        if when < wait_state.next_timer_at:
+            wait_state.next_timer_at = when
         return handle
 
     def stop(self) -> None:
         """As in the base class; also ends the wait that this is called from."""
-        self.host.has_callbacks = True
+        self.wait_state.has_callbacks = True
         super().stop()
 
 
 class Selector(selectors.BaseSelector):
     """The loop's own descriptors, level-triggered, on the epoll instance shared with the poller."""
 
-    def __init__(self, host: WaitState) -> None:
-        self._host = host
+    def __init__(self, wait_state: WaitState) -> None:
+        self._wait_state = wait_state
         self.keys: dict[int, selectors.SelectorKey] = {}
         """What is registered, by descriptor."""
 
@@ -70,26 +70,26 @@ class Selector(selectors.BaseSelector):
         fd = _descriptor(fileobj)
         if fd in self.keys:
             raise KeyError(f"{fileobj!r} (descriptor {fd}) is already registered")
-        self._host.epoll.register(fd, _bits(events))
+        self._wait_state.epoll.register(fd, _bits(events))
         key = self.keys[fd] = selectors.SelectorKey(fileobj, fd, events, data)
         return key
 
     def unregister(self, fileobj: Any) -> selectors.SelectorKey:
         key = self.keys.pop(self.get_key(fileobj).fd)
         with suppress(OSError):  # closed, so the kernel has forgotten it
-            self._host.epoll.unregister(key.fd)
+            self._wait_state.epoll.unregister(key.fd)
         return key
 
     def modify(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
         key = self.get_key(fileobj)
         if events != key.events:
-            self._host.epoll.modify(key.fd, _bits(events))
+            self._wait_state.epoll.modify(key.fd, _bits(events))
         key = self.keys[key.fd] = key._replace(events=events, data=data)
         return key
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
         ready = []
-        for fd, bits in self._host.wait(timeout):
+        for fd, bits in self._wait_state.wait(timeout):
             key = self.keys.get(fd)
             if key is not None:
                 # Errors and hang-ups count as both, so that every waiting callback learns of them.
@@ -113,7 +113,7 @@ class Selector(selectors.BaseSelector):
 
     def close(self) -> None:
         self.keys.clear()
-        self._host.close()
+        self._wait_state.close()
 
 
 class _KeyMap(Mapping[Any, selectors.SelectorKey]):

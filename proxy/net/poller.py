@@ -4,9 +4,9 @@ Sockets are watched edge-triggered: one ``epoll_ctl`` for the life of a connecti
 The output of a batch (frames of sessions, closed connections) is handled once, at its end, without a callback of the
 event loop. Linux only, like the sidecar.
 
-On a sidecar's own event loop (:mod:`proxy.net.event_loop`) the first poller *leads*: it waits in place of the loop,
-on the epoll instance that both share, and returns when the loop has something to do. On any other loop, or beside a
-leading poller, a poller has an epoll instance of its own, nested in the loop's.
+On a sidecar's own event loop (:mod:`proxy.net.event_loop`) the first poller is the *primary*: it waits in place of
+the loop, on the epoll instance that both share, and returns when the loop has something to do. On any other loop, or
+beside a primary poller, a poller has an epoll instance of its own, nested in the loop's.
 
 Handlers must treat an event as a hint: it may come late, or twice.
 """
@@ -66,7 +66,7 @@ class Handler:
 class WaitState:
     """State that a sidecar's event loop shares with the poller that waits in its place."""
 
-    __slots__ = ("epoll", "has_callbacks", "leader", "next_timer_at", "poll")
+    __slots__ = ("epoll", "has_callbacks", "next_timer_at", "poll", "primary")
 
     def __init__(self) -> None:
         self.epoll = select.epoll()
@@ -76,21 +76,21 @@ class WaitState:
         """Whether something was scheduled since the wait began: the loop needs a turn."""
         self.next_timer_at = 0.0
         """When the loop's next timer is due, by ``time.monotonic``. Setting a timer may only lower it."""
-        self.leader: Poller | None = None
+        self.primary: Poller | None = None
 
     def wait(self, timeout_s: float | None) -> list[Ready]:
         """Wait until the loop has something to do, at most this long. Return the events of its own descriptors."""
         self.has_callbacks = False
         self.next_timer_at = monotonic() + (WAIT_MAX_S if timeout_s is None else min(timeout_s, WAIT_MAX_S))
-        leader = self.leader
-        if leader is not None:
-            return leader.lead(self)
+        primary = self.primary
+        if primary is not None:
+            return primary.run_batches(self)
         return self.epoll.poll(max(0.0, self.next_timer_at - monotonic()), BATCH)
 
     def close(self) -> None:
         """Release everything: the loop is closed."""
         self.epoll.close()
-        self.leader = None
+        self.primary = None
 
 
 class Poller:
@@ -189,7 +189,7 @@ class Poller:
         self._end_batch()
         epoll, self._epoll = self._epoll, None
         if self._wait_state is not None:
-            self._wait_state.leader, self._wait_state = None, None
+            self._wait_state.primary, self._wait_state = None, None
             if epoll is not None and not epoll.closed:
                 for fd, handler in enumerate(self._handlers):
                     if handler is not None:
@@ -213,9 +213,9 @@ class Poller:
 
     def _start(self) -> select.epoll:
         loop = self._loop = asyncio.get_running_loop()
-        wait_state = getattr(loop, "host", None)
-        if isinstance(wait_state, WaitState) and wait_state.leader is None:
-            wait_state.leader, self._wait_state = self, wait_state
+        wait_state = getattr(loop, "wait_state", None)
+        if isinstance(wait_state, WaitState) and wait_state.primary is None:
+            wait_state.primary, self._wait_state = self, wait_state
             self._epoll = wait_state.epoll
             return wait_state.epoll
         epoll = self._epoll = select.epoll()
@@ -226,7 +226,7 @@ class Poller:
         return epoll
 
     def _call_later(self) -> None:
-        # A leading poller handles these before each wait.
+        # A primary poller handles these before each wait.
         if not self.in_batch and not self._turn_scheduled and self._wait_state is None:
             self._turn_scheduled = True
             loop = self._loop
@@ -234,9 +234,9 @@ class Poller:
                 loop = self._loop = asyncio.get_running_loop()
             loop.call_soon(self._turn)
 
-    # Leading
+    # The primary poller
 
-    def lead(self, wait_state: WaitState) -> list[Ready]:
+    def run_batches(self, wait_state: WaitState) -> list[Ready]:
         """Wait and handle events in place of the loop, until it has something to do. Return the events of its own
         descriptors."""
         poll, handlers = wait_state.poll, self._handlers
@@ -282,7 +282,7 @@ class Poller:
     def _turn(self) -> None:
         self._turn_scheduled = False
         if self._wait_state is not None:
-            return  # this call was scheduled before the poller became the leader
+            return  # this call was scheduled before the poller became the primary
         self.in_batch = True
         handlers = self._handlers
         try:

@@ -135,7 +135,7 @@ class AccessLog:
         """How many lines could not be written."""
         return self._writer.dropped
 
-    def take(self, entry: Entry) -> None:
+    def record(self, entry: Entry) -> None:
         """Queue a line."""
         trace, ingress = entry.trace, entry.ingress
         span_id = trace.span_id if trace is not None and trace.recorded else ""

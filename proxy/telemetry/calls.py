@@ -51,7 +51,9 @@ class CallTelemetry:
             self._spans = SpanExporter(options.otlp_endpoint, self._resource, tasks, headers=options.otlp_headers)
             self.tracer = Tracer(options.otlp_sample)
         # Bound methods, because CPython calls them faster than objects with __call__.
-        self.outbound: Observer | None = all_of(*[item.take for item in (self._log, self._spans) if item is not None])
+        self.outbound: Observer | None = all_of(
+            *[item.record for item in (self._log, self._spans) if item is not None]
+        )
         self.inbound = self.outbound
         """For calls from the mesh and from ingress clients: the outbound observers, and the current taps."""
 

@@ -113,7 +113,7 @@ class Snapshot(msgspec.Struct):
             lines.extend(f"{name}{_labels(labels)} {_number(value)}" for labels, value in samples)
         return "\n".join(lines) + "\n"
 
-    def ended(self) -> Snapshot:
+    def monotonic_only(self) -> Snapshot:
         """Return the metrics that remain valid after the process has exited: the monotonic ones."""
         return Snapshot(
             pairs=[(*pair[:4], 0, pair[5], pair[6]) for pair in self.pairs],

@@ -99,7 +99,7 @@ class SpanExporter:
         """Number of dropped spans."""
         return self.dropped_by.total()
 
-    def take(self, entry: Entry) -> None:
+    def record(self, entry: Entry) -> None:
         """Queue the span of a request, if it is recorded."""
         trace = entry.trace
         if trace is None or not trace.recorded:

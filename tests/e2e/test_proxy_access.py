@@ -96,12 +96,12 @@ async def ask_refused(client: Any) -> None:
 async def test_the_log_is_reopened_after_rotation(mesh: Mesh, tmp_path: Path) -> None:
     path, moved = tmp_path / "access.log", tmp_path / "access.log.1"
     log = AccessLog(str(path))
-    log.take(ENTRY)
+    log.record(ENTRY)
     await until(lambda: len(lines(path)) == 1)
     path.rename(moved)
     log.reopen()
     await until(path.exists)
-    log.take(ENTRY)
+    log.record(ENTRY)
     log.close()
     log.close()
     assert (len(lines(moved)), len(lines(path)), log.dropped) == (1, 1, 0)
@@ -112,7 +112,7 @@ async def test_overflow_is_dropped_and_counted(tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(access, "LINES_MAX_BYTES", 1000)
     log = AccessLog(str(tmp_path / "log"))
     for _ in range(100):
-        log.take(ENTRY)
+        log.record(ENTRY)
     log.close()
     assert len(lines(tmp_path / "log")) + log.dropped == 100
     assert log.dropped > 80

@@ -245,7 +245,7 @@ def test_worker_counters_are_summed_and_survive_worker_exits() -> None:
     assert both.pairs == [("inbound", "web", "api", 5, 2, 0, 0)]
     assert both.counters == [("lictor_refused_total", (("reason", "denied"),), 5)]
     assert {name: value for name, _, value in both.gauges} == {"lictor_ready": 0, "lictor_sessions": 8}
-    after = merged([first.snapshot().ended(), second.snapshot()])
+    after = merged([first.snapshot().monotonic_only(), second.snapshot()])
     assert after.pairs == [("inbound", "web", "api", 5, 1, 0, 0)]
     assert {name: value for name, _, value in after.gauges} == {"lictor_ready": 1, "lictor_sessions": 4}
 

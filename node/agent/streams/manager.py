@@ -178,7 +178,7 @@ class SidecarStreams:
         sidecar, registered = self._connected.get(sidecar_id), self._local.services.get(sidecar_id)
         if sidecar is None or registered is None or (proxy := registered.definition.proxy) is None:
             return
-        if registered.origin.overruled:
+        if registered.origin.overridden:
             sidecar.requested = registered.definition
         if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
             sidecar.feed.update(registered.row, proxy.expose.paths)

@@ -37,7 +37,7 @@ class SidecarDefinitions:
             return definition, SidecarOrigin(
                 digest, declared=registered is not None and registered.origin.is_declared
             )
-        if registered.origin.overruled:
+        if registered.origin.overridden:
             return registered.definition, registered.origin
         port = (
             registered.definition.proxy.local_service_port

@@ -61,7 +61,7 @@ class TrafficReports:
         if ack.traffic.observations is not None:
             sidecar.observations = merged_observations([ack.traffic.observations])  # applies the size limits
         sidecar.routes.record(ack.traffic.routes, sidecar.acked_at, time.time())
-        if self.ledger.take(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
+        if self.ledger.record(sidecar.id, sidecar.service, ack.traffic, sidecar.acked_at):
             self.on_failure()
         if ack.traffic.whole:
             self._complete.add(sidecar.id)

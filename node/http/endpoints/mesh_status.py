@@ -124,7 +124,7 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
     unreachable = frozenset() if lost_quorum else await _unreachable_servers(ctx)
     external = [] if lost_quorum else await _external(ctx)
     entries = {} if lost_quorum else await entries_of(ctx.unfiltered)
-    allowed, by_request, denied_by_name = await _classify_pairs(ctx, traffic["Pairs"])
+    allowed, per_request, explicitly_denied = await _classify_pairs(ctx, traffic["Pairs"])
     mesh = Mesh(
         traffic,
         _is_local(ctx),
@@ -138,8 +138,8 @@ async def _mesh(ctx: Context, lost_quorum: str) -> tuple[Mesh, dict[str, int], b
         await certificate_statuses_of(ctx.unfiltered, entries) if ctx.may_read("mesh", "") else (),
         time.time(),
         entries,
-        by_request=by_request,
-        denied_by_name=denied_by_name,
+        per_request=per_request,
+        explicitly_denied=explicitly_denied,
         exposed_keys=await _exposed_keys(ctx) if not lost_quorum and ctx.may_read("mesh", "") else None,
     )
     counts = {
@@ -213,7 +213,7 @@ async def _classify_pairs(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tupl
     exact-match intention.
     """
     denied = [(pair["Source"], pair["Destination"]) for pair in pairs if pair["LastRefusal"] or pair["LastAudited"]]
-    allowed, by_request, by_name = set(), set(), set()
+    allowed, per_request, by_name = set(), set(), set()
     for destination in {to for _, to in denied}:
         params = {"by": "destination", "name": destination, "instance": "*"}
         rows = (await ctx.unfiltered.query("intentions.match", params, mode="stale")).decode(list[Intention])
@@ -222,9 +222,9 @@ async def _classify_pairs(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tupl
             if to == destination:
                 decision = policy.decide(Identity(service=source), destination, "")
                 if decision.permissions:
-                    by_request.add((source, destination))
+                    per_request.add((source, destination))
                 elif decision.allowed:
                     allowed.add((source, destination))
                 elif (row := decision.intention) and (row.source_name, row.destination_name) == (source, to):
                     by_name.add((source, destination))
-    return frozenset(allowed), frozenset(by_request), frozenset(by_name)
+    return frozenset(allowed), frozenset(per_request), frozenset(by_name)

@@ -11,7 +11,7 @@ from msgspec import UNSET
 
 from node.http.body import ReadBack
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
-from node.http.endpoints.acl.families import Family, add_endpoints, decrypt_secrets, when_enabled
+from node.http.endpoints.acl.families import ObjectType, add_endpoints, decrypt_secrets, when_enabled
 from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest
 from node.http.responses.acl import AuthMethodRow, BindingRuleRow
@@ -117,7 +117,7 @@ async def _rules(
 
 add_endpoints(
     routes,
-    Family(
+    ObjectType(
         "auth method",
         "auth methods",
         AuthMethod,
@@ -134,7 +134,7 @@ add_endpoints(
 )
 add_endpoints(
     routes,
-    Family(
+    ObjectType(
         "binding rule",
         "binding rules",
         BindingRule,

@@ -83,7 +83,7 @@ Body = TypeVar("Body")
 
 
 @dataclass(frozen=True)
-class Family(Generic[Row, Body]):
+class ObjectType(Generic[Row, Body]):
     """One kind of ACL object, such as roles, and its endpoints."""
 
     what: str
@@ -161,35 +161,45 @@ class Family(Generic[Row, Body]):
         return json_response((await self.render(ctx, request, [written], False))[0])
 
 
-def add_endpoints(routes: Routes, family: Family[Any, Any], *, listing: str, deletion: str) -> None:
-    """Add a family's endpoints. ``listing`` and ``deletion`` are the summaries of the list and delete endpoints."""
-    what, path = family.what, f"/v1/acl/{family.what.replace(' ', '-')}"
-    item, with_article = f"{path}/{{{family.key}}}", f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
+def add_endpoints(routes: Routes, object_type: ObjectType[Any, Any], *, listing: str, deletion: str) -> None:
+    """Add the endpoints of one type of ACL object.
+
+    ``listing`` and ``deletion`` are the summaries of the list and delete endpoints.
+    """
+    what, path = object_type.what, f"/v1/acl/{object_type.what.replace(' ', '-')}"
+    item, with_article = f"{path}/{{{object_type.key}}}", f"{'an' if what[0] in 'aeiou' else 'a'} {what}"
 
     def add(methods: str, path: str, handler: Handler, name: str, summary: str, **options: Any) -> None:
         routes.add(methods, path, name=name.replace(" ", "_"), summary=summary, **options)(handler)
 
-    write_types = {"body": family.body, "response": family.response}
-    list_type = list[family.response]  # type: ignore[name-defined]
+    write_types = {"body": object_type.body, "response": object_type.response}
+    list_type = list[object_type.response]  # type: ignore[name-defined]
     add(
         "GET",
-        f"/v1/acl/{family.plural.replace(' ', '-')}",
-        family.read_all,
-        family.plural,
+        f"/v1/acl/{object_type.plural.replace(' ', '-')}",
+        object_type.read_all,
+        object_type.plural,
         listing,
         response=list_type,
     )
-    add("PUT", path, family.create, f"create {what}", f"Create {with_article}", **write_types)
-    if family.readable_by_name:
+    add("PUT", path, object_type.create, f"create {what}", f"Create {with_article}", **write_types)
+    if object_type.readable_by_name:
         by_name = f"{path}/name/{{name:.+}}"
         add(
             "GET",
             by_name,
-            family.read,
+            object_type.read,
             f"{what} by name",
             f"{with_article.capitalize()} by name",
-            response=family.response,
+            response=object_type.response,
         )
-    add("GET", item, family.read, what, f"{with_article.capitalize()} by {family.key}", response=family.response)
-    add("PUT", item, family.update, f"update {what}", f"Replace {with_article}", **write_types)
-    add("DELETE", item, family.remove, f"delete {what}", deletion, response=bool)
+    add(
+        "GET",
+        item,
+        object_type.read,
+        what,
+        f"{with_article.capitalize()} by {object_type.key}",
+        response=object_type.response,
+    )
+    add("PUT", item, object_type.update, f"update {what}", f"Replace {with_article}", **write_types)
+    add("DELETE", item, object_type.remove, f"delete {what}", deletion, response=bool)

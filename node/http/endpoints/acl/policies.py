@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from aiohttp import web
 
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
-from node.http.endpoints.acl.families import Family, add_endpoints, policy_names, when_enabled
+from node.http.endpoints.acl.families import ObjectType, add_endpoints, policy_names, when_enabled
 from node.http.endpoints.acl.shapes import (
     PolicyBody,
     RoleBody,
@@ -47,7 +47,7 @@ async def _roles(ctx: Context, request: web.Request, rows: Sequence[Role], is_li
 
 add_endpoints(
     routes,
-    Family(
+    ObjectType(
         "policy",
         "policies",
         Policy,
@@ -64,7 +64,7 @@ add_endpoints(
 )
 add_endpoints(
     routes,
-    Family(
+    ObjectType(
         "role",
         "roles",
         Role,

@@ -88,7 +88,7 @@ async def test_the_effects_of_a_change_are_filtered_by_read_permission(tmp_path:
             CallerCounts("web", "http", calls=2, last_call=2e9, requests=requests),
             CallerCounts("cart", calls=1, last_call=2e9),
         )
-        node.agent.streams.traffic.ledger.take("api-1", "api", SidecarTraffic(1.0, callers), 0.0)
+        node.agent.streams.traffic.ledger.record("api-1", "api", SidecarTraffic(1.0, callers), 0.0)
         operator = await token_with(node.backend, 'operator = "read" service_prefix "" { policy = "read" }')
         reader = await token_with(node.backend, 'service "api" { policy = "read" } service "web" { policy = "read" }')
         await until_pairs(node, headers={"X-Consul-Token": operator})
@@ -123,7 +123,7 @@ async def test_a_pair_needs_read_permission_on_both_services(tmp_path: Path) -> 
     async with guarded(tmp_path) as node:
         ledger = node.agent.streams.traffic.ledger
         callers = (CallerCounts("web", calls=1, last_call=2e9), CallerCounts("cart", calls=1, last_call=2e9))
-        ledger.take("api-1", "api", SidecarTraffic(1.0, callers), 0.0)
+        ledger.record("api-1", "api", SidecarTraffic(1.0, callers), 0.0)
         secret = await token_with(node.backend, 'service "api" { policy = "read" } service "web" { policy = "read" }')
         found = await until_pairs(node, headers={"X-Consul-Token": secret})
         assert [pair["Source"] for pair in found["Pairs"]] == ["web"]

@@ -24,25 +24,25 @@ def only(ledger: Ledger, at: float = AT) -> PairTraffic:
 
 def test_rates_cover_the_last_seconds_regardless_of_report_interval() -> None:
     ledger = Ledger()
-    ledger.take("api-1", "api", report(), 0.0)
+    ledger.record("api-1", "api", report(), 0.0)
     for second in range(2, 62, 2):  # 5 calls a second, one of them an error
         counts = CallerCounts("web", calls=5 * second, errors=second, last_call=AT)
-        ledger.take("api-1", "api", report(counts), float(second))
+        ledger.record("api-1", "api", report(counts), float(second))
     row = only(ledger)
     assert (row.source, row.destination, row.calls, row.errors) == ("web", "api", 300, 60)
     assert row.calls_per_s == pytest.approx(5.0)
     assert row.errors_per_s == pytest.approx(1.0)
     for second in range(62, 90, 2):  # what has not changed is not reported
-        ledger.take("api-1", "api", report(), float(second))
+        ledger.record("api-1", "api", report(), float(second))
     assert only(ledger).calls_per_s == 0.0
-    ledger.take("api-1", "api", report(CallerCounts("web", calls=320, last_call=AT)), 90.0)
+    ledger.record("api-1", "api", report(CallerCounts("web", calls=320, last_call=AT)), 90.0)
     assert only(ledger).calls_per_s == pytest.approx(2.0), "20 calls in 10 s, though the counts were equal for long"
 
 
 def test_the_start_of_failures_is_reported() -> None:
     ledger = Ledger()
     found = [
-        ledger.take("api-1", "api", report(CallerCounts("web", calls=9, errors=errors, refusals=refusals)), at)
+        ledger.record("api-1", "api", report(CallerCounts("web", calls=9, errors=errors, refusals=refusals)), at)
         for at, (errors, refusals) in enumerate([(0, 0), (1, 0), (2, 0), (2, 0), (2, 1)])
     ]
     assert found == [False, True, False, False, True]
@@ -54,7 +54,7 @@ def test_latencies_are_those_of_the_last_seconds() -> None:
     for second in range(0, 60, 2):
         buckets[0 if second < 40 else 5] += 10
         counts = CallerCounts("web", "http", calls=sum(buckets), latency=tuple(buckets), last_call=AT)
-        ledger.take("api-1", "api", report(counts), float(second))
+        ledger.record("api-1", "api", report(counts), float(second))
     latency = only(ledger).latency
     assert latency[5] >= 50
     assert latency[0] == 0
@@ -62,20 +62,20 @@ def test_latencies_are_those_of_the_last_seconds() -> None:
 
 def test_a_sidecar_that_comes_back_with_its_counters_is_not_counted_twice() -> None:
     ledger = Ledger()
-    ledger.take("api-1", "api", report(CallerCounts("web", calls=10, active=2, last_call=AT)), 0.0)
+    ledger.record("api-1", "api", report(CallerCounts("web", calls=10, active=2, last_call=AT)), 0.0)
     ledger.end("api-1")
     assert (only(ledger).calls, only(ledger).active) == (10, 0)
-    ledger.take("api-1", "api", report(CallerCounts("web", calls=12, last_call=AT)), 5.0)
+    ledger.record("api-1", "api", report(CallerCounts("web", calls=12, last_call=AT)), 5.0)
     assert only(ledger).calls == 12
-    ledger.take("api-1", "api", report(CallerCounts("web", calls=3, last_call=AT), since=AT + 9), 9.0)
+    ledger.record("api-1", "api", report(CallerCounts("web", calls=3, last_call=AT), since=AT + 9), 9.0)
     assert only(ledger).calls == 15, "a new process began at 0"
 
 
 def test_several_sidecars_of_a_service_are_one_pair_and_the_last_refusal_is_shown() -> None:
     ledger = Ledger()
     first, last = Refusal("denied", "1", "first"), Refusal("denied", "2", "last")
-    ledger.take("api-1", "api", report(CallerCounts("web", refusals=1, last_refusal=AT, refused_by=last)), 0.0)
-    ledger.take("api-2", "api", report(CallerCounts("web", refusals=2, last_refusal=AT - 1, refused_by=first)), 0.0)
+    ledger.record("api-1", "api", report(CallerCounts("web", refusals=1, last_refusal=AT, refused_by=last)), 0.0)
+    ledger.record("api-2", "api", report(CallerCounts("web", refusals=2, last_refusal=AT - 1, refused_by=first)), 0.0)
     row = only(ledger)
     assert (row.calls, row.refusals, row.refused_by) == (0, 3, last)
 
@@ -83,7 +83,7 @@ def test_several_sidecars_of_a_service_are_one_pair_and_the_last_refusal_is_show
 def test_memory_is_bounded_and_old_pairs_are_forgotten() -> None:
     ledger = Ledger()
     for number in range(PAIRS_MAX + 10):
-        ledger.take(f"s{number}", f"s{number}", report(CallerCounts("web", calls=1, last_call=AT + number)), 0.0)
+        ledger.record(f"s{number}", f"s{number}", report(CallerCounts("web", calls=1, last_call=AT + number)), 0.0)
         ledger.end(f"s{number}")
     rows = ledger.rows(AT)
     assert len(rows) <= PAIRS_MAX
@@ -94,7 +94,7 @@ def test_memory_is_bounded_and_old_pairs_are_forgotten() -> None:
 
 def test_buckets_from_another_release_are_ignored() -> None:
     ledger = Ledger()
-    ledger.take("api-1", "api", report(CallerCounts("web", "http", calls=1, latency=(1, 2))), 0.0)
+    ledger.record("api-1", "api", report(CallerCounts("web", "http", calls=1, latency=(1, 2))), 0.0)
     assert ledger.rows(AT) == ()
 
 
@@ -103,8 +103,8 @@ def test_calls_rejected_by_the_callers_sidecar_count_for_their_destination() -> 
     by = Refusal("denied", "", "No intention lets web call api.")
     for second, refusals in ((0.0, 0), (2.0, 4)):
         counts = CallerCounts("web", refusals=refusals, last_refusal=AT, refused_by=by, destination="api")
-        ledger.take("web-1", "web", SidecarTraffic(AT, refused=(counts,)), second)
-    ledger.take("api-1", "api", report(CallerCounts("web", "http", calls=3, refusals=1, last_call=AT - 1)), 2.0)
+        ledger.record("web-1", "web", SidecarTraffic(AT, refused=(counts,)), second)
+    ledger.record("api-1", "api", report(CallerCounts("web", "http", calls=3, refusals=1, last_call=AT - 1)), 2.0)
     row = only(ledger)
     assert (row.source, row.destination, row.calls, row.refusals, row.refused_by) == ("web", "api", 3, 5, by)
     assert row.refusals_per_s == pytest.approx(2.0)
@@ -120,7 +120,7 @@ def test_past_rejections_do_not_reappear(per_s: int) -> None:
         calls, refusals = int(max(0.0, now - 3) * per_s), int(min(now, 3.0) * per_s)
         counts = CallerCounts("web", calls=calls, refusals=refusals, last_call=AT + now if calls else 0.0,
                               last_refusal=AT + min(now, 3.0))  # fmt: skip
-        ledger.take("api-1", "api", report(counts), now)
+        ledger.record("api-1", "api", report(counts), now)
         (pair,) = traffic_of([("n1", AgentTraffic(tuple(ledger.rows(AT + now))))], ())["Pairs"]
         refused.append(refusals_per_s(pair) > 0)
     assert refused.index(False, 2) < 20

@@ -37,7 +37,7 @@ def admitted(rates: Rates, seconds: int, limit: RequestLimit, client: str = "bus
                 count += gateway.check(Request("GET", "/"), "", now, client) is None
             if now >= report_at[number]:
                 report_at[number] += EVERY_S
-                shares.take(str(number), limit_ids(entries), gateway.demands(now), now)
+                shares.record(str(number), limit_ids(entries), gateway.demands(now), now)
                 under_way.append((now + LATE_S, gateway, shares.of(str(number), limit_ids(entries), now)))
         while under_way and under_way[0][0] <= now:
             _, gateway, own = under_way.pop(0)
@@ -82,12 +82,12 @@ def test_a_client_that_moves_to_another_gateway_soon_gets_its_share_there() -> N
 
 def test_no_shares_are_assigned_for_a_single_location_or_an_unreached_limit() -> None:
     shares = LimitShares()
-    shares.take("one", ("a 0",), [Demand("a 0", "", requested=9.0, admitted_s=2.0, burst_s=1.0)], 2.0)
+    shares.record("one", ("a 0",), [Demand("a 0", "", requested=9.0, admitted_s=2.0, burst_s=1.0)], 2.0)
     assert shares.of("one", ("a 0",), 2.0) == ()
-    shares.take("two", ("a 0",), (), 2.0)
+    shares.record("two", ("a 0",), (), 2.0)
     (ours,), (theirs,) = shares.of("one", ("a 0",), 2.0), shares.of("two", ("a 0",), 2.0)
     assert ours.share > 0.9 > 0.1 > theirs.share > 0
-    shares.take("one", ("a 0",), (), 3.0)
+    shares.record("one", ("a 0",), (), 3.0)
     assert shares.of("one", ("a 0",), 3.0) == ()
     shares.forget(60.0)
     assert (shares._limits, shares._proxies) == ({}, {})

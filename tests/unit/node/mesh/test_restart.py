@@ -44,11 +44,11 @@ def test_a_hung_sidecar_is_to_be_killed_before_another_one_starts() -> None:
 def test_no_plain_intention_is_advised_where_it_would_override_permissions() -> None:
     pairs = [meshes.refused("web", "api", 5.0)]
     assert "intentions create" in found(pairs)[0].remedy
-    assert "intentions create" not in found(pairs, by_request=frozenset({("web", "api")}))[0].remedy
+    assert "intentions create" not in found(pairs, per_request=frozenset({("web", "api")}))[0].remedy
 
 
 def test_an_existing_deny_intention_has_to_be_replaced() -> None:
     pairs = [meshes.refused("web", "api", 5.0)]
     assert found(pairs)[0].remedy.endswith("lictor intentions create web api")
-    remedy = found(pairs, denied_by_name=frozenset({("web", "api")}))[0].remedy
+    remedy = found(pairs, explicitly_denied=frozenset({("web", "api")}))[0].remedy
     assert remedy.endswith("lictor intentions create -replace web api")

@@ -22,7 +22,7 @@ PROMPT_S = 5.0
 
 
 def on_own_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[[], None]:
-    """Run an async test on a :class:`SidecarLoop` on which a poller leads that watches one end of a socket pair."""
+    """Run an async test on a :class:`SidecarLoop` whose primary poller watches one end of a socket pair."""
 
     def run() -> None:
         async def bounded() -> None:
@@ -31,7 +31,7 @@ def on_own_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[[], 
                 async with asyncio.timeout(GIVEN_UP_S):
                     await test(pair)
                 assert time.monotonic() - started < PROMPT_S
-                assert leads(pair.poller)
+                assert is_primary(pair.poller)
 
         with asyncio.Runner(loop_factory=SidecarLoop) as runner:
             runner.run(bounded())
@@ -79,10 +79,10 @@ def watched_pair() -> Iterator[Pair]:
         poller.close()
 
 
-def leads(poller: Poller) -> bool:
+def is_primary(poller: Poller) -> bool:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, SidecarLoop)
-    return loop.host.leader is poller
+    return loop.wait_state.primary is poller
 
 
 def from_within(pair: Pair, act: Callable[[], object]) -> None:

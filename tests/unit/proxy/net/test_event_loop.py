@@ -198,7 +198,7 @@ async def test_cancelled_timers_are_forgotten_while_the_data_plane_is_busy(pair:
 async def test_the_loop_polls_twice_to_batch_output_and_once_when_there_is_none(pair: Pair) -> None:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, SidecarLoop)
-    host, real, due = loop.host, loop.host.poll, loop.host.next_timer_at
+    host, real, due = loop.wait_state, loop.wait_state.poll, loop.wait_state.next_timer_at
     receiver = TransportProtocol()
     event = (pair.near.fileno(), select.EPOLLIN)
     batches: list[list[tuple[int, int]]] = []
@@ -220,7 +220,7 @@ async def test_the_loop_polls_twice_to_batch_output_and_once_when_there_is_none(
         waited.clear()
         host.poll, host.next_timer_at, host.has_callbacks = poll, time.monotonic() + LONG_S, False
         try:
-            pair.poller.lead(host)
+            pair.poller.run_batches(host)
         finally:
             host.poll, host.next_timer_at, host.has_callbacks = real, due, True
         assert waited == expected

@@ -22,7 +22,7 @@ from tests.unit.proxy.net.support_event_loop import (
     PROMPT_S,
     Pair,
     from_within,
-    leads,
+    is_primary,
     on_own_loop,
     watched_pair,
 )
@@ -37,15 +37,15 @@ async def idle() -> None:
 @on_own_loop
 async def test_a_second_poller_is_nested_and_takes_over_when_the_first_closes(pair: Pair) -> None:
     with watched_pair() as second:
-        assert leads(pair.poller)
+        assert is_primary(pair.poller)
         for each in (second, pair, second):
             told = asyncio.Event()
             from_within(each, told.set)
             await told.wait()
     pair.poller.close()
-    assert not leads(pair.poller)
+    assert not is_primary(pair.poller)
     with watched_pair() as third:
-        assert leads(third.poller)
+        assert is_primary(third.poller)
         told = asyncio.Event()
         from_within(third, told.set)
         await told.wait()
@@ -62,7 +62,7 @@ async def test_a_closed_poller_leaves_nothing_watched(pair: Pair) -> None:
     pair.poller.close()
     pair.poke()
     await asyncio.sleep(0)
-    assert loop.host.epoll.poll(0) == []
+    assert loop.wait_state.epoll.poll(0) == []
     pair.poller.add(pair.near.fileno(), pair, READ)  # it comes to life again
 
 

@@ -94,7 +94,7 @@ async def test_headers_are_sent_only_to_the_collector(
     headers = (("Authorization", SECRET), ("X-Scope-OrgID", "team"))
     exporter = SpanExporter(await collector.start(), dict, tasks, headers=headers)
     collector.answers = [(401, {}, b"")]
-    exporter.take(recorded())
+    exporter.record(recorded())
     await until(lambda: bool(collector.headers))
     await exporter.close()
     await tasks.close()

@@ -59,7 +59,7 @@ async def test_spans_are_sent_in_batches_and_full_batches_immediately(monkeypatc
     collector = Collector()
     async with exporting(collector) as exporter:
         for _ in range(25):
-            exporter.take(recorded())
+            exporter.record(recorded())
         await until(lambda: len(collector.spans) == 20)
         await exporter.close(5.0)
         assert collector.batches == [10, 10, 5]
@@ -71,7 +71,7 @@ async def test_spans_that_arrive_just_after_a_batch_are_sent() -> None:
     collector = Collector()
     async with exporting(collector) as exporter:
         for number in range(1, 31):
-            exporter.take(recorded())
+            exporter.record(recorded())
             await until(lambda number=number: exporter.exported == number)  # type: ignore[misc]
         assert len(collector.connections) == 1, "the connection is kept"
 
@@ -79,10 +79,10 @@ async def test_spans_that_arrive_just_after_a_batch_are_sent() -> None:
 async def test_only_recorded_spans_are_sent() -> None:
     collector = Collector()
     async with exporting(collector) as exporter:
-        exporter.take(ENTRY)
-        exporter.take(recorded(flags=0))
-        exporter.take(recorded(flags=2))
-        exporter.take(recorded())
+        exporter.record(ENTRY)
+        exporter.record(recorded(flags=0))
+        exporter.record(recorded(flags=2))
+        exporter.record(recorded())
         await until(lambda: bool(collector.spans))
         assert (exporter.exported, exporter.dropped) == (1, 0)
 
@@ -92,12 +92,12 @@ async def test_overflow_is_dropped_and_counted(monkeypatch: pytest.MonkeyPatch) 
     collector = Collector()
     async with exporting(collector) as exporter:
         for _ in range(25):
-            exporter.take(recorded())
+            exporter.record(recorded())
         assert exporter.dropped_by == {FULL: 15}
         await until(lambda: exporter.exported == 10)
         monkeypatch.setattr(span_export, "SPANS_MAX_BYTES", 3000)
         for _ in range(25):
-            exporter.take(recorded())
+            exporter.record(recorded())
         assert 15 < exporter.dropped_by[FULL] - 15 < 25, "big spans are bounded by their bytes"
 
 
@@ -107,7 +107,7 @@ async def test_a_busy_collector_gets_the_same_spans_again(status: int) -> None:
     collector.answers = [(status, {}, b"")] * 3
     async with exporting(collector) as exporter:
         for _ in range(5):
-            exporter.take(recorded())
+            exporter.record(recorded())
         await until(lambda: exporter.exported == 5)
         assert collector.batches == [5, 5, 5, 5]
         first, second, third, fourth = collector.asked
@@ -121,7 +121,7 @@ async def test_an_unreachable_collector_is_retried() -> None:
     endpoint = await collector.start()
     await collector.stop()
     exporter = SpanExporter(endpoint, dict, tasks)
-    exporter.take(recorded())
+    exporter.record(recorded())
     await until(lambda: exporter._failures >= 3)
     assert (exporter.exported, exporter.dropped) == (0, 0)
     await exporter.close(0.5)
@@ -133,11 +133,11 @@ async def test_spans_that_cannot_be_delivered_for_long_are_dropped(monkeypatch: 
     monkeypatch.setattr(span_export, "GIVE_UP_S", 1.0)
     collector = Collector(status=503)
     async with exporting(collector) as exporter:
-        exporter.take(recorded())
+        exporter.record(recorded())
         await until(lambda: exporter.dropped == 1)
         assert exporter.dropped_by == {UNREACHABLE: 1}
         collector.status = 200
-        exporter.take(recorded())
+        exporter.record(recorded())
         await until(lambda: exporter.exported == 1)
 
 
@@ -146,10 +146,10 @@ async def test_rejected_spans_are_not_retried(status: int) -> None:
     collector = Collector()
     collector.answers = [(status, {"Location": "/v1/traces"}, b"")]
     async with exporting(collector) as exporter:
-        exporter.take(recorded())
+        exporter.record(recorded())
         await until(lambda: exporter.dropped == 1)
         assert exporter.dropped_by == {REFUSED: 1}
-        exporter.take(recorded())
+        exporter.record(recorded())
         await until(lambda: exporter.exported == 1)
         assert collector.batches == [1, 1]
 
@@ -158,7 +158,7 @@ async def test_a_collectors_retry_after_is_honoured() -> None:
     collector = Collector()
     collector.answers = [(503, {"Retry-After": "1"}, b"")]
     async with exporting(collector) as exporter:
-        exporter.take(recorded())
+        exporter.record(recorded())
         await until(lambda: exporter.exported == 1)
         first, second = collector.asked
         assert 0.99 < second - first < 5.0
@@ -168,7 +168,7 @@ async def test_retry_after_is_honoured_at_shutdown_too() -> None:
     collector = Collector()
     collector.answers = [(429, {"Retry-After": "30"}, b"")]
     async with exporting(collector) as exporter:
-        exporter.take(recorded())
+        exporter.record(recorded())
         await until(lambda: exporter._has_retry_after)
         began = asyncio.get_running_loop().time()
         await exporter.close(5.0)
@@ -183,7 +183,7 @@ async def test_partially_rejected_batches_are_counted() -> None:
     collector.answers = [(200, {}, answer)]
     async with exporting(collector) as exporter:
         for _ in range(5):
-            exporter.take(recorded())
+            exporter.record(recorded())
         await until(lambda: exporter.exported == 3)
         assert exporter.dropped_by == {REFUSED: 2}
 
@@ -197,12 +197,12 @@ async def test_an_unresponsive_collector_delays_shutdown_for_a_bounded_time(
     collector.hold = asyncio.Event()
     exporter = SpanExporter(await collector.start(), dict, tasks)
     for _ in range(25):
-        exporter.take(recorded())
+        exporter.record(recorded())
     loop = asyncio.get_running_loop()
     began = loop.time()
     await exporter.close(0.2)
     assert loop.time() - began < 3.0
-    exporter.take(recorded())
+    exporter.record(recorded())
     assert exporter.exported == 0
     assert exporter.dropped_by == {STOPPING: 26}, "what was lost is counted"
     await exporter.close(0.2)
@@ -217,7 +217,7 @@ async def test_an_endless_response_is_not_read_in_full(monkeypatch: pytest.Monke
     collector = Collector()
     collector.answers = [(200, {}, b" " * 10_000_000)]
     async with exporting(collector) as exporter:
-        exporter.take(recorded())
+        exporter.record(recorded())
         await until(lambda: exporter.exported == 1)
 
 
