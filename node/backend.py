@@ -3,7 +3,7 @@
 Values are builtins in Consul's shape or model types. :class:`QueryResult` gives either form, whether the value was
 read on this node or came over RPC.
 
-The verbs (named operations) that `Backend.operator` runs are in `node.verbs`.
+The RPCs that `Backend.operator` runs are in `node.verbs`.
 """
 
 from __future__ import annotations

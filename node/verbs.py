@@ -2,7 +2,7 @@
 parameters.
 
 A verb is sent as its name and its named fields (`node.protocol.OperatorRequest`), because servers of other releases
-may know fewer or more fields. The verbs for mesh traffic are in `node.mesh.reports`.
+may know fewer or more fields. The RPCs for mesh traffic are in `node.mesh.reports`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Text = Annotated[str, msgspec.Meta(min_length=1)]
 
 
 class Verb(msgspec.Struct, Generic[Result], frozen=True, omit_defaults=True):
-    """Base class of all verbs. ``Result`` is the result type."""
+    """Base class of all operator RPCs. ``Result`` is the result type."""
 
     verb: ClassVar[str]
 
@@ -31,7 +31,7 @@ V = TypeVar("V", bound=Verb[Any])
 
 
 async def call_verb(backend: Reads, request: Verb[A]) -> A:
-    """Run a verb, on the leader if it requires that. Raises NodeError."""
+    """Run an operator RPC, on the leader if it requires that. Raises NodeError."""
     response: A = await backend.operator(request.verb, msgspec.to_builtins(request, builtin_types=(bytes,)))
     return response
 
@@ -196,7 +196,7 @@ class Block(Verb[Blocked], frozen=True):
 
 
 class GetFeatureLevel(Verb[int], frozen=True):
-    """Return the feature level that a server supports. Older releases do not implement this verb."""
+    """Return the feature level that a server supports. Older releases do not implement this RPC."""
 
     verb = "level.known"
 

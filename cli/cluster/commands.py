@@ -355,6 +355,6 @@ def _stop_order(layout: Layout) -> list[list[str]]:
     except CliError:
         if not layout.exists:
             raise
-        servers = []  # the file has been broken or deleted since, which must not keep its processes alive
+        servers = []  # stop the processes even if the file has since been corrupted or deleted
     workloads = [workload.name for workload in layout.workloads]
     return [workloads, [name for name in layout.processes() if name not in (*workloads, *servers)], servers]

@@ -38,7 +38,7 @@ _UNRESTRICTED_VERBS = frozenset({
     v.ShareLimits.verb, v.Login.verb, v.Logout.verb, v.LoginUrl.verb, v.LoginCallback.verb, mesh.REPORT, mesh.TRAFFIC,
     mesh.ROUTES, mesh.HISTORY, mesh.CALLS, mesh.PROBE, mesh.PROBE_RESULTS, ListExternal.verb, *AGENT_VERBS,
 })  # fmt: skip
-"""RPC verbs that need no permission, or check a token themselves."""
+"""Operator RPCs that need no permission, or check a token themselves."""
 _READ_VERBS = frozenset(
     {v.GetRaftConfiguration.verb, v.GetAutopilotHealth.verb, v.GetAutopilotSettings.verb, mesh.SEEN}
 )

@@ -36,7 +36,7 @@ UNRESTRICTED_VERBS = frozenset({
     v.LeaderAddress.verb, v.PeerAddresses.verb, v.GetKnownServers.verb, v.WriteAcl.verb, v.OpenSecrets.verb,
     v.Logout.verb, v.WriteBatch.verb, PROBE,
 })  # fmt: skip
-"""RPC verbs that reveal nothing hidden, or check the token themselves."""
+"""Operator RPCs that reveal nothing hidden, or check the token themselves."""
 
 
 class Reader:

@@ -300,7 +300,7 @@ class RpcBackend:
         return response.decode()
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """See Backend.operator. Verbs about this node are handled locally."""
+        """See Backend.operator. RPCs about this node are handled locally."""
         params = dict(params or {})
         if verb == Block.verb:
             requested = decode_verb(Block, params)

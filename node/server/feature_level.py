@@ -72,7 +72,7 @@ class FeatureLevel:
             check_leader(
                 needed, await self._operator(RaiseFeatureLevel.verb, {"level": needed.level, "by": needed.feature})
             )
-        except BadRequest:  # the leader is older and does not know the verb
+        except BadRequest:  # the leader is older and does not know this RPC
             raise level_error(
                 needed.feature, _describe_older_servers(await self._query_levels(), needed.level)
             ) from None

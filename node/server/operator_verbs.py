@@ -34,15 +34,15 @@ OPERATOR_TIMEOUT_S = 30.0
 ADD_TIMEOUT_S = 60.0
 SNAPSHOT_TIMEOUT_S = 600.0
 READ_ONLY_VERBS = frozenset({v.GetRaftConfiguration.verb, v.GetAutopilotHealth.verb, v.GetAutopilotSettings.verb})
-"""The leader's read-only verbs."""
+"""The leader's read-only RPCs."""
 _COUNTED_TABLES = ("nodes", "services", "checks", "intentions", "kv", "sessions", "config_entries", "tokens")
 
 Handler = Callable[[dict[str, Any]], Awaitable[Any]]
-"""Runs a verb, given its parameters by name."""
+"""Runs an RPC, given its parameters by name."""
 
 
 class OperatorVerbs:
-    """Runs verbs on this server, or on the leader if they require it."""
+    """Runs operator RPCs on this server, or on the leader if they require it."""
 
     def __init__(
         self,
@@ -78,15 +78,15 @@ class OperatorVerbs:
         self.add(v.GetRowCounts, self._state_rows)
 
     def add(self, kind: type[v.V], run: Callable[[v.V], Awaitable[Any]], *, on_leader: bool = False) -> None:
-        """Add a verb that runs on any server, or with ``on_leader`` only on the leader."""
+        """Add an RPC that runs on any server, or with ``on_leader`` only on the leader."""
         self.add_raw(kind.verb, lambda params: run(v.decode_verb(kind, params)), on_leader=on_leader)
 
     def add_raw(self, name: str, run: Handler, *, on_leader: bool = False) -> None:
-        """Add a verb that decodes its own parameters."""
+        """Add an RPC that decodes its own parameters."""
         (self._leader_verbs if on_leader else self._local_verbs)[name] = run
 
     async def run(self, request: OperatorRequest) -> bytes:
-        """Run a verb; return its value as MessagePack. Raises BadRequest for an unknown one."""
+        """Run an RPC; return its value as MessagePack. Raises BadRequest for an unknown one."""
         if (local := self._local_verbs.get(request.verb)) is not None:
             try:
                 return to_msgpack(await local(request.params))

@@ -166,7 +166,7 @@ class RaftStartup:
                 BootstrapStatus,
             )
         except BadRequest:
-            # Version 0.1.0 does not know the verb. Such a server has cluster state from its first start on.
+            # Version 0.1.0 does not know this RPC. Such a server has cluster state from its first start on.
             body = await connection.call(OPERATOR, encode(OperatorRequest(GetRaftStatus.verb)), QUERY_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]
             return BootstrapStatus(

@@ -1,4 +1,4 @@
-"""Translates HTTP/1.1 requests for services that speak HTTP/2: each becomes a stream on a link to an instance.
+"""Translates HTTP/1.1 requests for services that speak HTTP/2: each becomes a stream on a connection to an instance.
 
 To the client's connection (:mod:`proxy.router.h1`), the stream looks like an HTTP/1.1 connection that serves one
 request. gRPC is not translated: its calls need trailers, which HTTP/1.1 clients do not read.
@@ -34,12 +34,12 @@ _NOT_FORWARDED: Final = frozenset((b"host", b"connection", b"transfer-encoding",
 class StreamedRequest(ExchangeOwner):
     """One request. It acts as the channel of an HTTP/1.1 upstream connection, and owns an HTTP/2 exchange."""
 
-    def __init__(self, server: UpstreamConnection, link: Http2UpstreamConnection, pool: Http2Pool) -> None:
+    def __init__(self, server: UpstreamConnection, connection: Http2UpstreamConnection, pool: Http2Pool) -> None:
         self.now = monotonic()
         self._pool = pool
         self.peer: Channel = NO_PEER
         self._server: UpstreamConnection | None = server
-        self._link = link
+        self._connection = connection
         self._exchange = StreamExchange(self, NO_CLIENT, 1)
         self._parser: HttpRequestParser | None = HttpRequestParser(self)
         self._method = self._target = self._host = b""
@@ -80,8 +80,8 @@ class StreamedRequest(ExchangeOwner):
     def resume_reading(self) -> None:
         self._paused = False
         unacknowledged, self._unacknowledged = self._unacknowledged, 0
-        self._link.acknowledge(self._exchange.server_stream_id, unacknowledged)
-        self._link.flush()
+        self._connection.acknowledge(self._exchange.server_stream_id, unacknowledged)
+        self._connection.flush()
 
     # Callbacks of httptools
 
@@ -103,7 +103,7 @@ class StreamedRequest(ExchangeOwner):
         self._exchange.no_body = not self._has_body
         self._exchange.sent_fields = FieldList([*head, *self._fields, (b"te", b"trailers")])
         self._fields = []
-        if not self._link.open(self._exchange):
+        if not self._connection.open(self._exchange):
             self._fail(StreamRefused(frames.DRAINING, "the instance accepts no more requests"))
 
     def on_body(self, body: bytes) -> None:
@@ -119,8 +119,8 @@ class StreamedRequest(ExchangeOwner):
         """Forward as much of the request as flow control allows."""
         exchange, server = self._exchange, self._server
         if exchange.server is not None and exchange.to_server:
-            pump(exchange, exchange.to_server, None, 0, self._link, exchange.server_stream_id)
-        self._link.flush()
+            pump(exchange, exchange.to_server, None, 0, self._connection, exchange.server_stream_id)
+        self._connection.flush()
         waiting = sum([len(part.data) for part in exchange.to_server]) > STREAM_WINDOW_BYTES
         if waiting is not self._full and server is not None and not server.lost:
             self._full = waiting
@@ -129,7 +129,7 @@ class StreamedRequest(ExchangeOwner):
             else:
                 server.resume_reading()
 
-    # ExchangeOwner: called by the link
+    # ExchangeOwner: called by the connection
 
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         fields = message.fields[1:]
@@ -147,8 +147,8 @@ class StreamedRequest(ExchangeOwner):
         if self._paused:
             self._unacknowledged += flow_bytes
         else:
-            self._link.acknowledge(exchange.server_stream_id, flow_bytes)
-            self._link.grow_stream_window(exchange.server_stream_id)
+            self._connection.acknowledge(exchange.server_stream_id, flow_bytes)
+            self._connection.grow_stream_window(exchange.server_stream_id)
         if self._chunked:
             data = b"%x\r\n%b\r\n" % (len(data), data) if data else b""
             if end:
@@ -193,23 +193,23 @@ class StreamedRequest(ExchangeOwner):
         if not exchange.finished:
             exchange.finished = True
             if exchange.server is not None:
-                self._link.release(exchange, code)
+                self._connection.release(exchange, code)
             unacknowledged, self._unacknowledged = self._unacknowledged, 0
-            self._link.acknowledge(0, unacknowledged)
-            self._link.flush()
+            self._connection.acknowledge(0, unacknowledged)
+            self._connection.flush()
             self._pool.stream_ended()
 
 
 class Http1OverHttp2(Http1Source):
-    """Provides HTTP/1.1 connections, each backed by one stream of an HTTP/2 link."""
+    """Provides HTTP/1.1 connections, each backed by one stream of an HTTP/2 connection."""
 
     def __init__(self, cluster: Cluster, pool: Http2Pool) -> None:
         self._cluster = cluster
         self._pool = pool
 
     def ready(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection | None:
-        link = self._pool.ready(instance)
-        return None if link is None else self._connection_on(link, handler)
+        connection = self._pool.ready(instance)
+        return None if connection is None else self._connection_on(connection, handler)
 
     async def connect(self, instance: Instance, handler: ResponseHandler) -> UpstreamConnection:
         return self._connection_on(await self._pool.connect(instance), handler)
@@ -217,7 +217,7 @@ class Http1OverHttp2(Http1Source):
     def put_idle(self, instance: Instance, server: UpstreamConnection) -> None:
         server.close()
 
-    def _connection_on(self, link: Http2UpstreamConnection, handler: ResponseHandler) -> UpstreamConnection:
+    def _connection_on(self, connection: Http2UpstreamConnection, handler: ResponseHandler) -> UpstreamConnection:
         server = UpstreamConnection(handler, self._cluster.options.http, self._cluster.memory)
-        server.channel = StreamedRequest(server, link, self._pool)
+        server.channel = StreamedRequest(server, connection, self._pool)
         return server

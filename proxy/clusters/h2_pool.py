@@ -1,7 +1,7 @@
-"""The pool of HTTP/2 connections, or *links*, to a cluster's instances.
+"""The pool of HTTP/2 connections to a cluster's instances.
 
-All of the app's connections to an upstream share the links to an instance. A link is a stream of the mux session
-between two Lictor sidecars, or a TLS connection to another kind of peer.
+All of the app's connections to an upstream share the pool. Each pooled connection runs over a stream of the mux
+session between two Lictor sidecars, or over TLS to another kind of peer.
 """
 
 from __future__ import annotations
@@ -21,11 +21,11 @@ from proxy.mux.session import MuxSession
 from proxy.net.mypyc_hints import mypyc_attr
 
 IDLE_TIMEOUT_S = 60.0
-"""How long a link is kept without a request."""
+"""How long a connection is kept without a request."""
 INITIAL_SIDECAR_STREAMS = 100
-"""Concurrent streams allowed on a link to a Lictor sidecar before its SETTINGS frame arrives."""
+"""Concurrent streams allowed on a connection to a Lictor sidecar before its SETTINGS frame arrives."""
 ACCEPT_TIMEOUT_S = 10.0
-"""How long an instance's sidecar may take to accept a link."""
+"""How long an instance's sidecar may take to accept a connection."""
 
 
 @mypyc_attr(allow_interpreted_subclasses=True)
@@ -53,48 +53,53 @@ class Http2Source:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class Http2Pool(Http2Source):
-    """The links to each instance of a cluster."""
+    """The connections to each instance of a cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         super().__init__(multiplexes=True)
         self.cluster = cluster
         self._waiting: list[asyncio.Future[None]] = []
         """Requests waiting for a free stream, because the cluster is at its connection limit."""
-        self._links: dict[Key, list[Http2UpstreamConnection]] = {}
-        """Links that accept new streams, by instance, the newest last."""
+        self._connections: dict[Key, list[Http2UpstreamConnection]] = {}
+        """Connections that accept new streams, by instance, the newest last."""
         self._opening: dict[Http2UpstreamConnection, float] = {}
-        """Deadlines of links that no sidecar has accepted yet, the earliest first."""
+        """Deadlines of connections that no sidecar has accepted yet, the earliest first."""
         self._connecting: dict[Key, asyncio.Task[Exception | None]] = {}
         self._awaiting_settings: dict[Http2UpstreamConnection, asyncio.Future[None]] = {}
-        """Links waiting for the peer's SETTINGS frame. Each future completes when it arrives or the link closes."""
+        """Connections waiting for the peer's SETTINGS frame.
 
-    # Links
+        Each future completes when it arrives or the connection closes.
+        """
 
-    def available_link(self, key: Key) -> Http2UpstreamConnection | None:
-        """Return a link that can open a stream."""
-        for link in reversed(self._links.get(key, ())):
-            if is_retiring(link.endpoint.channel):
-                self._retire(key, link)
-                return self.available_link(key)
-            if link.accepts_requests:
-                return link
+    # Connections
+
+    def available_connection(self, key: Key) -> Http2UpstreamConnection | None:
+        """Return a connection that can open a stream."""
+        for connection in reversed(self._connections.get(key, ())):
+            if is_retiring(connection.endpoint.channel):
+                self._retire(key, connection)
+                return self.available_connection(key)
+            if connection.accepts_requests:
+                return connection
         return None
 
     def ready(self, instance: Instance) -> Http2UpstreamConnection | None:
-        """Return a link to the instance that can open a stream now, or None if :meth:`connect` is needed."""
-        link = self.available_link(instance.key)
-        if link is not None or self.allows_no_streams(instance.key) or self._at_limit(instance.key):
-            return link
+        """Return a connection to the instance that can open a stream now, or None if :meth:`connect` is needed."""
+        connection = self.available_connection(instance.key)
+        if connection is not None or self.allows_no_streams(instance.key) or self._at_limit(instance.key):
+            return connection
         session = self.cluster.ready_session(instance)
         return None if session is None else self.open(session, instance)
 
     def _at_limit(self, key: Key) -> bool:
-        """Whether ``MaxConnections`` forbids another link to an instance. The first one is always allowed."""
-        if not self._links.get(key):
+        """Whether ``MaxConnections`` forbids another connection to an instance. The first one is always allowed."""
+        if not self._connections.get(key):
             return False
         cluster = self.cluster
         counts = [
-            len(links) for to, links in self._links.items() if not cluster.by_service or to.service == key.service
+            len(connections)
+            for to, connections in self._connections.items()
+            if not cluster.by_service or to.service == key.service
         ]
         return sum(counts) >= cluster.overrides.get(key.service, cluster.options).connections_max
 
@@ -110,33 +115,33 @@ class Http2Pool(Http2Source):
         self.stream_ended()
 
     def allows_no_streams(self, key: Key) -> bool:
-        """Whether an instance's settings allow no streams at all, which another link would not change."""
-        for link in self._links.get(key, ()):  # noqa: SIM110 - a generator would cost more
-            if link.allows_no_streams:
+        """Whether an instance's settings allow no streams at all, which another connection would not change."""
+        for connection in self._connections.get(key, ()):  # noqa: SIM110 - a generator would cost more
+            if connection.allows_no_streams:
                 return True
         return False
 
-    def _retire(self, key: Key, link: Http2UpstreamConnection) -> None:
-        """Open no more streams on a link; it ends with its last one."""
-        self._links[key].remove(link)
-        link.drain()
+    def _retire(self, key: Key, connection: Http2UpstreamConnection) -> None:
+        """Open no more streams on a connection; it ends with its last one."""
+        self._connections[key].remove(connection)
+        connection.drain()
         self.stream_ended()
 
     def open(self, session: MuxSession, instance: Instance) -> Http2UpstreamConnection:
-        """Open a link as a stream of a session."""
-        link = self._new(instance.key, INITIAL_SIDECAR_STREAMS)
-        events = _StreamEvents(self, instance, link)
-        link.endpoint.channel = session.core.open(instance.key.service, link.endpoint, events)
-        self._opening[link] = asyncio.get_running_loop().time() + ACCEPT_TIMEOUT_S
-        link.endpoint.flush()
-        return link
+        """Open a connection as a stream of a session."""
+        connection = self._new(instance.key, INITIAL_SIDECAR_STREAMS)
+        events = _StreamEvents(self, instance, connection)
+        connection.endpoint.channel = session.core.open(instance.key.service, connection.endpoint, events)
+        self._opening[connection] = asyncio.get_running_loop().time() + ACCEPT_TIMEOUT_S
+        connection.endpoint.flush()
+        return connection
 
     async def connect(self, instance: Instance) -> Http2UpstreamConnection:
-        """Return a link that can open a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
+        """Return a connection that can open a stream. Raises :class:`~proxy.errors.ConnectFailed` or OSError."""
         key = instance.key
         while True:
-            if (link := self.available_link(key)) is not None:
-                return link
+            if (connection := self.available_connection(key)) is not None:
+                return connection
             if self.allows_no_streams(key):
                 raise ConnectFailed("refused", "is not accepting requests at the moment")
             task = self._connecting.get(key)
@@ -160,34 +165,34 @@ class Http2Pool(Http2Source):
         self._connecting.pop(key, None)
 
     async def _dial(self, instance: Instance) -> Exception | None:
-        """Open a link. On failure, return the error, which each waiting request raises."""
+        """Open a connection. On failure, return the error, which each waiting request raises."""
         try:
             result = await self.cluster.connect(instance, http2=True)
             if isinstance(result, MuxSession):
                 self.open(result, instance)
                 return None
-            link = self._new(instance.key)
-            link.endpoint.channel = result
-            result.attach(link.endpoint)
-            link.endpoint.flush()
-            await self._wait_for_settings(link)
+            connection = self._new(instance.key)
+            connection.endpoint.channel = result
+            result.attach(connection.endpoint)
+            connection.endpoint.flush()
+            await self._wait_for_settings(connection)
         except (ConnectFailed, OSError) as error:
             return error
         instance.owner.succeeded(instance)
         return None
 
-    async def _wait_for_settings(self, link: Http2UpstreamConnection) -> None:
+    async def _wait_for_settings(self, connection: Http2UpstreamConnection) -> None:
         """Wait for the peer's stream limit, because it may close the connection if that is exceeded. Raises
         :class:`~proxy.errors.ConnectFailed`."""
-        await self._awaiting_settings[link]
-        del self._awaiting_settings[link]
-        if link.closed:
-            raise ConnectFailed("lost", link.failure or "it closed the connection immediately")
+        await self._awaiting_settings[connection]
+        del self._awaiting_settings[connection]
+        if connection.closed:
+            raise ConnectFailed("lost", connection.failure or "it closed the connection immediately")
 
     def _new(self, key: Key, streams_before_settings: int = 0) -> Http2UpstreamConnection:
-        """Return a new link. If ``streams_before_settings`` is 0, await :meth:`_wait_for_settings`."""
+        """Return a new connection. If ``streams_before_settings`` is 0, await :meth:`_wait_for_settings`."""
         settings_received = None if streams_before_settings else asyncio.get_running_loop().create_future()
-        link = Http2UpstreamConnection(
+        connection = Http2UpstreamConnection(
             linger_s=self.cluster.options.http.linger_s,
             list_bytes_max=self.cluster.options.http.response_head_bytes_max,
             memory=self.cluster.memory,
@@ -196,60 +201,64 @@ class Http2Pool(Http2Source):
             streams_before_settings=streams_before_settings,
         )
         if settings_received is not None:
-            self._awaiting_settings[link] = settings_received
-        self._links.setdefault(key, []).append(link)
-        return link
+            self._awaiting_settings[connection] = settings_received
+        self._connections.setdefault(key, []).append(connection)
+        return connection
 
-    def _ended(self, key: Key, link: Http2UpstreamConnection, error: Exception | None) -> None:
-        """Forget a link.
+    def _ended(self, key: Key, connection: Http2UpstreamConnection, error: Exception | None) -> None:
+        """Forget a connection.
 
-        Report its instance if it accepted the link but never responded. Refused requests are reported separately.
+        Report its instance if it accepted the connection but never responded. Refused requests are reported
+        separately.
         """
-        self._opening.pop(link, None)
-        if (settings_received := self._awaiting_settings.get(link)) is not None:
+        self._opening.pop(connection, None)
+        if (settings_received := self._awaiting_settings.get(connection)) is not None:
             _resolve(settings_received)
-        links = self._links.get(key)
-        if links is not None and link in links:
-            links.remove(link)
+        connections = self._connections.get(key)
+        if connections is not None and connection in connections:
+            connections.remove(connection)
         self.stream_ended()
-        if link.received_any or isinstance(error, StreamRefused) or not link.exchanges:
+        if connection.received_any or isinstance(error, StreamRefused) or not connection.exchanges:
             return
         for balancer in self.cluster.balancers.values():
             instance = balancer.instances.get(key)
             if instance is not None:
                 self.cluster.report_unreachable(instance, str(error) if error else "closed the connection")
 
-    def accepted(self, link: Http2UpstreamConnection) -> None:
-        """Note that the instance's sidecar accepted a link."""
-        self._opening.pop(link, None)
+    def accepted(self, connection: Http2UpstreamConnection) -> None:
+        """Note that the instance's sidecar accepted a connection."""
+        self._opening.pop(connection, None)
 
     # Timers
 
     def tick(self, now: float) -> None:
-        """Abort links that were not accepted in time. Called every second."""
+        """Abort connections that were not accepted in time. Called every second."""
         while self._opening:
-            link, deadline = next(iter(self._opening.items()))
+            connection, deadline = next(iter(self._opening.items()))
             if deadline > now:
                 break
-            self._opening.pop(link)
-            link.terminate(StreamClosed("the instance did not accept in time"))
+            self._opening.pop(connection)
+            connection.terminate(StreamClosed("the instance did not accept in time"))
 
     def sweep(self) -> None:
-        """Close links that have been idle for too long, or whose session is ending. Called every half minute."""
+        """Close connections that have been idle for too long, or whose session is ending.
+
+        Called every half minute.
+        """
         stale = asyncio.get_running_loop().time() - IDLE_TIMEOUT_S
-        for key, links in list(self._links.items()):
-            for link in list(links):
-                idle = not link.exchanges and 0 < link.idle_since < stale
-                if is_retiring(link.endpoint.channel) or idle:
-                    self._retire(key, link)
-            if not links and key not in self._connecting:
-                self._links.pop(key, None)
+        for key, connections in list(self._connections.items()):
+            for connection in list(connections):
+                idle = not connection.exchanges and 0 < connection.idle_since < stale
+                if is_retiring(connection.endpoint.channel) or idle:
+                    self._retire(key, connection)
+            if not connections and key not in self._connecting:
+                self._connections.pop(key, None)
 
     def retire(self, keys: Collection[Key]) -> None:
         """Open no more streams to instances that no longer exist."""
         for key in keys:
-            for link in list(self._links.get(key, ())):
-                self._retire(key, link)
+            for connection in list(self._connections.get(key, ())):
+                self._retire(key, connection)
 
 
 def _resolve(future: asyncio.Future[None]) -> None:
@@ -258,19 +267,19 @@ def _resolve(future: asyncio.Future[None]) -> None:
 
 
 class _StreamEvents:
-    """The StreamOwner of a mux stream that carries a link."""
+    """The StreamOwner of a mux stream that carries a connection."""
 
-    def __init__(self, pool: Http2Pool, instance: Instance, link: Http2UpstreamConnection) -> None:
+    def __init__(self, pool: Http2Pool, instance: Instance, connection: Http2UpstreamConnection) -> None:
         self._pool = pool
         self._instance = instance
-        self._link = link
+        self._connection = connection
 
     def stream_accepted(self, stream: MuxStream) -> None:
-        self._pool.accepted(self._link)
+        self._pool.accepted(self._connection)
         self._instance.owner.succeeded(self._instance)
 
     def stream_refused(self, stream: MuxStream, code: int, text: str) -> None:
-        self._link.endpoint.abort(StreamRefused(code, f"{self._instance.key.instance}: {text}"))
+        self._connection.endpoint.abort(StreamRefused(code, f"{self._instance.key.instance}: {text}"))
 
     def stream_closed(self, stream: MuxStream) -> None:
-        pass  # the stream's peer, the link, handles it
+        pass  # the stream's peer, the connection, handles it

@@ -38,7 +38,9 @@ class DownstreamConnection(Protocol):
         """Re-evaluate the requests in flight against the filters; return how many were ended."""
 
     def waiting_for_client(self, since: float) -> bool:
-        """Whether a request from before ``since`` waits for its client to send a fixed-length body or to read."""
+        """Whether a request that began before ``since`` is blocked on its client, which has yet to send a
+        fixed-length body or to read the response.
+        """
 
     def bytes_moved(self) -> int:
         """Return how many bytes the client has sent and read."""

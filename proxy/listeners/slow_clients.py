@@ -1,7 +1,7 @@
 """Protects a gateway from slow ingress clients.
 
-A connection that is too slow is closed. Under memory pressure, the client with the most stalled connections also has
-those closed.
+A connection that is too slow is closed. Under memory pressure, the proxy also closes the stalled connections of the
+client that has the most of them.
 """
 
 from __future__ import annotations

@@ -194,7 +194,7 @@ class TcpTransport(Handler):
                 if code in (0, errno.EINPROGRESS):
                     self._fd, self._sock = sock.fileno(), sock
                     self._watches_writes = True
-                    # On loopback it is connected already; the first write shows that, otherwise the event does.
+                    # Success is detected by the first write (loopback connects at once) or by a writable event.
                     self._poller.add(self._fd, self, READ_WRITE)
                     return
                 error = OSError(code, os.strerror(code))

@@ -61,7 +61,7 @@ class RoutedHttp1Connection(Http1Connection):
     def _connect(self, message: Message) -> None:
         attempts = self._attempts
         assert attempts is not None
-        # A translated request is a stream of an HTTP/2 link, whose pool applies the limit on connections.
+        # A translated request is a stream of an HTTP/2 connection, whose pool applies the connection limit.
         reply = attempts.acquire_slot(self) if self._source is self._router.pools.http1 else None
         if reply is not None:
             self._reply(reply)

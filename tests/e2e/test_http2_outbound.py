@@ -95,7 +95,7 @@ async def test_many_concurrent_streams_open_additional_links() -> None:
         for number, call in enumerate(calls):
             assert await call.read() == b"b1%d" % number
         assert s.leases() == 400
-        assert len(s.client.sidecar.upstreams.by_name["backend"].router.pools.http2._links) == 1
+        assert len(s.client.sidecar.upstreams.by_name["backend"].router.pools.http2._connections) == 1
         for call in calls:
             await call.done_writing()
             assert await call.read() is grpc.aio.EOF
@@ -272,7 +272,7 @@ async def test_a_third_party_peer_is_dialled_with_http2() -> None:
         async with s.channel() as channel:
             assert await counted(channel, 50) == {b"b1": 50}
             assert await channel.unary_unary(UNARY)(b"z" * 1_000_000) == b"b1" + b"z" * 1_000_000
-        links = s.client.sidecar.upstreams.by_name["backend"].router.pools.http2._links
+        links = s.client.sidecar.upstreams.by_name["backend"].router.pools.http2._connections
         assert echo.calls[UNARY] == 51
         assert sum(map(len, links.values())) == 1, "its stream limit is awaited"
         await echo.server.stop(0)
