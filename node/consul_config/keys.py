@@ -1,6 +1,6 @@
 """The keys of Consul's agent configuration, and how each is handled.
 
-Source of the keys and their types: Consul's ``agent/config/config.go`` and its reference, "Agent configuration". A
+Source: Consul's ``agent/config/config.go`` and its reference, "Agent configuration". A
 key is written ``name:kind``; `KINDS` explains the kinds. A key with a direct equivalent in ``cluster.toml`` is
 declared next to it, in `node.config`. Every other key is in exactly one table:
 

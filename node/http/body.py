@@ -38,7 +38,7 @@ class Body:
         return self.read_all()
 
 
-class ReadBack(Wire, frozen=True):
+class IndexedBody(Wire, frozen=True):
     """Base class of bodies that clients copy from a response. The indexes that they send back are ignored."""
 
     create_index: int = 0

@@ -3,7 +3,7 @@
 Keys may use the spelling of Consul's API (``PathPrefix``) or of its HCL (``path_prefix``). A field that Consul does
 not have is rejected, because it is most likely misspelled.
 
-Source of the rules: Consul's pages on the configuration entries.
+Source: Consul's pages on the configuration entries.
 """
 
 from __future__ import annotations

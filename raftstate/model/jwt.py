@@ -1,6 +1,6 @@
 """JWT requirements, and JWT providers in the form that sidecars receive.
 
-Source of the fields: Consul's pages on the ``jwt-provider`` and ``service-intentions`` configuration entries.
+Source: Consul's pages on the ``jwt-provider`` and ``service-intentions`` configuration entries.
 """
 
 from __future__ import annotations

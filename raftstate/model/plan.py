@@ -4,7 +4,7 @@ A :class:`Plan` is an acyclic graph of named nodes, and a call begins at ``start
 and a splitter at random. A resolver names a target (a service's instances, or a subset of them) and the failover
 targets to use when it has no healthy instance. Splitters are flattened, so none points to another.
 
-Times are in seconds, and 0 means unset. Source of the model: Consul's discovery chain.
+Times are in seconds, and 0 means unset. Source: Consul's discovery chain.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The compiled filters that gateway rules support and service routers do not. Times are in seconds.
 
-Source of the fields and their meaning: the HTTPRoute of Kubernetes' Gateway API.
+Source: the HTTPRoute of Kubernetes' Gateway API.
 """
 
 from __future__ import annotations

@@ -55,8 +55,8 @@ BUILTIN_POLICIES = {
 }
 ANONYMOUS = Token(ANONYMOUS_ID, "", description="Anonymous Token", create_index=1, modify_index=1)
 ACL = ("acl",)
-"""Touched by every ACL change. A watcher of one token watches only that token's rows (`_linked_watch_keys`), so that
-an agent with many cached tokens does not refetch them all whenever one is created.
+"""The watch key that every ACL change triggers. A watcher of one token watches only that token's rows
+(`_linked_watch_keys`), so that an agent with many cached tokens does not refetch them all whenever one is created.
 """
 
 

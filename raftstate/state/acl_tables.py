@@ -15,7 +15,7 @@ Named = TypeVar("Named", Policy, Role)
 class Tokens(Table[str, Token]):
     """Tokens by accessor id."""
 
-    name, form, keyed_by = "tokens", Token, "accessor_id"
+    name, row_type, keyed_by = "tokens", Token, "accessor_id"
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
@@ -54,16 +54,16 @@ class NamedRows(Table[str, Named]):
 class Policies(NamedRows[Policy]):
     """Policies by id and name."""
 
-    name, form = "acl-policies", Policy
+    name, row_type = "acl-policies", Policy
 
 
 class Roles(NamedRows[Role]):
     """Roles by id and name."""
 
-    name, form = "acl-roles", Role
+    name, row_type = "acl-roles", Role
 
 
 class Bootstraps(Table[str, Bootstrap]):
     """The record of the ACL bootstrap: at most one row, under ""."""
 
-    name, form, keyed_by = "acl-bootstrap", Bootstrap, ""
+    name, row_type, keyed_by = "acl-bootstrap", Bootstrap, ""

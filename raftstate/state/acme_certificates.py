@@ -20,13 +20,13 @@ ID_MAX = 4096
 class AcmeCertificates(Table[str, AcmeCertificate]):
     """Certificates by the name of their entry."""
 
-    name, form, keyed_by, since_level = "public-certificates", AcmeCertificate, "name", 1
+    name, row_type, keyed_by, since_level = "public-certificates", AcmeCertificate, "name", 1
 
 
 class AcmeAccounts(Table[str, AcmeAccount]):
     """Accounts by ID."""
 
-    name, form, since_level = "acme-accounts", AcmeAccount, 1
+    name, row_type, since_level = "acme-accounts", AcmeAccount, 1
 
 
 def put(step: Step, command: SetAcmeCertificate) -> bool:

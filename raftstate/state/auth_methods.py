@@ -21,7 +21,7 @@ from raftstate.state.store import Store
 from raftstate.state.table import Table, in_order
 
 METHODS = ("auth-methods",)
-"""Touched by every change here."""
+"""The watch key that every change in this module triggers."""
 TEXT_MAX = 4096
 _NAME = re.compile("[A-Za-z0-9_-]{1,128}")
 
@@ -29,13 +29,13 @@ _NAME = re.compile("[A-Za-z0-9_-]{1,128}")
 class AuthMethods(Table[str, AuthMethod]):
     """Auth methods by name."""
 
-    name, form, keyed_by = "acl-auth-methods", AuthMethod, "name"
+    name, row_type, keyed_by = "acl-auth-methods", AuthMethod, "name"
 
 
 class BindingRules(Table[str, BindingRule]):
     """Binding rules by id."""
 
-    name, form = "acl-binding-rules", BindingRule
+    name, row_type = "acl-binding-rules", BindingRule
 
 
 def upsert_method(step: Step, command: UpsertAuthMethod) -> bool:

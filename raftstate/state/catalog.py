@@ -1,6 +1,6 @@
 """Catalog commands: registrations and deregistrations.
 
-Source of the rules: Consul's ``/v1/catalog/register`` and ``deregister``. A write that changes nothing leaves all
+Source: Consul's ``/v1/catalog/register`` and ``deregister``. A write that changes nothing leaves all
 indexes unchanged and wakes no watcher.
 """
 

@@ -56,7 +56,7 @@ class ByName(dict[str, dict[InstanceKey, ServiceInstance]]):
 class Nodes(Table[str, Node]):
     """Nodes by name."""
 
-    name, form, keyed_by = "nodes", Node, "node"
+    name, row_type, keyed_by = "nodes", Node, "node"
 
     def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
         super().__init__(undo_log)
@@ -79,7 +79,7 @@ class Nodes(Table[str, Node]):
 class Services(Table[InstanceKey, ServiceInstance]):
     """Service instances by (node, id)."""
 
-    name, form, keyed_by = "services", ServiceInstance, "node id"
+    name, row_type, keyed_by = "services", ServiceInstance, "node id"
 
     def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
         super().__init__(undo_log)
@@ -132,7 +132,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
 class Checks(Table[CheckKey, Check]):
     """Checks by (node, check id)."""
 
-    name, form, keyed_by = "checks", Check, "node check_id"
+    name, row_type, keyed_by = "checks", Check, "node check_id"
 
     def __init__(self, undo_log: UndoLog, recent: RecentInstances | None = None) -> None:
         super().__init__(undo_log)

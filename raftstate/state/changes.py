@@ -21,7 +21,7 @@ TOMBSTONES_MAX = 8192
 class Changes(ValueTable[WatchKey, int]):
     """The index of each watch key's last change; negative for a tombstone."""
 
-    name, form = "changes", tuple[WatchKey, int]
+    name, row_type = "changes", tuple[WatchKey, int]
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
@@ -46,7 +46,7 @@ class Changes(ValueTable[WatchKey, int]):
 class Floors(ValueTable[str, int]):
     """Per family: the greatest index of a reaped tombstone."""
 
-    name, form = "floors", tuple[str, int]
+    name, row_type = "floors", tuple[str, int]
 
     def raise_to(self, family: str, index: int) -> None:
         """Raise a family's floor."""

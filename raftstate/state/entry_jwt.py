@@ -34,7 +34,7 @@ class EntryJwt(Wire, frozen=True):
 class EntryJwts(Table[str, EntryJwt]):
     """By destination service, for services whose intentions require a JWT."""
 
-    name, form, keyed_by, since_level = "entry-jwts", EntryJwt, "service", SINCE_LEVEL
+    name, row_type, keyed_by, since_level = "entry-jwts", EntryJwt, "service", SINCE_LEVEL
 
 
 def is_recorded(store: Store) -> bool:

@@ -28,7 +28,11 @@ def intention_watch_keys(key: IntentionKey) -> list[WatchKey]:
 class Intentions(Table[IntentionKey, Intention]):
     """Intentions by source and destination."""
 
-    name, form, keyed_by = "intentions", Intention, "source_service source_name destination_service destination_name"
+    name, row_type, keyed_by = (
+        "intentions",
+        Intention,
+        "source_service source_name destination_service destination_name",
+    )
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)

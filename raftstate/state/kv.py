@@ -1,4 +1,4 @@
-"""Key/value commands and queries. Source of the rules: Consul's ``/v1/kv`` and session documentation."""
+"""Key/value commands and queries. Source: Consul's ``/v1/kv`` and session documentation."""
 
 from __future__ import annotations
 

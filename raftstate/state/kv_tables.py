@@ -35,7 +35,7 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the package has no types
 class Entries(Table[str, KVEntry]):
     """Entries by key, in key order."""
 
-    name, form, keyed_by = "kv", KVEntry, "key"
+    name, row_type, keyed_by = "kv", KVEntry, "key"
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
@@ -92,7 +92,7 @@ class _OrderedCursor(TableCursor[str, KVEntry]):
 class Tombstones(ValueTable[str, int]):
     """The index at which a key was deleted, until the key is set again or the tombstone is reaped."""
 
-    name, form = "kv-tombstones", tuple[str, int]
+    name, row_type = "kv-tombstones", tuple[str, int]
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
@@ -115,7 +115,7 @@ class Tombstones(ValueTable[str, int]):
 class Sessions(Table[str, Session]):
     """Sessions by id."""
 
-    name, form = "sessions", Session
+    name, row_type = "sessions", Session
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)
@@ -137,4 +137,4 @@ def check_ids(session: Session) -> list[str]:
 class LockDelays(ValueTable[str, int]):
     """When each key may be locked again after its session ended, in microseconds of log time."""
 
-    name, form = "lock-delays", tuple[str, int]
+    name, row_type = "lock-delays", tuple[str, int]

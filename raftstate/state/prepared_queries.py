@@ -15,7 +15,7 @@ from raftstate.state.store import Store
 from raftstate.state.table import Group, Table, UndoLog, in_order
 
 QUERIES = ("prepared-queries",)
-"""Touched by every change here."""
+"""The watch key that every change in this module triggers."""
 LIST_MAX = 128
 TEXT_MAX = 4096
 _UUID = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -24,7 +24,7 @@ _UUID = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 class PreparedQueries(Table[str, PreparedQuery]):
     """Prepared queries by id."""
 
-    name, form = "prepared-queries", PreparedQuery
+    name, row_type = "prepared-queries", PreparedQuery
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)

@@ -25,7 +25,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
 class Requests(Table[str, Request]):
     """Outcomes by request id, oldest first."""
 
-    name, form, keyed_by = "requests", Request, "request_id"
+    name, row_type, keyed_by = "requests", Request, "request_id"
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)

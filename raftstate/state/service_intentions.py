@@ -1,8 +1,8 @@
 """``service-intentions`` configuration entries: a view of the intentions of one destination service.
 
 The entry itself is not stored: writing one replaces the service's intentions, and reading one returns them. Only its
-top-level ``JWT`` has its own table, in `raftstate.state.entry_jwt`. Names in it are services or ``service:instance``,
-never bare instance IDs. Source of the form: Consul's service-intentions entry.
+top-level ``JWT`` has its own table, in `raftstate.state.entry_jwt`. Names in the entry are services or
+``service:instance``, never bare instance IDs. Source: Consul's service-intentions entry.
 """
 
 from __future__ import annotations
@@ -87,7 +87,7 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
 
 
 def delete(step: Step, name: str, cas_index: int | None) -> bool:
-    """Delete the intentions on service ``name``."""
+    """Delete the intentions of service ``name``."""
     if cas_index is not None and cas_index != _modify_index(step.store, name):
         return False
     for row in _rows(step.store, name):
@@ -154,7 +154,7 @@ def _permission_response(permission: Permission) -> dict[str, Any]:
 
 
 def get(store: Store, name: str) -> ReadResult:
-    """The intentions on a service as an entry, or None."""
+    """The intentions of a service as an entry, or None."""
     return store.result(_entry_response(store, name), ("intention-destination", name))
 
 

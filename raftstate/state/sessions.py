@@ -1,6 +1,6 @@
 """Sessions, which hold locks until their node or checks fail or they are destroyed.
 
-Source of the rules: Consul's session documentation. The TTL is only stored here; the leader tracks it and proposes
+Source: Consul's session documentation. The TTL is only stored here; the leader tracks it and proposes
 ``SessionDestroy`` when it expires.
 """
 

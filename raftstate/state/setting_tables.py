@@ -21,19 +21,19 @@ CA_CONFIG = "ca-config"
 class CAConfigs(Table[str, CAConfig]):
     """The CA configuration: one row or none."""
 
-    name, form, keyed_by = CA_CONFIG, CAConfig, ""
+    name, row_type, keyed_by = CA_CONFIG, CAConfig, ""
 
 
 class CARoots(Table[str, CARoot]):
     """Root certificates by id."""
 
-    name, form = "ca-roots", CARoot
+    name, row_type = "ca-roots", CARoot
 
 
 class SealedKeys(ValueTable[str, bytes]):
     """Encrypted private keys by root ID, kept apart from the roots, so that no query returns one by accident."""
 
-    name, form = "ca-sealed-keys", tuple[str, bytes]
+    name, row_type = "ca-sealed-keys", tuple[str, bytes]
 
 
 RevocationKey = tuple[str, str, str]
@@ -43,13 +43,13 @@ RevocationKey = tuple[str, str, str]
 class Revocations(Table[RevocationKey, Revocation]):
     """Revoked identities."""
 
-    name, form, keyed_by = "revocations", Revocation, "kind service value"
+    name, row_type, keyed_by = "revocations", Revocation, "kind service value"
 
 
 class Autopilot(Table[str, AutopilotConfig]):
     """Autopilot's settings: one row or none."""
 
-    name, form, keyed_by = "autopilot", AutopilotConfig, ""
+    name, row_type, keyed_by = "autopilot", AutopilotConfig, ""
 
 
 class ConfigEntry(Row, frozen=True):
@@ -63,7 +63,7 @@ class ConfigEntry(Row, frozen=True):
 class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
     """Configuration entries by (kind, name)."""
 
-    name, form, keyed_by = "config-entries", ConfigEntry, "kind name"
+    name, row_type, keyed_by = "config-entries", ConfigEntry, "kind name"
 
     def __init__(self, undo_log: UndoLog) -> None:
         super().__init__(undo_log)

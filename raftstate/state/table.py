@@ -27,7 +27,7 @@ class Table(Generic[K, R]):
 
     name: ClassVar[str]
     """The table's name in snapshots."""
-    form: ClassVar[Any]
+    row_type: ClassVar[Any]
     """The type of a row in a snapshot."""
     keyed_by: ClassVar[str] = "id"
     """The space-separated fields that form a row's key. Empty means a single row, under ""."""
@@ -47,7 +47,7 @@ class Table(Generic[K, R]):
         self.rows: dict[K, R] = {}
         self._undo_log = undo_log
         self._cursors: list[TableCursor[K, R]] = []
-        self._decoder = msgspec.msgpack.Decoder(self.form)
+        self._decoder = msgspec.msgpack.Decoder(self.row_type)
 
     def put(self, key: K, row: R) -> None:
         """Insert or replace."""

@@ -103,7 +103,7 @@ class DeletePeer(c.Command, frozen=True):
 class Peers(Table[str, Peer]):
     """Peers by name."""
 
-    name, form, keyed_by, since_level = "peers", Peer, "name", 1
+    name, row_type, keyed_by, since_level = "peers", Peer, "name", 1
 
 
 def _set(step: Step, command: SetPeer) -> bool:

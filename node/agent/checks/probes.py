@@ -1,6 +1,6 @@
 """Probes for HTTP, TCP, UDP and script checks. An exception that a probe raises counts as a critical result.
 
-Source of the rules: Consul's "Health Checks": HTTP 2xx passes, 429 warns, anything else is critical; a script's exit
+Source: Consul's "Health Checks": HTTP 2xx passes, 429 warns, anything else is critical; a script's exit
 status 0 passes, 1 warns, any other is critical.
 """
 

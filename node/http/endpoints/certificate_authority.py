@@ -9,7 +9,7 @@ from aiohttp import web
 
 from node.config import LEAF_TTL_S_MAX, LEAF_TTL_S_MIN
 from node.errors import NodeError
-from node.http.body import ReadBack
+from node.http.body import IndexedBody
 from node.http.context import OPEN, OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest, NotFound
 from node.http.reading import ReadResult, query_response, read
@@ -66,7 +66,7 @@ async def configuration(ctx: Context, request: web.Request) -> web.StreamRespons
     return query_response(result, from_fields_of(CAConfigRow, config, state=config.state or None))
 
 
-class ConfigurationBody(ReadBack, frozen=True):
+class ConfigurationBody(IndexedBody, frozen=True):
     """``PUT /v1/connect/ca/configuration``."""
 
     provider: str = "consul"

@@ -10,7 +10,7 @@ from typing import Any, TypedDict
 from aiohttp import web
 
 from node.errors import NodeError
-from node.http.body import ReadBack
+from node.http.body import IndexedBody
 from node.http.context import OPERATOR_READ, OPERATOR_WRITE, Context, Routes
 from node.http.errors import BadRequest, HttpError
 from node.http.instances import CatalogInstances
@@ -170,7 +170,7 @@ async def autopilot_configuration(ctx: Context, request: web.Request) -> web.Str
     return json_response(await call_verb(ctx.backend, GetAutopilotSettings()))
 
 
-class AutopilotBody(ReadBack, frozen=True):
+class AutopilotBody(IndexedBody, frozen=True):
     """``PUT /v1/operator/autopilot/configuration``. Omitted fields are reset to their defaults."""
 
     cleanup_dead_servers: bool = DEFAULTS.cleanup_dead_servers

@@ -10,7 +10,7 @@ from msgspec import field
 from node.acl_tokens import Principal
 from node.backend import ReadMode, Reads
 from node.http.acl.middleware import request_token
-from node.http.body import ReadBack
+from node.http.body import IndexedBody
 from node.http.context import BODY, COMMAND, Context, Routes
 from node.http.endpoints.acl.shapes import HIDDEN
 from node.http.errors import BadRequest, NotFound
@@ -106,7 +106,7 @@ class ExecutedRow(FreshnessRow):
 routes = Routes("prepared queries", read=BODY, write=COMMAND)
 
 
-class QueryBody(ReadBack, frozen=True):
+class QueryBody(IndexedBody, frozen=True):
     """``POST /v1/query`` and ``PUT /v1/query/:id``."""
 
     id: str = ""

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from node.agent.definitions import ServiceAddress
-from node.http.body import ReadBack
+from node.http.body import IndexedBody
 from node.http.context import Context
 from node.http.errors import BadRequest, HttpError
 from node.http.ids import uuid_of
@@ -121,7 +121,7 @@ _SHARED_FIELDS = ("interval", "timeout")
 _DURATIONS = {"TTL", "Interval", "Timeout", "DeregisterCriticalServiceAfter"}
 
 
-class CheckBody(ReadBack, frozen=True):
+class CheckBody(IndexedBody, frozen=True):
     """A check. The server sets ``ServiceName``, ``ServiceTags`` and the indexes; clients may send them back."""
 
     check_id: Name = ""
@@ -166,7 +166,7 @@ class CheckBody(ReadBack, frozen=True):
 _SERVER_MANAGED_FIELDS = {"service_name": "", "service_tags": (), "create_index": 0, "modify_index": 0}
 
 
-class NodeBody(ReadBack, frozen=True):
+class NodeBody(IndexedBody, frozen=True):
     """A node without its metadata."""
 
     node: Name = ""

@@ -1,6 +1,6 @@
 """``jwt-provider``: an issuer of JWTs, its keys, and where requests carry its tokens.
 
-Source of the rules: Consul's page on the jwt-provider configuration entry.
+Source: Consul's page on the jwt-provider configuration entry.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ As in other entries, keys may use either spelling and unknown keys are rejected:
 ``HTTP`` would otherwise allow every request. Only user input is validated. Replicas skip validation, so that they
 apply whatever an older release accepted.
 
-Source of the rules: Consul's page on the service-intentions configuration entry.
+Source: Consul's page on the service-intentions configuration entry.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import msgspec
 from aiohttp import web
 from msgspec import UNSET
 
-from node.http.body import ReadBack
+from node.http.body import IndexedBody
 from node.http.context import ACL_READ, ACL_WRITE, Context, Routes
 from node.http.endpoints.acl.families import ObjectType, add_endpoints, decrypt_secrets, when_enabled
 from node.http.endpoints.acl.shapes import HIDDEN
@@ -27,7 +27,7 @@ from raftstate.state import commands as c
 routes = Routes("auth methods", when_enabled, read=ACL_READ, write=ACL_WRITE)
 
 
-class AuthMethodBody(ReadBack, frozen=True):
+class AuthMethodBody(IndexedBody, frozen=True):
     """``PUT /v1/acl/auth-method``."""
 
     name: Name = ""
@@ -39,7 +39,7 @@ class AuthMethodBody(ReadBack, frozen=True):
     config: MethodConfig = MethodConfig()
 
 
-class BindingRuleBody(ReadBack, frozen=True):
+class BindingRuleBody(IndexedBody, frozen=True):
     """``PUT /v1/acl/binding-rule``."""
 
     id: str = ""

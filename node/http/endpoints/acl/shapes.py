@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 from msgspec import UNSET
 
-from node.http.body import ReadBack
+from node.http.body import IndexedBody
 from node.http.errors import BadRequest
 from node.http.responses.acl import LinkRow, PolicyRow, RoleRow, ServiceIdentityRow, TemplatedPolicyRow, TokenRow
 from raftstate.acl import TEMPLATES, BadRules, BadTemplate, parse_rules, rules_of
@@ -41,7 +41,7 @@ class Link(Wire, frozen=True):
     name: Name = ""
 
 
-class PolicyBody(ReadBack, frozen=True):
+class PolicyBody(IndexedBody, frozen=True):
     """``PUT /v1/acl/policy``."""
 
     id: str = ""
@@ -61,7 +61,7 @@ class TemplatedPolicyBody(Wire, frozen=True):
     datacenters: tuple[str, ...] | None = ()
 
 
-class RoleBody(ReadBack, frozen=True):
+class RoleBody(IndexedBody, frozen=True):
     """``PUT /v1/acl/role``."""
 
     id: str = ""
@@ -74,7 +74,7 @@ class RoleBody(ReadBack, frozen=True):
     hash: str | None = None
 
 
-class TokenBody(ReadBack, frozen=True):
+class TokenBody(IndexedBody, frozen=True):
     """``PUT /v1/acl/token``."""
 
     accessor_id: str = ""
