@@ -67,6 +67,8 @@ async def changed_secrets(backend: Reads, command: Any) -> list[str]:
 
 
 def without_key(entry: dict[str, Any]) -> dict[str, Any]:
-    """Return an entry as the API shows it: without its secret, and without keys that an older server returns."""
+    """Return an entry as the API shows it: without its secret fields, or any private key that an older server left in
+    it.
+    """
     kind = entry.get("Kind", INLINE_CERTIFICATE.name)
     return without_secrets(kind, sanitized(kind, entry))

@@ -1,4 +1,4 @@
-"""Compiles which headers services can trust from ingress gateways, using the gateways' entries and routes. Pure.
+"""Determines, from gateway entries and routes, the headers that a service may trust in a gateway's requests. Pure.
 
 A gateway removes the claim headers of the providers that its own routes require, on all of its HTTP listeners. Those
 are the only claim headers that it may send. A provider protects every service that such a route reaches, including
