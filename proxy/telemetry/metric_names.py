@@ -29,7 +29,8 @@ HELP: Final = {
     "lictor_handshake_failures_total": "TLS handshakes between two services that failed, by cause. For inbound ones,"
     " the source label is empty if the peer's certificate was not verified.",
     "lictor_handshakes_total": "TLS handshakes that succeeded, by whether a session was resumed.",
-    "lictor_http_failures_total": "HTTP requests that got a local error, a 5xx or no response, by reason code.",
+    "lictor_http_failures_total": "HTTP requests that got a local error, a 400, a 5xx or no response, by reason"
+    " code.",
     "lictor_http_request_seconds": "Duration of HTTP requests.",
     "lictor_http_requests_total": "Finished HTTP requests, by method, status code and origin of the response.",
     DROPPED.name: DROPPED.help,
