@@ -95,13 +95,14 @@ def status(args: Args) -> int:
     """Show the Raft leader, its peers, and the cluster's problems, worst first."""
     api = Api.of(args)
     leader, peers = api.get("/v1/status/leader").json(), api.get("/v1/status/peers").json()
-    wants_mesh = args.on("check") or args.on("all") or not (args.on("json") or called_as_consul())
+    wants_mesh = args.on("check") or args.on("all") or not called_as_consul()
     if not args.on("json"):
         echo(f"Leader: {leader or '(none)'}")
         echo(f"Peers:  {', '.join(peers)}")
     mesh = mesh_status(api, objects=args.on("all")) if wants_mesh else {}
     if args.on("json"):
-        print_json({"Leader": leader, "Peers": peers} | mesh)
+        verdict = {"Healthy": is_healthy(mesh)} if wants_mesh else {}
+        print_json({"Leader": leader, "Peers": peers} | mesh | verdict)
     elif wants_mesh:
         for line, colour in status_lines(mesh):
             echo(Styled(line, colour) if colour else line)

@@ -506,6 +506,9 @@ def test_status_lists_problems_by_severity(capsys: pytest.CaptureFixture[str]) -
             "- 90 % of the calls to db end in errors",
             "  To fix it: see its log",
         ]
+        assert run(fake, "status", "-json") == 0
+        released = {"Leader": "10.0.0.1:8300", "Peers": ["10.0.0.1:8300"]}
+        assert json.loads(capsys.readouterr().out) == released | found | {"Healthy": False}
     with agent(answers(paths | {"/v1/mesh/status": found | {"Troubles": []}})) as fake:
         assert run(fake, "status") == 0
         assert capsys.readouterr().out.splitlines()[3:] == ["All is well."]
