@@ -26,6 +26,8 @@ async def run_probes(
     backend: Backend, leaves: LeafManager, probes: SidecarProbes, request: AgentProbeRequest
 ) -> tuple[ProbeResult, ...]:
     """Look up the target instances in the catalog, probe them and return the results. Raises NodeError."""
+    if request.upstreams:
+        return await probes.probe_upstreams(request.upstreams)
     if request.listeners:
         return await probes.probe_listeners(request.instance, request.listeners, request.host)
     requested = request.callees[:PROBE_TARGETS_MAX]

@@ -210,6 +210,10 @@ class SidecarFeed:
         upstreams = self._sent.get("upstreams", ())
         return {upstream.name: upstream for upstream in upstreams if upstream.listener is not None}
 
+    def upstream(self, name: str) -> SidecarUpstream | None:
+        """Return an upstream as it was last sent."""
+        return next((item for item in self._sent.get("upstreams", ()) if item.name == name), None)
+
     def describe_tests(self, now: float) -> str:
         """Describe the service's active faults and mirrors. ``now`` is in seconds since the epoch."""
         return "; ".join(filter(None, (test.description(now) for test in self.tests)))

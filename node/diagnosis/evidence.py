@@ -18,7 +18,7 @@ from raftstate.model.sidecar import ProbeResult
 from raftstate.model.wire import Wire
 
 ListenerKey = tuple[str, str, str]
-"""The node and instance of a gateway, and the name of one of its listeners."""
+"""The node and instance of a proxy, and the name of one of its listeners or upstreams."""
 
 
 class ProxyState(Wire, frozen=True):
@@ -68,6 +68,7 @@ class Evidence:
     default_allow: bool = False
     listener_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
     path_probes: Sequence[PathProbe] = ()
+    upstream_probes: Mapping[ListenerKey, ProbeResult] = field(default_factory=dict)
 
     @property
     def entries(self) -> Entries:

@@ -16,6 +16,7 @@ from node.diagnosis.evidence import ProxyState
 from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
 from node.diagnosis.references import read_command, services_of
 from node.mesh.older import Entries
+from node.mesh.pairs import is_noise, refusals_per_s
 from node.mesh.problems import DEGRADED, ERRORS_MANY, ERRORS_MIN, STOPPED, Problem
 from proxy.message import local_reply
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
@@ -69,10 +70,14 @@ def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
 
 
 def failures(
-    streaks: Iterable[FailureStreak], pairs: Sequence[Mapping[str, Any]], entries: Entries
+    streaks: Iterable[FailureStreak], pairs: Sequence[Mapping[str, Any]], entries: Entries, now: float
 ) -> Iterator[Failure]:
     """Yield the sustained streaks that are not noise."""
-    by_pair = {(pair["Source"], pair["Destination"]): pair for pair in pairs}
+    by_pair = {
+        (pair["Source"], pair["Destination"]): pair
+        for pair in pairs
+        if refusals_per_s(pair) or not is_noise(pair, now)
+    }
     for streak in streaks:
         if _is_problem(streak):
             yield Failure(streak, _problem(streak, entries), _subject(streak), _is_counted(streak, by_pair))
@@ -164,7 +169,7 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
         kind, name, setting = found
         remedy = f"find out why {streak.destination} is slow, or raise the timeout: {read_command(kind, name)}"
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
-    if (streak.reason, streak.origin) == (ABANDONED, CONNECTION):
+    if streak.reason == ABANDONED and streak.destination:
         return "errors", "get no response", f"{streak.destination} may be hung: check its log or restart it"
     if streak.reason == APP_BAD_REQUEST:
         remedy = f"check the log of {streak.destination}; a port that expects TLS responds to plain HTTP with 400"

@@ -18,6 +18,7 @@ from node.diagnosis.objects import FAILING, WORKING, Declared, ObjectState, fail
 from node.diagnosis.reachability import unreachable
 from node.diagnosis.services import services, upstreams
 from node.mesh.problems import INFO, STOPPED, Problem, find_problems, named, worst_first
+from raftstate.model.observations import ABANDONED
 
 NOTES_MAX = 20
 _SYMPTOMS = ("unclear", "failures")
@@ -50,7 +51,7 @@ def diagnose(evidence: Evidence) -> Report:
     declared = _declared(evidence, access, known)
     states = {state.id: state for state in states_of(declared.values())}
     streaks = failures.sustained(evidence.proxies)
-    found = failures.failures(streaks, evidence.mesh.traffic["Pairs"], evidence.entries)
+    found = failures.failures(streaks, evidence.mesh.traffic["Pairs"], evidence.entries, evidence.mesh.now)
     problems = _merged(known, declared.values(), access)
     for failure in found:
         if _add_failure(problems, failure, states) and failure.problem.level == STOPPED:
@@ -129,6 +130,7 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
         problems.remove(generic_problem)
     elif (
         failure.is_counted
+        or (failure.streak.reason == ABANDONED and any(item.cause == "errors" for item in same))
         or any(item.level == STOPPED and item.cause != "errors" for item in same)
         or (
             (state := states.get(failure.subject)) is not None

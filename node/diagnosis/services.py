@@ -7,16 +7,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from node.diagnosis.access import Access
-from node.diagnosis.evidence import Evidence, ProxyState
+from node.diagnosis.evidence import Evidence, ListenerKey, ProxyState
 from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, Declared, Finding, failing, object_id
 from node.diagnosis.references import services_of, suggestion
 from node.mesh.older import Entries
-from node.mesh.parties import gateways_among
+from node.mesh.parties import Reason, gateways_among
 from node.mesh.problems import DEGRADED, STOPPED, Problem, named, service_problems
 from raftstate.chain.destination import stored_destination
 from raftstate.chain.kinds.terminating_gateway import TERMINATING_GATEWAY
 from raftstate.chain.listener_name import is_listener
 from raftstate.model.observations import UpstreamState
+from raftstate.model.sidecar import ProbeResult
 
 
 def needed_services(entries: Entries, proxies: Sequence[ProxyState]) -> dict[str, list[str]]:
@@ -48,12 +49,19 @@ def upstreams(evidence: Evidence, access: Access) -> Iterator[Declared]:
     for (source, name), rows in grouped.items():
         services = sorted({upstream.service for _, upstream in rows if upstream.service})
         denials = (access.denial(source, service, f"the upstream {name} of {source}") for service in services)
-        finding = next(filter(None, (*(_unusable(*row) for row in rows), *denials)), Finding())
+        finding = next(filter(None, (*(_unusable(evidence, *row) for row in rows), *denials)), Finding())
         needs = tuple(object_id(SERVICE, service) for service in services)
         yield Declared(UPSTREAM, name, finding, (object_id(SERVICE, source),), needs, owner=source)
 
 
-def _unusable(proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
+def blocked_upstream(key: ListenerKey, probe: ProbeResult) -> Reason:
+    """Describe an upstream whose port is listening, but failed a probe."""
+    node, instance, name = key
+    text = f"the upstream {name} of {instance} on {node} accepts no connections at {probe.address}: {probe.text}"
+    return Reason("port", text, f"check the firewall on {node}: it must allow local connections to {probe.address}")
+
+
+def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
     what = f"the upstream {upstream.name} of {proxy.named}"
     if proxy.observations is not None and (error := proxy.observations.unbound.get(upstream.name)):
         remedy = "free the port, or give the upstream another one"
@@ -62,6 +70,10 @@ def _unusable(proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
         remedy = f"lictor config chain {upstream.service}" if upstream.service else "correct the upstream"
         text = f"{what} has no destination: {upstream.error}"
         return failing("upstream", text, remedy, service=upstream.service, source=proxy.service, node=proxy.node)
+    key = (proxy.node, proxy.instance, upstream.name)
+    if (probe := evidence.upstream_probes.get(key)) is not None and probe.cause:
+        reason = blocked_upstream(key, probe)
+        return failing(reason.cause, reason.text, reason.remedy, source=proxy.service, node=proxy.node)
     return None
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -37,7 +38,7 @@ def may_diagnose(ctx: Context) -> bool:
 
 
 async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence:
-    """Return the evidence. ``probe``: test the gateways' listeners, and paths whose calls have stalled.
+    """Return the evidence. ``probe``: test the ports of listeners and upstreams, and paths whose calls have stalled.
 
     Raises NodeError.
     """
@@ -45,7 +46,10 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
     gateways = gateway_names(mesh.entries, proxies)
     unreported = needed_services(mesh.entries, proxies).keys() - {proxy.service for proxy in proxies}
     examined = sorted({*gateways, *unreported})
-    probed = await asyncio.gather(*(_probe(ctx, proxy) for proxy in proxies if probe and proxy.kind and proxy.ready))
+    probed, upstream_probes = await asyncio.gather(
+        asyncio.gather(*(_probe(ctx, proxy) for proxy in proxies if probe and proxy.kind and proxy.ready)),
+        probe_upstreams(ctx, [proxy for proxy in proxies if probe and proxy.node not in mesh.traffic["Silent"]]),
+    )
     evidence = Evidence(
         mesh,
         frozenset((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw),
@@ -54,6 +58,7 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
         (await ctx.unfiltered.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
         ctx.agent.options.default_allow,
         {key: result for results in probed for key, result in results.items()},
+        upstream_probes=upstream_probes,
     )
     paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
     return replace(evidence, path_probes=[result for results in paths for result in results])
@@ -92,6 +97,30 @@ async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeRe
         ctx, AgentProbeRequest(gateway.node, gateway.service, gateway.instance, (), listeners=names)
     )
     return {(gateway.node, gateway.instance, name): item for name, item in zip(names, results, strict=False)}
+
+
+async def probe_upstreams(
+    ctx: Context, proxies: Sequence[ProxyState], service: str = ""
+) -> dict[ListenerKey, ProbeResult]:
+    """Test the ports of the sidecars' upstreams, or only of those for ``service``. Slow agents are left out."""
+    by_node: dict[str, list[tuple[str, str]]] = {}
+    for proxy in proxies:
+        if proxy.ready and not proxy.kind and proxy.dependencies is not None:
+            for upstream in proxy.dependencies.upstreams:
+                if service in ("", upstream.service):
+                    by_node.setdefault(proxy.node, []).append((proxy.instance, upstream.name))
+    found: dict[ListenerKey, ProbeResult] = {}
+    slots = asyncio.Semaphore(CONCURRENT_READS)
+
+    async def probe_node(node: str) -> None:
+        async with slots:
+            results = await run_probes(ctx, AgentProbeRequest(node, "", "", (), upstreams=tuple(by_node[node])))
+        found.update({(node, *key): result for key, result in zip(by_node[node], results, strict=False)})
+
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(LISTENER_PROBE_S):
+            await asyncio.gather(*map(probe_node, by_node))
+    return found
 
 
 async def run_probes(

@@ -10,6 +10,7 @@ from typing import Any
 
 from raftstate.chain.kinds.request_limits import REQUEST_LIMITS
 from raftstate.chain.kinds.request_tests import REQUEST_TESTS
+from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_CAUSE, NO_RESPONSE, SERVER_ERROR, RefusalCause
 
 Entries = Mapping[tuple[str, str], Mapping[str, Any]]
@@ -18,7 +19,7 @@ _FAILURE_PHRASES = (
     ("on purpose", INJECTED_FAULT),
     ("took no connection", CONNECT_FAILED),
     (" answered 5", SERVER_ERROR),
-    ("gave no whole answer", NO_RESPONSE),
+    ("gave no whole answer", ABANDONED),
     ("did not answer", NO_RESPONSE),
 )
 _REVOKED = "our own identity is revoked: "

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from node.mesh import older
+from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import NO_CAUSE, RefusalCause
 
 SETTLED_S = 4.0
@@ -21,11 +22,23 @@ GAPS = 3.0
 SETTLED_S_MAX = 8.0
 """Upper bound on the recovery time. As a burst of failures leaves the window, its last few look like rare failures.
 """
+ABANDONED_NOISE = 0.2
+"""Below this share of the calls, requests that their clients abandon are not a problem."""
 
 
 def errors_per_s(pair: Mapping[str, Any]) -> float:
     """Return the current rate of admitted calls that fail."""
     return _current_rate(float(pair["ErrorsPerSecond"]), pair["LastError"], pair["LastCall"])
+
+
+def is_noise(pair: Mapping[str, Any], now: float) -> bool:
+    """Whether the errors are only a few requests that their clients abandoned. ``now``: seconds since the epoch."""
+    if failure_reason(pair) != ABANDONED:
+        return False
+    calls, errors = pair["CallsPerSecond"], pair["ErrorsPerSecond"]
+    if not calls or (pair["LastCall"] and now - datetime.fromisoformat(pair["LastCall"]).timestamp() > SETTLED_S):
+        calls, errors = pair["RecentCalls"], pair["RecentErrors"]  # a stopped client's last calls dominate the rates
+    return bool(errors < ABANDONED_NOISE * calls)
 
 
 def refusals_per_s(pair: Mapping[str, Any]) -> float:

@@ -14,7 +14,7 @@ import msgspec
 
 from node.mesh import credentials, older
 from node.mesh.older import Entries, unapplied_settings
-from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, refusal_of, refusals_per_s
+from node.mesh.pairs import errors_per_s, failing_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id, token_error, token_reason
 from node.mesh.why import CLOCK_REMEDY, EGRESS_REMEDY, limit_remedy, tests_remedy
 from raftstate.chain.certificate_status import CertificateStatus
@@ -29,6 +29,7 @@ from raftstate.model.catalog import (
     InstanceHealth,
 )
 from raftstate.model.exposed_key import ExposedKey
+from raftstate.model.observations import ABANDONED
 from raftstate.model.request_tests import MirrorCounts, merged_mirror_counts
 from raftstate.model.traffic import CONNECT_FAILED, INJECTED_FAULT, NO_RESPONSE, SERVER_ERROR
 from raftstate.model.wire import Wire
@@ -277,7 +278,7 @@ class _Attribution:
         """Attribute a pair's failing calls to their cause."""
         if self._is_refused(pair):
             self._count(self._refused(pair), pair, refusals_per_s(pair))
-        if errors_per_s(pair) >= ERRORS_MIN * pair["CallsPerSecond"] > 0:
+        if errors_per_s(pair) >= ERRORS_MIN * pair["CallsPerSecond"] > 0 and not is_noise(pair, self.mesh.now):
             self._count(self._cause_of(pair, frozenset()), pair, errors_per_s(pair))
 
     def _count(self, key: Key, pair: Mapping[str, Any], per_second: float) -> None:
@@ -364,7 +365,7 @@ class _Attribution:
             )
         elif reason == SERVER_ERROR:
             remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
-        elif reason == NO_RESPONSE:
+        elif reason in (NO_RESPONSE, ABANDONED):
             remedy = (
                 "unless clients disconnected early, the application may be hung: check its log or restart it; to "
                 f"watch its calls: lictor tap {service}"

@@ -157,6 +157,8 @@ class AgentProbeRequest(_Row, frozen=True):
     """If set, the instance is a gateway, and its agent connects to these listeners instead."""
     host: str = ""
     """With ``listeners``: also perform a handshake for this hostname, which is never resolved."""
+    upstreams: tuple[tuple[str, str], ...] = ()
+    """If set, the agent tests the ports of these upstreams instead. Each is an instance ID and an upstream's name."""
 
 
 class AgentProbeReply(_Row, frozen=True):

@@ -18,6 +18,7 @@ from proxy.authz import Decision, Request, refusal_of
 from proxy.http.counters import FAILED_GRPC, HttpCounters
 from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
 from proxy.telemetry.metrics import PairStats
+from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import (
     CALLERS_MAX,
     CONNECT_FAILED,
@@ -47,7 +48,7 @@ class _Failure(NamedTuple):
     """Agents before 0.4.0 choose their advice by these phrases, so they must stay as they are."""
 
 
-_INCOMPLETE = _Failure(NO_RESPONSE, "gave no whole answer")
+_INCOMPLETE = _Failure(ABANDONED, "gave no whole answer")
 
 
 @dataclass(slots=True)

@@ -21,7 +21,7 @@ REQUESTS_MAX = 128
 CALLERS_MAX = 1000
 """The maximum number of calling services that one sidecar reports."""
 
-# The values of `CallerCounts.failure_reason`.
+# The values of `CallerCounts.failure_reason`, besides `raftstate.model.observations.ABANDONED`.
 CONNECT_FAILED = "connect-failed"
 NO_RESPONSE = "no-response"
 INVALID_RESPONSE = "invalid-response"

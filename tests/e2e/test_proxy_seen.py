@@ -164,7 +164,7 @@ async def test_a_call_that_an_app_never_answers_fails_when_its_caller_gives_up(m
         await until(lambda: [one.errors for one in server.sidecar.report().traffic] == [1])  # noqa: B023
         (seen,) = server.sidecar.report().traffic
         assert (seen.calls, seen.failed_by) == (1, "backend-1 gave no whole answer")
-        assert seen.failure_reason == "no-response"
+        assert seen.failure_reason == "abandoned"
         ends.set()
         await until(lambda: not server.sidecar.live_calls())  # noqa: B023
         (seen,) = server.sidecar.report().traffic

@@ -8,10 +8,13 @@ from collections.abc import Sequence
 
 from node.agent.listener_probes import probe_listener
 from node.agent.streams.connected import ConnectedSidecars, for_instance
+from node.agent.upstream_probes import probe_upstreams
 from raftstate.model.sidecar import Endpoint, ProbeRequest, ProbeResult, SidecarAck
 
 PROBE_WAIT_S = 5.0
 """How long a sidecar may take to report; its probes time out sooner."""
+UPSTREAMS_MAX = 2000
+"""The maximum number of upstream ports that one request tests."""
 
 
 class SidecarProbes:
@@ -51,6 +54,18 @@ class SidecarProbes:
             return ()
         host = host if gateway.feed.is_current(gateway.applied) else ""
         return tuple(await asyncio.gather(*(probe_listener(listeners, name, host) for name in names)))
+
+    async def probe_upstreams(self, upstreams: Sequence[tuple[str, str]]) -> tuple[ProbeResult, ...]:
+        """Test the ports of upstreams on this host, each given as an instance and a name."""
+        feeds = {
+            item.instance: item.feed for item in self._connected.values() if not (item.unresponsive or item.draining)
+        }
+        return await probe_upstreams(
+            [
+                feeds[instance].upstream(name) if instance in feeds else None
+                for instance, name in upstreams[:UPSTREAMS_MAX]
+            ]
+        )
 
     def record_ack(self, ack: SidecarAck) -> None:
         """Deliver the results in an acknowledgement."""

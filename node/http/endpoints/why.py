@@ -15,6 +15,7 @@ from node.agent.traffic import endpoints_of, mode_of
 from node.diagnosis.evidence import proxies_of
 from node.diagnosis.failures import failures, sustained
 from node.diagnosis.request import parse_url
+from node.diagnosis.services import blocked_upstream
 from node.errors import BadRequest as BadRequestFromServer
 from node.errors import Refused
 from node.http.context import BODY, Context, Routes
@@ -23,13 +24,13 @@ from node.http.endpoints.intentions import resolve_reference
 from node.http.endpoints.mesh_status import RESTRICTED
 from node.http.endpoints.why_url import explain_url
 from node.http.errors import BadRequest
-from node.http.evidence import may_diagnose
+from node.http.evidence import may_diagnose, probe_upstreams
 from node.http.permit import require_permissions
 from node.http.respond import json_response
 from node.http.responses.mesh import InstanceProbe, Why
 from node.mesh.merge import time_text
 from node.mesh.older import older_sidecars
-from node.mesh.pairs import errors_per_s, failure_reason, refusal_of, refusals_per_s
+from node.mesh.pairs import errors_per_s, failure_reason, is_noise, refusal_of, refusals_per_s
 from node.mesh.parties import Party, Reason, gateways_among, party_of, proxied_id
 from node.mesh.problems import RECENT_S
 from node.mesh.reports import PROBE, AgentProbeReply, AgentProbeRequest
@@ -144,7 +145,16 @@ async def diagnose_calls(
     reason = explain(facts)
     if reason.cause in (NOTHING, "errors"):
         reason = await _proxy_failure(ctx, facts, is_failing=reason.cause != NOTHING) or reason
+        reason = await _blocked_upstream(ctx, facts) or reason
     return facts, reason
+
+
+async def _blocked_upstream(ctx: Context, facts: Facts) -> Reason | None:
+    """Return the first caller's upstream for the destination whose port accepts no connections."""
+    callers = {(caller.node, caller.id) for caller in facts.callers if not caller.agent}
+    proxies = [item for item in proxies_of((await ctx.mesh.read())[1]) if (item.node, item.instance) in callers]
+    probes = await probe_upstreams(ctx, proxies, facts.destination)
+    return next((blocked_upstream(key, probes[key]) for key in sorted(probes) if probes[key].cause), None)
 
 
 async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool) -> Reason | None:
@@ -156,7 +166,8 @@ async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool) -> Rea
         for item in sustained(proxies_of(traffic))
         if item.source == facts.source and item.destination in services
     ]
-    for failure in failures(streaks, traffic["Pairs"], await entries_of(ctx.backend) if streaks else {}):
+    entries = await entries_of(ctx.backend) if streaks else {}
+    for failure in failures(streaks, traffic["Pairs"], entries, time.time()):
         if failure.problem.cause == "timeout" or not (failure.is_counted or is_failing):
             remedy = f"check the log of the sidecar of {facts.source}" if failure.problem.cause == "failures" else ""
             return Reason("errors", failure.problem.text, remedy or failure.problem.remedy)
@@ -468,6 +479,8 @@ def _recent_calls(pair: Mapping[str, Any]) -> RecentCalls:
     calls, errors = pair["CallsPerSecond"], errors_per_s(pair)
     if not calls:
         calls, errors = pair["RecentCalls"], pair["RecentErrors"]
+    if is_noise(pair, time.time()):
+        errors = 0.0
     rejection = pair["RefusedBy"]
     limited = rejection["Text"] if rejection["Reason"] == "limited" and refusals_per_s(pair) else ""
     recent = pair["LastRefusal"] > max(pair["LastCall"], time_text(time.time() - RECENT_S))

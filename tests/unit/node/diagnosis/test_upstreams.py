@@ -1,0 +1,64 @@
+"""Blocked upstream ports are problems, and a few abandoned requests are not."""
+
+from __future__ import annotations
+
+import time
+from typing import Any
+
+import msgspec
+import pytest
+
+from node.diagnosis.evidence import Evidence
+from node.diagnosis.report import Report, diagnose
+from node.mesh.merge import time_text
+from node.mesh.problems import Mesh
+from raftstate.model.observations import Dependencies, FailureStreak, ProxyObservations, UpstreamState
+from raftstate.model.sidecar import ProbeResult
+from tests.ui import meshes
+
+
+def report(pair: dict[str, Any], *streaks: FailureStreak, probe: ProbeResult | None = None) -> Report:
+    """Diagnose a mesh in which web calls api."""
+    web = meshes.sidecar("web", "n1") | {
+        "Observations": msgspec.to_builtins(ProxyObservations(streaks)),
+        "Dependencies": msgspec.to_builtins(Dependencies((UpstreamState("api", "api"),))),
+    }
+    mesh = Mesh({"Pairs": [pair], "Sidecars": [web, meshes.sidecar("api", "n1")], "Silent": []}, now=time.time())
+    probes = {("n1", web["Instance"], "api"): probe or ProbeResult()}
+    return diagnose(Evidence(mesh, frozenset(("web", "api")), default_allow=True, upstream_probes=probes))
+
+
+def calls(failing_percent: float, reason: str = "abandoned") -> dict[str, Any]:
+    return meshes.pair("web", "api", 100.0, 5.0, errors=failing_percent) | {"FailureReason": reason}
+
+
+def streak(reason: str, status: int, attempts: int) -> FailureStreak:
+    now = time.time()
+    return FailureStreak(reason, "app", status, "outbound", "api", "web", "api", 20, attempts, now - 5, now, "GET /")
+
+
+def test_a_blocked_upstream_port_is_a_problem() -> None:
+    assert report(calls(0), probe=ProbeResult(address="127.0.0.1:21000")).is_healthy
+    (problem,) = report(calls(0), probe=ProbeResult("refused", "Connection refused", "127.0.0.1:21000")).problems
+    assert (problem.cause, problem.object) == ("port", "upstream/web/api")
+    assert "127.0.0.1:21000" in problem.text
+    assert "firewall" in problem.remedy
+
+
+def test_a_few_abandoned_requests_are_noise_but_timeouts_are_not() -> None:
+    assert report(calls(3), streak("abandoned", 0, 600)).is_healthy
+    assert not report(calls(3, "no-response")).is_healthy
+
+
+def test_the_last_requests_of_a_stopped_client_are_noise() -> None:
+    assert report(calls(100) | {"LastCall": time_text(time.time() - 9), "RecentErrors": 30}).is_healthy
+
+
+@pytest.mark.parametrize("percent", [7, 100])
+def test_a_hung_app_is_reported_once_even_while_the_rates_include_earlier_calls(percent: int) -> None:
+    (problem,) = report(calls(percent), streak("abandoned", 0, 20)).problems
+    assert "may be hung" in problem.remedy
+
+
+def test_abandoned_requests_do_not_hide_server_errors() -> None:
+    assert not report(calls(5), streak("server-error", 500, 1000)).is_healthy
