@@ -12,7 +12,7 @@ from raftstate.model.wire import Wire
 
 OUTPUT_CHARS = 300
 HUNG = "its process is stopped or hung"
-"""Ends the output of the health check of a sidecar that is connected but does not respond."""
+"""The suffix of the health check's output when a sidecar is connected but does not respond."""
 NODE_MAINTENANCE, SERVICE_MAINTENANCE = "_node_maintenance", "_service_maintenance:"
 
 
@@ -27,7 +27,10 @@ class Reason(Wire, frozen=True):
 
 
 class Party(Wire, frozen=True):
-    """An instance of the caller or the callee."""
+    """An instance of the caller or the callee.
+
+    Most text fields describe a problem, and are empty if there is none.
+    """
 
     id: str
     node: str

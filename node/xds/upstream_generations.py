@@ -1,4 +1,4 @@
-"""Generations of the upstreams' filter chains. A new one closes all connections after a revocation. Pure.
+"""Closes an upstream's connections after a revocation, by starting a new generation of its filter chain. Pure.
 
 Envoy can close the connections of a filter chain, but an upstream has one chain for all of its instances. All calls
 therefore end, and the app reconnects to other instances. This is used for HTTP, and for TCP where the connections to

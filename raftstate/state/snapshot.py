@@ -1,9 +1,9 @@
 """Snapshots of the state: written in small chunks while commands are being applied, read back into fresh tables.
 
 Format 2, a sequence of MessagePack chunks: ``["lictor-state", {"format", "index", "clock_us", "offset"}]``, then
-``[table, [row, …]]`` with tables in order and rows of at most `CHUNK_BYTES` (or one larger row), then
+``[table, [row, …]]`` for each table in order, with up to `CHUNK_BYTES` of rows per chunk (or one larger row), then
 ``["end", {"rows": count}]``. A row is in its table's packed form.
-Format 1, which is read too, has no fingerprints of commands in its remembered requests.
+Format 1 can still be read. Its deduplication table (``requests``) has no command fingerprints.
 """
 
 from __future__ import annotations

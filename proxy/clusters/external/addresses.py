@@ -82,7 +82,7 @@ class HostAddresses:
         attempts = (probe_port(str(address[0]), self.port) for _, address in interleave(self.cached))
         await race(attempts, ATTEMPT_DELAY_S, lambda _: None)
 
-    def moved_check(self, connected: Connected) -> Callable[[], bool]:
+    def staleness_check(self, connected: Connected) -> Callable[[], bool]:
         """Return a function that tells whether DNS no longer lists the address of a new connection.
 
         Only a later answer counts, because some names resolve differently on every query.

@@ -116,7 +116,7 @@ class ExternalConnector:
         finally:
             pending.release()
         assert dialed.instance is not None
-        origin = Origin(dialed.instance.key, dialed.host, dialed.host.moved_check(dialed.connected), sessions)
+        origin = Origin(dialed.instance.key, dialed.host, dialed.host.staleness_check(dialed.connected), sessions)
         return dialed.instance, origin
 
     def is_stale(self, origin: Origin) -> bool:

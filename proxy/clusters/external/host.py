@@ -42,7 +42,7 @@ class Host(Protocol):
     async def refresh(self) -> None:
         """Resolve the host again. Raises OSError."""
 
-    def moved_check(self, connected: Connected) -> Callable[[], bool]:
+    def staleness_check(self, connected: Connected) -> Callable[[], bool]:
         """Return a function that tells whether the host may have moved since this new connection was made."""
 
 

@@ -102,7 +102,7 @@ class TunneledHost:
         """Check that the proxy opens a tunnel to the host. Raises OSError; has no timeout."""
         (await self.connect()).close()
 
-    def moved_check(self, connected: Connected) -> Callable[[], bool]:
+    def staleness_check(self, connected: Connected) -> Callable[[], bool]:
         """Return a function that tells whether a tunnel is too old for new requests."""
         until = monotonic() + TUNNEL_REUSE_S
         return lambda: monotonic() >= until
