@@ -67,6 +67,6 @@ class History(msgspec.Struct):
     operations: list[Operation]
     faults: list[Fault]
     leaders: list[LeaderSpan]
-    tried_s: float = 0.0
+    clients_stopped_s: float = msgspec.field(default=0.0, name="tried_s")
     """When the last client stopped, in seconds since the run began. ``operations`` omits reads that got no response.
     """

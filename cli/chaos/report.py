@@ -42,7 +42,9 @@ def write_gaps(history: History) -> list[WriteGap]:
     when the clients stopped, since their last attempts may have had no response.
     """
     ack_times = sorted(op.returned_s for op in history.operations if op.kind != READ and op.completed)
-    stopped_s = history.tried_s or max((op.invoked_s for op in history.operations), default=history.duration_s)
+    stopped_s = history.clients_stopped_s or max(
+        (op.invoked_s for op in history.operations), default=history.duration_s
+    )
     pairs = itertools.pairwise([0.0, *ack_times, max([stopped_s, *ack_times])])
     gaps = [WriteGap(begin_s, end_s, _overlapping(history.faults, begin_s, end_s)) for begin_s, end_s in pairs]
     return sorted(gaps, key=lambda gap: -gap.length_s)

@@ -266,7 +266,7 @@ class SidecarFeed:
         await self._suspended.wait()
         return self.token_error
 
-    def reset_stream(self, *, takes_over: bool) -> None:
+    def mark_starting(self, *, takes_over: bool) -> None:
         """Note that the sidecar has no configuration yet, so that it gets the cached one if no server is reachable.
 
         With ``takes_over``, it replaces a process that is serving, and gets nothing until the configuration is

@@ -154,7 +154,7 @@ class XdsServer:
             async with self._agent.streams.open(definition, ENVOY_PID, resumes=resumes) as feed:
                 watch_token()
                 if not resumes:
-                    feed.reset_stream(takes_over=False)
+                    feed.mark_starting(takes_over=False)
                 log.info("Envoy of %s has connected", _log_id(first))
                 session = Session(first.node.id, self._checks, _health_check_address(first))
                 if version_warning := unsupported_envoy(messages.envoy_version(first)):

@@ -44,9 +44,9 @@ class MeshCluster(Cluster):
     def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> set[Key]:
         """Apply a new configuration; return the instances that no longer exist.
 
-        An instance that merely gets no more calls, because the plan or the service changed, is not among them: its
-        calls in flight may finish. The agent reports it when it is deregistered. A gateway that drains after its
-        deregistration is not returned either.
+        The result excludes instances that are only out of use after a change of plan or service, so that their calls
+        in flight can finish. They are returned later if the agent reports them as deregistered. It also excludes
+        gateways that drain after deregistration.
         """
         before, self._spec = self._spec, spec
         self._source = me.service if me is not None else ""

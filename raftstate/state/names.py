@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from raftstate.state.refusal import INVALID, Refused
 
 NAME_MAX = 255
-"""Characters of a node's, service's or check's name or id."""
+"""Maximum length of the name or ID of a node, service or check."""
 META_PAIRS_MAX, META_KEY_MAX, META_VALUE_MAX = 64, 128, 512
 """Consul's limits for node and service metadata."""
 

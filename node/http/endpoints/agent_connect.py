@@ -140,7 +140,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
         feed.is_older = not feed.supports_gateways
         if request.headers.get(STARTING_HEADER, "") == "1":
-            feed.reset_stream(takes_over=bool(replaces))
+            feed.mark_starting(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:
             request[TOKEN_WATCHED] = True
             secret = request_token(request)

@@ -23,7 +23,7 @@ def test_time_after_the_last_attempt_is_not_a_gap() -> None:
 def test_an_unanswered_last_attempt_is_part_of_the_gap() -> None:
     """Clients that wait for one answer to the end try nothing more, and reads without an answer are not recorded."""
     one = history(1.0, 2.0, tried_s=5.0, duration_s=60.0)
-    one.tried_s = 13.0
+    one.clients_stopped_s = 13.0
     assert write_gaps(one)[0].length_s == 11.0
 
 

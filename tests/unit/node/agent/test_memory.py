@@ -54,7 +54,7 @@ async def test_ids_of_removed_services_are_forgotten(tmp_path: Path) -> None:
         await eventually(lambda: not texts_within(node.agent))
 
 
-async def test_restaleness_checks_are_forgotten(tmp_path: Path) -> None:
+async def test_removed_checks_are_forgotten(tmp_path: Path) -> None:
     async with serving(tmp_path) as node:
         for at in range(3):
             await node.put("/v1/agent/check/register", {"Name": "up", "ID": f"{GONE}-{at}", "TTL": "60s"})
