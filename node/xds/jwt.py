@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 from node.xds.types import DENIED, JWT_AUTHN_TYPE, Rule, all_of, any_of, in_metadata, metadata_matcher, negated
@@ -42,7 +43,13 @@ def authn_config(providers: Iterable[SidecarJwtProvider]) -> Rule:
 
 
 def filter_config(providers: dict[str, Rule]) -> Rule:
-    """Return the filter's configuration for providers in Envoy's form, by name."""
+    """Return the filter's configuration for providers in Envoy's form, by name.
+
+    Providers that may accept the same JWT leave it in the request, or only the first would see it.
+    :mod:`node.xds.jwt_forwarding` removes it afterwards.
+    """
+    shared = sharing_tokens({name: config.get("issuer", "") for name, config in providers.items()})
+    providers = {name: config | {"forward": True} if name in shared else config for name, config in providers.items()}
     item = [
         {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
         for name in providers
@@ -50,6 +57,17 @@ def filter_config(providers: dict[str, Rule]) -> Rule:
     requirement = item[0] if len(item) == 1 else {"requires_all": {"requirements": item}}
     rules = [{"match": {"prefix": "/"}, "requires": requirement}] if item else []
     return {"@type": JWT_AUTHN_TYPE, "providers": providers, "rules": rules}
+
+
+def sharing_tokens(issuers: Mapping[str, str]) -> set[str]:
+    """Return the providers that may accept the same JWT as another, given their issuers. An empty one matches all."""
+    counts = Counter(issuers.values())
+    return {name for name, issuer in issuers.items() if counts[issuer] > 1 or ("" in counts and len(issuers) > 1)}
+
+
+def forwards(provider: SidecarJwtProvider) -> bool:
+    """Whether the app receives a JWT that the provider found in a header or a query parameter."""
+    return any(location.header.forward for location in provider.locations if location.header is not None)
 
 
 def _provider(provider: SidecarJwtProvider) -> Rule:
@@ -67,7 +85,7 @@ def _provider(provider: SidecarJwtProvider) -> Rule:
         ],
         "from_params": [item.query_param.name for item in provider.locations if item.query_param is not None],
         "from_cookies": [item.cookie.name for item in provider.locations if item.cookie is not None],
-        "forward": any(header.forward for header in headers),
+        "forward": forwards(provider),
         "payload_in_metadata": claims_key(provider.name),
         "header_in_metadata": header_key(provider.name),
         "failed_status_in_metadata": FAILURE[0],

@@ -1,12 +1,12 @@
 """Lua code that makes Envoy forward a verified JWT as a Lictor sidecar does. Pure.
 
 Envoy's own ``claim_to_headers`` reads every dot in a claim's name as a path separator and encodes lists in base64.
-Its ``jwt_authn`` filter also cannot remove a cookie.
+Its ``jwt_authn`` filter also cannot remove a cookie, or remove a JWT only after all providers have seen it.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from node.xds import jwt, lua
 from raftstate.model.jwt import SidecarJwtProvider
@@ -64,12 +64,28 @@ local function remove_cookie(headers, name)
   if #kept > 0 then headers:add("cookie", table.concat(kept, "; ")) end
 end
 
+local function remove_header(headers, name, prefix)
+  if (headers:get(name) or ""):lower():find(prefix, 1, true) then headers:remove(name) end
+end
+
+local function remove_parameter(headers, name)
+  local path, query = (headers:get(":path") or ""):match("^([^?]*)%?(.*)$")
+  if not query then return end
+  local kept = {}
+  for part in (query .. "&"):gmatch("([^&]*)&") do
+    if part:match("^[^=]*") ~= name then kept[#kept + 1] = part end
+  end
+  headers:replace(":path", #kept > 0 and path .. "?" .. table.concat(kept, "&") or path)
+end
+
 local function forward_tokens(handle, headers)
   local metadata = handle:streamInfo():dynamicMetadata():get(jwt_filter) or {}
   for _, provider in ipairs(providers) do
     if metadata[provider.header] ~= nil then
       for name, path in pairs(provider.claim_headers) do set_claim(headers, name, metadata[provider.claims], path) end
       for _, name in ipairs(provider.cookies) do remove_cookie(headers, name) end
+      for _, header in ipairs(provider.headers) do remove_header(headers, header[1], header[2]) end
+      for _, name in ipairs(provider.parameters) do remove_parameter(headers, name) end
     end
   end
 end
@@ -85,13 +101,22 @@ def removed_cookies(provider: SidecarJwtProvider) -> list[str]:
     ]
 
 
-def code(providers: Iterable[SidecarJwtProvider]) -> str:
+def removed_late(providers: Sequence[SidecarJwtProvider]) -> set[str]:
+    """Return the providers whose JWT is not forwarded, but is left in its header or query by ``jwt_authn``."""
+    shared = jwt.sharing_tokens({provider.name: provider.issuer for provider in providers})
+    return {provider.name for provider in providers if provider.name in shared and not jwt.forwards(provider)}
+
+
+def code(providers: Sequence[SidecarJwtProvider]) -> str:
     """Return the definition of ``forward_tokens(handle, headers)``, which must run after ``jwt_authn``."""
-    providers_table = lua.array(map(_provider, providers))
+    late = removed_late(providers)
+    providers_table = lua.array(_provider(provider, removes=provider.name in late) for provider in providers)
     return f"local jwt_filter, providers = {lua.string(jwt.FILTER)}, {providers_table}{_FUNCTIONS}"
 
 
-def _provider(provider: SidecarJwtProvider) -> str:
+def _provider(provider: SidecarJwtProvider, *, removes: bool) -> str:
+    locations = provider.locations if removes else ()
+    headers = [(item.header.name, item.header.value_prefix) for item in locations if item.header is not None]
     paths = [
         (header.name.lower(), lua.array(map(lua.string, header.path))) for header in provider.forwarding.claim_headers
     ]
@@ -100,5 +125,7 @@ def _provider(provider: SidecarJwtProvider) -> str:
         "claims": lua.string(jwt.claims_key(provider.name)),
         "claim_headers": lua.table(paths),
         "cookies": lua.array(map(lua.string, removed_cookies(provider))),
+        "headers": lua.array(lua.array(lua.string(text.lower()) for text in header) for header in headers),
+        "parameters": lua.array(lua.string(item.query_param.name) for item in locations if item.query_param),
     }
     return lua.table(fields.items())

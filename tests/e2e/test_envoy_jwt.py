@@ -70,7 +70,26 @@ def token(**claims: Any) -> str:
 
 @pytest.fixture(scope="module", params=["proxy", "envoy"])
 def get(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Get]:
-    """Sends headers through a sidecar. Returns the status, and the headers that the app or else the client got."""
+    yield from sidecar(request.param, tmp_path_factory, [PROVIDER], PERMISSIONS)
+
+
+@pytest.fixture(params=["proxy", "envoy"])
+def get_with_two_providers(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Get]:
+    providers = [{"Kind": "jwt-provider", "Name": name, "JSONWebKeySet": PROVIDER["JSONWebKeySet"]} for name in "ab"]
+    permissions = [
+        {"Action": "allow", "HTTP": {"PathPrefix": prefix}, "JWT": {"Providers": [{"Name": name}]}}
+        for name, prefix in (("b", "/b"), ("a", "/"))
+    ]
+    yield from sidecar(request.param, tmp_path_factory, providers, permissions)
+
+
+def sidecar(
+    kind: str, tmp_path_factory: pytest.TempPathFactory, providers: list[Any], permissions: list[Any]
+) -> Iterator[Get]:
+    """Yield a function that sends headers through a sidecar.
+
+    It returns the status, and the headers that the app or else the client got.
+    """
     need_envoy()
     home, (port,) = tmp_path_factory.mktemp("jwt"), free_ports(1)
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -84,21 +103,23 @@ def get(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
             except OSError:
                 return 0, {}
             if response.status == 200 and method != "HEAD":
-                return 200, json.load(response)["headers"]
+                received = json.load(response)
+                return 200, received["headers"] | {":path": received["path"]}
             return response.status, {name.lower(): value for name, value in response.getheaders()}
 
     with serving_http(Mirror) as app, dev_agent(home) as agent:
         api = Api(agent)
         api.put("/v1/config", {"Kind": "service-defaults", "Name": "site", "Protocol": "http"})
-        api.put("/v1/config", PROVIDER)
-        sources = [{"Name": "web", "Permissions": PERMISSIONS}]
+        for provider in providers:
+            api.put("/v1/config", provider)
+        sources = [{"Name": "web", "Permissions": permissions}]
         api.put("/v1/config", {"Kind": "service-intentions", "Name": "site", "Sources": sources})
         service = {"Name": "site", "Port": app, "Connect": {"SidecarService": {"Port": port}}}
         api.put("/v1/agent/service/register", service)
         leaf = api.get("/v1/agent/connect/ca/leaf/web").json()
         (home / "web.pem").write_text(leaf["CertPEM"] + leaf["PrivateKeyPEM"])
         tls.load_cert_chain(home / "web.pem")
-        command = (*LICTOR, "connect", request.param, "-http-addr", agent, "-sidecar-for", "site")
+        command = (*LICTOR, "connect", kind, "-http-addr", agent, "-sidecar-for", "site")
         with running(*command, log=home / "sidecar.out"):
             assert wait_until(lambda: send(authorization=f"Bearer {token()}")[0] == 200, PATIENCE_S)
             yield send
@@ -147,3 +168,13 @@ def test_head_needs_the_jwt_of_get_unless_its_permission_names_head(get: Get) ->
     assert get("POST", "/app/admin", **{"X-HTTP-Method": "head"})[0] == 401
     assert get("HEAD", "/app/admin", authorization=f"Bearer {token()}")[0] == served
     assert get("HEAD", "/app/admin/health")[0] == get("HEAD", "/app/admin/open")[0] == served
+
+
+def test_every_provider_verifies_a_jwt_before_it_is_removed(get_with_two_providers: Get) -> None:
+    get = get_with_two_providers
+    for path in ("/a", "/b"):
+        status, headers = get(path=path, authorization=f"Bearer {token()}")
+        assert (status, headers.get("authorization")) == (200, None)
+        status, headers = get(path=f"{path}?x=1&access_token={token()}&y=2")
+        assert (status, headers.get(":path")) == (200, f"{path}?x=1&y=2")
+        assert get(path=path, authorization=f"Bearer {token(exp=1)}")[0] == 401
