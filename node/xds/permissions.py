@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable
+from functools import lru_cache
 from itertools import product, takewhile
 from typing import NamedTuple
 from urllib.parse import quote
@@ -52,6 +53,8 @@ DOUBLE_DECODING = r".*(?:%25(?:2[eEfF]|5[cC])|/\.\.?(?:;|%3[bB])).*"
 _PATH_SAFE = "/!$&'()*+,;=:@~"
 _COMMA_COUNTS = (1, 2, 4)
 FLAT_STEPS_MAX = 8
+RULES_CACHE_SIZE = 256
+"""Size of the cache of compiled permission lists. Every change to a sidecar's configuration needs them again."""
 
 
 class _Step(NamedTuple):
@@ -61,10 +64,11 @@ class _Step(NamedTuple):
     conditions: list[Rule]
 
 
+@lru_cache(RULES_CACHE_SIZE)
 def permission_rules(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None = None) -> list[Rule]:
     """Compile an ordered, first-match list of permissions to RBAC permissions, any of which may match.
 
-    ``intention_jwt`` is the JWT requirement for all requests.
+    ``intention_jwt`` is the JWT requirement for all requests. The result is shared, and must not be modified.
     """
     # An invalid permission denies everything that reaches it, so later ones cannot allow.
     valid = tuple(takewhile(lambda item: not compile_permission(item, intention_jwt).problem, permissions))

@@ -377,6 +377,7 @@ class _Stream:
             services, allows_unnamed = self._session.callers
             known.watch(services, all_services=allows_unnamed)
             self._session.update_callers(known.instances(), known.services())
+            await self._session.encode_large_filters()
             for response in self._session.responses():
                 await self._send(response)
             self._report()

@@ -10,6 +10,7 @@ from typing import Any
 from node.xds import messages, types
 from node.xds.callers import CallerAccess, FilterChains
 from node.xds.delta import Push, Subscriber
+from node.xds.encoded_filters import INLINE_PERMISSIONS_MAX, EncodedFilters
 from node.xds.envoy_health_checks import HealthChecks
 from node.xds.filter_updates import FilterUpdates
 from node.xds.rejections import Rejections
@@ -60,6 +61,7 @@ class Session:
         self._services: Sequence[str] = ()
         self._rejections = Rejections(sidecar_id)
         self._filter_updates = FilterUpdates()
+        self._encoded_filters = EncodedFilters()
         self._resend_at: float | None = None
         self._fallback_pending = False
         """Whether a rejected resource was replaced by a fallback, which must be sent now."""
@@ -263,6 +265,15 @@ class Session:
             state = self._chains.state() if name == types.MESH_LISTENER else self._generations.state(name)
             listeners[name] = f"{state}{STATE_SEPARATOR}{version}"
 
+    async def encode_large_filters(self) -> None:
+        """Encode the filters for many permissions without blocking the event loop. Call before :meth:`responses`."""
+        intentions = () if (snapshot := self.snapshot) is None else snapshot.intentions
+        is_large = sum(len(item.permissions) for item in intentions) > INLINE_PERMISSIONS_MAX
+        filters = self._resources.get(types.EXTENSION, {}) if is_large else {}
+        await self._encoded_filters.replace(
+            {self._versions[types.EXTENSION][name]: config for name, config in filters.items()}
+        )
+
     def responses(self) -> list[Any]:
         """Return the ``DeltaDiscoveryResponse`` messages to send now, in order."""
         found = self._responses()
@@ -352,7 +363,8 @@ class Session:
         self._rejections.record_push(push, resources, self._access)
         for name in push.send:
             try:
-                rows.append((name, versions[name], messages.encode(push.type_url, resources[name])))
+                encoded = self._encoded_filters.get(versions[name]) or messages.encode(push.type_url, resources[name])
+                rows.append((name, versions[name], encoded))
             except messages.BadResource as error:
                 invalid[name] = f"cannot encode the resource: {error}"
         if invalid:

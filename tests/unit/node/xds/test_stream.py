@@ -37,6 +37,8 @@ class Session:
 
     def update_callers(self, *_: Any) -> None: ...
 
+    async def encode_large_filters(self) -> None: ...
+
     def responses(self) -> list[str]:
         return ["clusters"]
 
