@@ -31,7 +31,7 @@ def certificates(evidence: Evidence) -> Iterator[Declared]:
         for item in reported:
             if item.path not in files or item.expires < files[item.path][1].expires:
                 files[item.path] = proxy.node, item
-    ordered = {certificate.name: certificate for certificate in evidence.mesh.certificates}
+    acme_statuses = {certificate.name: certificate for certificate in evidence.mesh.certificates}
     for (kind, name), entry in evidence.entries.items():
         if kind not in CERTIFICATE_KINDS:
             continue
@@ -43,8 +43,8 @@ def certificates(evidence: Evidence) -> Iterator[Declared]:
             yield _loaded(kind, name, file, node, now, is_used=is_used)
         elif not is_used:
             yield Declared(kind, name, Finding(text=UNUSED))
-        elif name in ordered and kind != FILE_SYSTEM_CERTIFICATE.name:
-            status = ordered[name]  # its problem is listed with the others that `find_problems` knows
+        elif name in acme_statuses and kind != FILE_SYSTEM_CERTIFICATE.name:
+            status = acme_statuses[name]  # `find_problems` already reports its problem
             finding = Finding(text=status.text)
             if not status.is_served or status.missing_hosts:
                 finding = failing("certificate", f"the certificate {name}: {status.text}", status.remedy, None)

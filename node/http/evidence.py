@@ -65,7 +65,10 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
 
 
 async def _probe_path(ctx: Context, caller: ProxyState, callees: Sequence[ProxyState]) -> list[PathProbe]:
-    """Probe sidecars from a caller, but only if plain TCP connections from its host fail. Apps never see those."""
+    """Probe the callees' sidecars from a caller.
+
+    Skip this if a plain TCP connection, which never reaches the app, shows that they are reachable from its host.
+    """
     targets = tuple((callee.service, callee.node, callee.instance) for callee in callees)
     connected = await run_probes(ctx, AgentProbeRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)
     if connected and all(result.cause != "timeout" for result in connected):

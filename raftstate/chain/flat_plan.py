@@ -34,7 +34,7 @@ BYTES_MAX = 32 << 20
 PATTERN_CHARS_MAX = 4000
 """The maximum length of one hostname expression, which must compile within RE2's memory limit."""
 UPGRADE = "upgrade the gateway and its agent"
-"""Ends the error of a plan that release 0.3.0 cannot serve."""
+"""The suffix of the error message for a plan that release 0.3.0 cannot serve."""
 
 
 def flat_plan(plan: Plan) -> Plan:

@@ -8,7 +8,7 @@ from aiohttp import web
 
 from node.http.context import Route
 
-FAMILIES = (
+ENDPOINT_MODULES = (
     "status", "agent", "metrics", "monitor", "agent_services", "agent_checks", "agent_connect", "catalog", "health",
     "gateways", "intentions", "certificate_authority", "operator", "kv", "session", "txn", "batch", "config", "event",
     "coordinate", "snapshot", "prepared_queries", "acl.policies", "acl.templated_policies", "acl.auth_methods",
@@ -20,7 +20,7 @@ FAMILIES = (
 
 def all_routes() -> list[Route]:
     """Return every route, including those of the web UI."""
-    modules = (*(f"node.http.endpoints.{family}" for family in FAMILIES), "node.http.ui.files")
+    modules = (*(f"node.http.endpoints.{name}" for name in ENDPOINT_MODULES), "node.http.ui.files")
     return [route for module in modules for route in importlib.import_module(module).routes.table]
 
 
