@@ -39,6 +39,7 @@ ALL_COUNT, ALL_S, ALL_SHARE = 8, 4.0, 0.9
 """Thresholds above which client-caused failures are a problem: count, duration, and share of a listener's calls."""
 SAME_FAILURES_S = 6.0
 """A streak counts as already reported if the pair's counters show a failure within this time of its last one."""
+IF_INTENDED = f"if the change is intended, this is reported for at most {REGRESSION_S / 60:.0f} minutes"
 NO_CERTIFICATE = "no-certificate-here"
 _DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
 _TIMEOUTS = (local_reply.UPSTREAM_TIMEOUT.code, local_reply.IDLE_TIMEOUT.code)
@@ -192,14 +193,13 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
 def _regression(streak: FailureStreak, entries: Entries) -> tuple[str, str, str]:
     """Explain requests that succeeded until an entry changed."""
     kind, name = streak.entry[0], streak.entry[-1]
-    cause = "route" if streak.reason == local_reply.NO_ROUTE.code else "token"
+    cause = "route" if kind == "http-route" else "token"
     if cause == "route" and (KIND_INGRESS_GATEWAY, streak.source) in entries:  # its routes are not entries
         kind, name = KIND_INGRESS_GATEWAY, streak.source
-    intended = f"if the change is intended, this is reported for at most {REGRESSION_S / 60:.0f} minutes"
     if (kind, name) not in entries:
-        return cause, f"fail since {kind} {name} was deleted", f"write the {kind} again; {intended}"
+        return cause, f"fail since {kind} {name} was deleted", f"write the {kind} again; {IF_INTENDED}"
     changed = "or its keys changed" if cause == "token" else "changed"
-    return cause, f"fail since {kind} {name} {changed}", f"{intended}. To review it: {read_command(kind, name)}"
+    return cause, f"fail since {kind} {name} {changed}", f"{IF_INTENDED}. To review it: {read_command(kind, name)}"
 
 
 def _protocol_entry(service: str, entries: Entries) -> tuple[str, str]:

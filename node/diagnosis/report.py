@@ -10,6 +10,7 @@ import msgspec
 from node.diagnosis import failures
 from node.diagnosis.access import Access
 from node.diagnosis.certificates import certificates
+from node.diagnosis.closed_ports import closed_ports
 from node.diagnosis.entries import jwt_providers, missing_entries, other_entries
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import Failure
@@ -56,6 +57,7 @@ def diagnose(evidence: Evidence) -> Report:
     for failure in found:
         if _add_failure(problems, failure, states) and failure.problem.level == STOPPED:
             _mark(declared, failure)
+    problems += closed_ports(evidence, declared)
     notes = [*_unobserved(evidence), *failures.notes(streaks)]
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from proxy.message.head import RequestView
 from proxy.telemetry.failures import FailureLog
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.traffic import LATENCY_BOUNDS_S
@@ -73,8 +74,10 @@ class HttpCounters:
         self.latency_sum_s = 0.0
         self.latency_count = 0
         self.failures = FailureLog()
-        self.on_success: Callable[[str, bytes], bool] | None = None
-        """Receives the service and target of each routed request with a status below 400, until it returns False."""
+        self.on_success: Callable[[str, RequestView, float], bool] | None = None
+        """Receives the service, head and start of each request with a status below 400, until it returns False."""
+        self.on_client_error: Callable[[RequestView], str] | None = None
+        """Receives each request that gets a 4xx from the app. Returns the route whose change causes it, if any."""
 
     @property
     def requests(self) -> dict[tuple[str, int, str], int]:

@@ -14,9 +14,9 @@ from typing import Any, Final
 
 from proxy.http.exchange import Exchange
 from proxy.message.head import ResponseHead
-from proxy.message.local_reply import FILTER_FAILED, LocalReply
+from proxy.message.local_reply import APP, FILTER_FAILED, LocalReply
 from proxy.net.mypyc_hints import mypyc_attr
-from raftstate.model.observations import ABANDONED, APP_BAD_REQUEST
+from raftstate.model.observations import ABANDONED, APP_BAD_REQUEST, APP_CLIENT_ERROR
 from raftstate.model.traffic import SERVER_ERROR
 
 log = logging.getLogger("lictor.proxy.http")
@@ -179,6 +179,8 @@ class Pipeline:
             counters.grpc(exchange.received.target, exchange.grpc_status, exchange.origin)
         if exchange.local_reply is not None or not 0 < exchange.status < 500 or exchange.status == 400:
             _count_failure(exchange)
+        elif exchange.status > 400:
+            _count_displaced(exchange)
         elif counters.on_success is not None:
             _sample_success(exchange)
         for item in self._end:
@@ -193,10 +195,28 @@ class Pipeline:
 def _sample_success(exchange: Exchange) -> None:
     counters, route = exchange.client.counters, exchange.route
     on_success = counters.on_success
-    if on_success is None or route is None or exchange.status >= 400:
+    if on_success is None or route is None:
         return
-    if not on_success(route.service, exchange.received.target):
+    if not on_success(route.service, exchange.received, exchange.started):
         counters.on_success = None
+
+
+def _count_displaced(exchange: Exchange) -> bool:
+    """Count a 4xx from the application if a route change causes it. Return whether it was counted."""
+    counters, route = exchange.client.counters, exchange.route
+    on_client_error = counters.on_client_error
+    if on_client_error is None or route is None or exchange.origin != APP:
+        return False
+    former = on_client_error(exchange.received)
+    if not former:
+        return False
+    status, calls = exchange.status, counters.latency_count
+    message = f"{exchange.instance or 'the application'} responded with {status}"
+    entry: tuple[str, ...] = ("http-route", former)
+    counters.failures.add(
+        APP_CLIENT_ERROR, APP, message, calls, time.time(), status, route.service, exchange.received, entry
+    )
+    return True
 
 
 def _count_failure(exchange: Exchange) -> None:
@@ -204,6 +224,8 @@ def _count_failure(exchange: Exchange) -> None:
     reply, status = exchange.local_reply, exchange.status
     if reply is not None:
         reason, status, message = reply.reason.code, reply.status, reply.message
+    elif status == 400 and _count_displaced(exchange):
+        return
     elif status:
         reason = APP_BAD_REQUEST if status == 400 else SERVER_ERROR
         message = f"{exchange.instance or 'the application'} responded with {status}"

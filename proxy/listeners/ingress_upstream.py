@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import time
+from collections import deque
 from dataclasses import replace
+from itertools import islice
 
 from proxy.clusters.balancer import Key
 from proxy.clusters.session_pool import SessionPool
@@ -18,7 +20,9 @@ from proxy.listeners.http_connection import HttpAppConnection
 from proxy.listeners.preread import AcceptedSocket
 from proxy.listeners.proxied_connection import ProxiedConnection
 from proxy.listeners.upstream import Upstream
+from proxy.matching.conditions import DecodedRequest
 from proxy.matching.hostnames import Hostnames
+from proxy.message.head import RequestView
 from proxy.message.local_reply import LocalReply
 from proxy.net.address_lists import AddressLists
 from proxy.net.channel import Channel
@@ -27,6 +31,7 @@ from proxy.net.trusted_proxies import TrustedProxies
 from proxy.router.ingress_client import IngressClient
 from proxy.router.mirror import Mirrors
 from proxy.router.route_history import RouteHistory
+from proxy.router.route_index import IndexedMatch
 from proxy.router.tcp import AppConnection, TcpCall
 from proxy.router.virtual_hosts import IngressHttp1Connection, IngressHttp2Connection, VirtualHost
 from proxy.telemetry.calls import CallTelemetry
@@ -43,6 +48,10 @@ HEAD_TIMEOUT_S = 15.0
 """How long a client may take to send the head of a request."""
 STREAM_IDLE_TIMEOUT_S = 300.0
 """Idle timeout of a request in flight, unless its route sets one."""
+SAMPLED_CONNECTIONS = 32
+"""How many connections are inspected to tell whether a listener has traffic."""
+PROBE_BYTES = (0, 33)
+"""What a health check or a probe sends: nothing, or the HTTP/2 preface and an empty SETTINGS frame."""
 
 
 class IngressUpstream(Upstream):
@@ -63,7 +72,10 @@ class IngressUpstream(Upstream):
         self.trusted = TrustedProxies()
         """The load balancers in front of the listener."""
         self._listener = GatewayListener()
-        self._history = RouteHistory()
+        self._history = RouteHistory(self._current_match)
+        self._arrivals: deque[AppConnection | HttpAppConnection] | None = None
+        """The latest connections, while the listener's port is new and awaits its first client."""
+        self.http_counters.on_client_error = self._displaced_from
         self.http_counters.on_success = self._history.record_success
         self._settings = IngressSettings(FairShares(REQUESTS_MAX), route_history=self._history)
         self._mirrors = mirrors
@@ -73,6 +85,8 @@ class IngressUpstream(Upstream):
 
     def update(self, spec: SidecarUpstream | None) -> list[Key]:
         listener = spec.listener if spec is not None else None
+        if spec is not None and self.spec is not None and spec.bind_port != self.spec.bind_port:
+            self._arrivals = None
         if listener is not None and listener is not self._listener:
             if listener.trusted_proxies != self._listener.trusted_proxies:
                 self.trusted = TrustedProxies(listener.trusted_proxies)
@@ -92,6 +106,31 @@ class IngressUpstream(Upstream):
         super().tick(now)
         self._history.resume_sampling()
         self.http_counters.on_success = self._history.record_success
+
+    def _current_match(self, request: DecodedRequest) -> IndexedMatch | None:
+        return self.router.routing.gateway_match(request) if self.router.routing is not None else None
+
+    def _displaced_from(self, request: RequestView) -> str:
+        return self._history.displaced_from(request, time.monotonic())
+
+    def traffic_total(self) -> int:
+        """Return a total that grows with successful requests or the bytes of TCP clients, but not with probes."""
+        if self.router.protocol != "tcp":
+            return sum(count for (_, code, _), count in self.http_counters.requests.items() if 0 < code < 400)
+        calls = islice(self.connections, SAMPLED_CONNECTIONS)
+        received = sum(call.app.received for call in calls if isinstance(call, TcpCall))
+        return self.router.telemetry.stats.bytes_in + received
+
+    def watch_arrivals(self, enabled: bool) -> None:
+        """Start or stop tracking new connections for :meth:`has_new_client`."""
+        if not enabled:
+            self._arrivals = None
+        elif self._arrivals is None:
+            self._arrivals = deque(maxlen=SAMPLED_CONNECTIONS)
+
+    def has_new_client(self) -> bool:
+        """Whether a tracked connection has sent data, other than that of a probe."""
+        return any(connection.received not in PROBE_BYTES for connection in self._arrivals or ())
 
     def _restrict_clients(self, lists: ClientAddresses | None) -> None:
         """Apply the listener's address lists, also to open TCP connections. HTTP has a filter for them."""
@@ -120,9 +159,11 @@ class IngressUpstream(Upstream):
 
     def connection_for(self, accepted: AcceptedSocket) -> AppConnection | HttpAppConnection:
         """Return the protocol for a client's connection."""
-        if self._listener.send_proxy_protocol:
-            return ProxiedConnection(self._tcp, self._listener.send_proxy_protocol, accepted)
-        return self.new_connection()
+        version = self._listener.send_proxy_protocol
+        connection = ProxiedConnection(self._tcp, version, accepted) if version else self.new_connection()
+        if self._arrivals is not None:
+            self._arrivals.append(connection)
+        return connection
 
     def serve_http(self, channel: Channel, http2: bool) -> DownstreamConnection:
         connection = IngressHttp2Connection if http2 else IngressHttp1Connection

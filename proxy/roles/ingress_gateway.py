@@ -12,6 +12,7 @@ from proxy.config import configuration as sections
 from proxy.config.listeners import ipv6_socket_name
 from proxy.listeners.ingress import IngressListener
 from proxy.listeners.ingress_port import IngressPort
+from proxy.listeners.port_history import PortHistory
 from proxy.roles.context import ProxyContext
 from proxy.roles.report import ProxyReport
 from proxy.roles.role import Role
@@ -30,6 +31,7 @@ class IngressGatewayRole(Role):
         self._ports: dict[int, IngressPort] = {}
         self._removed: list[IngressListener] = []
         """Removed listeners that may still have clients."""
+        self._history = PortHistory()
         context.metrics.gauges["lictor_public_certificate_expiry_seconds"] = self._certificate_expiries
         context.metrics.gauges["lictor_public_certificate_lifetime_seconds"] = self._certificate_lifetimes
 
@@ -68,6 +70,18 @@ class IngressGatewayRole(Role):
         self._removed += listeners_before.values()
         for port in ports_before.values():
             port.close()
+        now = time.monotonic()
+        self._history.update({spec.name: spec.port for spec in context.config.listeners.ingress}, now)
+        self._watch_new_ports(now)
+
+    def _watch_new_ports(self, now: float) -> None:
+        """Look for the first client of each port to which a listener has moved."""
+        awaited = self._history.awaited_ports(now)
+        for spec in self._context.config.listeners.ingress:
+            if (listener := self.listeners.get(spec.name)) is not None:
+                listener.upstream.watch_arrivals(spec.port in awaited)
+                if listener.upstream.has_new_client():
+                    self._history.record_client(spec.port)
 
     def _new_listener(self, name: str) -> IngressListener:
         context = self._context
@@ -83,13 +97,19 @@ class IngressGatewayRole(Role):
             port.tick(time.monotonic())
         for listener in self._all():
             listener.tick()
+        for name, listener in self.listeners.items():
+            self._history.record_traffic(name, listener.upstream.traffic_total(), time.monotonic())
+        self._watch_new_ports(time.monotonic())
         if sweep:
             self._removed = [listener for listener in self._removed if listener.busy]
 
     def report(self) -> ProxyReport:
         errors = filter(None, (listener.certificate_error for listener in self.listeners.values()))
         served = filter(None, (listener.certificates for listener in self.listeners.values()))
-        observations = ProxyObservations(files=tuple(file for item in served for file in item.files()))
+        observations = ProxyObservations(
+            files=tuple(file for item in served for file in item.files()),
+            closed_ports=self._history.closed_ports(time.monotonic()),
+        )
         return ProxyReport(error="; ".join(errors), mirrored=self.mirrored(), observations=observations)
 
     def route_counts(self) -> Iterator[RouteCounts]:

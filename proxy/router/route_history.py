@@ -1,16 +1,17 @@
-"""Distinguishes 404s caused by a route change from requests for paths that never existed.
+"""Distinguishes client errors caused by a route change from requests for paths that never existed.
 
 A 404 is attributed to a change if an earlier version of a route matches the request, and that route's service has
-responded successfully under the same first path segment. Pure: times are arguments.
+responded successfully under the same first path segment. A 4xx from an application also requires that the request is
+forwarded differently than before, and that no such request has succeeded since. Pure: times are arguments.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 
 from proxy.matching.conditions import DecodedRequest
 from proxy.message.head import RequestView
-from proxy.router.route_index import RouteIndex
+from proxy.router.route_index import IndexedMatch, RouteIndex
 from raftstate.model.keyed_changes import changed_items
 from raftstate.model.observations import REGRESSION_S
 from raftstate.model.plan import GatewayRoute
@@ -19,12 +20,16 @@ PATHS_MAX, VERSIONS_MAX = 2048, 256
 SEGMENT_BYTES = 64
 SAMPLES_MAX = 50
 """How many successful requests are recorded at a time, so that a busy listener pays little for its history."""
+FAILING_SAMPLES_MAX = 2000
+"""The same while 4xx responses are attributed to a change: a success that is missed would be a false alarm."""
 
 
 class RouteHistory:
     """The recently replaced or removed routes of one listener, and the paths that have worked."""
 
-    def __init__(self) -> None:
+    def __init__(self, current_match: Callable[[DecodedRequest], IndexedMatch | None]) -> None:
+        """``current_match`` looks a request up in the listener's current routes."""
+        self._current_match = current_match
         self._routes: Mapping[str, GatewayRoute] = {}
         self._served: dict[tuple[str, bytes], None] = {}
         """Services and first path segments, the most recent last."""
@@ -33,26 +38,40 @@ class RouteHistory:
         self._versions = self._samples = 0
         self._index: RouteIndex | None = None
         """An index of the retired routes, built on demand."""
+        self._changed_at = 0.0
+        self._is_failing = False
+        """Whether a 4xx was attributed to a change during this batch of samples."""
+        self._samples_max = SAMPLES_MAX
+        self._moved: dict[tuple[str, str, bytes], object] = {}
+        """By retired version, current route and first path segment: the forwarding with which requests succeed."""
+        self._pairs: dict[tuple[str, str], RouteIndex] = {}
+        """By retired version and current route: an index of the two, built on demand."""
 
-    def record_success(self, service: str, target: bytes) -> bool:
+    def record_success(self, service: str, request: RequestView, started: float) -> bool:
         """Record a request that got a status below 400. Return whether more samples are wanted."""
-        key = (service, _first_segment(target))
+        if self._retired and started >= self._changed_at and (found := self._displaced(request, started)) is not None:
+            self._moved[found[0]] = found[1]
+            if len(self._moved) > PATHS_MAX:
+                del self._moved[next(iter(self._moved))]
+        key = (service, _first_segment(request.target))
         self._served.pop(key, None)
         self._served[key] = None
         if len(self._served) > PATHS_MAX:
             del self._served[next(iter(self._served))]
         self._samples += 1
-        return self._samples < SAMPLES_MAX
+        return self._samples < self._samples_max
 
     def resume_sampling(self) -> None:
         """Accept another batch of samples."""
-        self._samples = 0
+        self._samples_max = FAILING_SAMPLES_MAX if self._is_failing else SAMPLES_MAX
+        self._samples, self._is_failing = 0, False
 
     def update(self, routes: Mapping[str, GatewayRoute], now: float) -> None:
         """Apply the listener's current routes."""
         before, self._routes = self._routes, routes
         if not self._served or not (changed := before.keys() & changed_items(before, routes).keys()):
             return
+        self._changed_at, self._pairs = now, {}
         services = {service for service, _ in self._served}
         for name in sorted(changed):
             if any(backend.service in services for rule in before[name].rules for backend in rule.backends):
@@ -62,16 +81,53 @@ class RouteHistory:
 
     def former_route(self, request: RequestView, now: float) -> str:
         """Return the route that served a request before a recent change; empty if there is none."""
+        match = self._former_match(request, now)
+        return "" if match is None else self._retired[match.route][0]
+
+    def displaced_from(self, request: RequestView, now: float) -> str:
+        """Return the route whose change explains an application's 4xx response; empty if there is none."""
+        found = self._displaced(request, now) if self._retired else None
+        if found is None or self._moved.get(found[0]) == found[1]:
+            return ""
+        self._is_failing = True
+        return self._retired[found[0][0]][0]
+
+    def _displaced(self, request: RequestView, now: float) -> tuple[tuple[str, str, bytes], object] | None:
+        """If a change altered how a request is forwarded, return its key in ``_moved`` and the current forwarding."""
+        if (former := self._former_match(request, now)) is None:
+            return None
+        decoded = DecodedRequest(request)
+        current = self._current_match(decoded)
+        if current is None or (forwarding := _forwarding(current)) == _forwarding(former):
+            return None
+        if not self._took_precedence(former.route, current.route, decoded):
+            return None
+        return (former.route, current.route, _first_segment(request.target)), forwarding
+
+    def _took_precedence(self, version: str, route: str, request: DecodedRequest) -> bool:
+        """Whether a retired version matches a request at least as specifically as the route that serves it."""
+        name, retired, _ = self._retired[version]
+        if name == route or route not in self._routes:
+            return name == route
+        if (index := self._pairs.get((version, route))) is None:
+            if len(self._pairs) >= VERSIONS_MAX:
+                self._pairs.clear()
+            index = self._pairs[version, route] = RouteIndex()
+            index.update({"": retired, route: self._routes[route]})  # the empty name wins a tie
+        match = index.find(request)
+        return match is not None and not match.route
+
+    def _former_match(self, request: RequestView, now: float) -> IndexedMatch | None:
         self._expire(now)
         if not self._retired:
-            return ""
+            return None
         if self._index is None:
             self._index = RouteIndex()
             self._index.update({key: route for key, (_, route, _) in self._retired.items()})
         match, segment = self._index.find(DecodedRequest(request)), _first_segment(request.target)
         if match is None or not any((backend.service, segment) in self._served for backend in match.rule.backends):
-            return ""
-        return self._retired[match.route][0]
+            return None
+        return match
 
     def _expire(self, now: float) -> None:
         while self._retired:
@@ -80,6 +136,15 @@ class RouteHistory:
                 return
             del self._retired[oldest]
             self._index = None
+
+
+def _forwarding(match: IndexedMatch) -> object:
+    """Return the settings that determine which service gets a request, and with what path and headers."""
+    rule = match.rule
+    rewrites = [(item.host_rewrite, item.path_rewrite, item.prefix_rewrite) for item in rule.all_filters]
+    rewrites = [item for item in (*rewrites, ("", None, rule.action.prefix_rewrite)) if any(item)]
+    services = {backend.service: backend.request_headers for backend in rule.backends}
+    return services, rewrites, match.match.path_prefix if rewrites else "", rule.action.request_headers
 
 
 def _first_segment(target: bytes) -> bytes:

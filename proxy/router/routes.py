@@ -93,6 +93,10 @@ class Routing:
         backend = match.backend(self._random) if match is not None else None
         return self._route_from(self._start_node(backend), view, match, backend)
 
+    def gateway_match(self, request: DecodedRequest) -> IndexedMatch | None:
+        """Return the match of a gateway's rule that a request selects; None if there is none."""
+        return self._index.find(request)
+
     def to_service(self, service: str, view: RequestView) -> PlanRoute | None:
         """Return the route of a gateway's own request to a service; None if the plan does not include it."""
         start_node = self._plan.entrances.get(service)

@@ -16,10 +16,14 @@ ABANDONED = "abandoned"
 """The reason code of a request or TCP connection that its client ended before any response."""
 APP_BAD_REQUEST = "app-bad-request"
 """The reason code of a 400 response from the application."""
+APP_CLIENT_ERROR = "app-client-error"
+"""The reason code of a 4xx response from the application that a route change causes."""
 REGRESSION_S = 900.0
 """How long after a configuration change the requests that it breaks are attributed to it."""
 STREAKS_MAX = 64
 """The maximum number of failure streaks that one proxy reports."""
+CLOSED_PORTS_MAX = 64
+"""The maximum number of closed ports that one proxy reports."""
 FILES_MAX = 200
 """The maximum number of certificate files that one proxy reports."""
 
@@ -76,6 +80,19 @@ class CertificateFile(Wire, frozen=True):
     """Why it is not loaded."""
 
 
+class ClosedPort(Wire, frozen=True):
+    """A port that a gateway recently closed, because its listener was moved or removed."""
+
+    listener: str
+    port: int
+    new_port: int = 0
+    """0 if the listener was removed."""
+    had_traffic: bool = False
+    """Whether the port had steady traffic until it was closed."""
+    new_port_used: bool = False
+    """Whether a client has since connected to the new port and sent data."""
+
+
 class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     """The observations that only the proxy's own process can make."""
 
@@ -83,6 +100,7 @@ class ProxyObservations(Wire, frozen=True, omit_defaults=True):
     unbound: dict[str, str] = {}
     """By listener or upstream: why its port is not open."""
     files: tuple[CertificateFile, ...] = ()
+    closed_ports: tuple[ClosedPort, ...] = ()
 
 
 class UpstreamState(Wire, frozen=True):
@@ -109,7 +127,9 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
     streaks: dict[tuple[object, ...], FailureStreak] = {}
     unbound: dict[str, str] = {}
     files: dict[str, CertificateFile] = {}
+    closed: list[ClosedPort] = []
     for part in parts:
+        closed += part.closed_ports
         unbound |= part.unbound
         files |= {file.path: file for file in part.files}
         for failure in part.failures:
@@ -117,7 +137,20 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
             streaks[key] = failure.merge(streaks[key]) if key in streaks else failure
     top = sorted(streaks.values(), key=_noise_last)[:STREAKS_MAX]
     by_urgency = sorted(files.values(), key=lambda file: file.expires)
-    return ProxyObservations(tuple(top), unbound, tuple(by_urgency[:FILES_MAX]))
+    return ProxyObservations(tuple(top), unbound, tuple(by_urgency[:FILES_MAX]), merged_closed_ports(closed))
+
+
+def merged_closed_ports(reported: Iterable[ClosedPort]) -> tuple[ClosedPort, ...]:
+    """Merge the closed ports of several workers or instances of one gateway."""
+    found: dict[tuple[str, int], ClosedPort] = {}
+    for item in reported:
+        other = found.get((item.listener, item.port), item)
+        found[item.listener, item.port] = msgspec.structs.replace(
+            item,
+            had_traffic=item.had_traffic or other.had_traffic,
+            new_port_used=item.new_port_used or other.new_port_used,
+        )
+    return tuple(sorted(found.values(), key=lambda item: not item.had_traffic)[:CLOSED_PORTS_MAX])
 
 
 def _noise_last(failure: FailureStreak) -> tuple[bool, int]:

@@ -17,6 +17,7 @@ from node.agent.listener_probes import probe_listener
 from node.diagnosis import failures
 from node.diagnosis.evidence import proxies_of
 from node.mesh.why import CAUSES
+from proxy.listeners.port_history import STEADY_TICKS
 from proxy.telemetry.upstream import ABANDONED_MIN_S
 from raftstate.model.sidecar import GatewayListener, SidecarUpstream
 from tests.support.gateways import certificate_for
@@ -91,6 +92,37 @@ async def test_a_deleted_route_is_reported_only_if_its_requests_used_to_succeed(
     await mesh.write(route("/cart/new"))
     assert (await mesh.problem("since http-route store changed"))["Object"] == "http-route/store"
     await mesh.write(route())
+    await mesh.healthy()
+
+
+async def test_requests_that_fall_through_to_another_app_are_reported(mesh: SmallMesh) -> None:
+    rest = route("/", "rest")
+    rest["Rules"][0]["Filters"] = {"URLRewrite": {"Path": "/static/"}}
+    await mesh.write(rest)
+    mesh.keep_sending("/cart/17")
+    await mesh.run("config", "delete", "-kind", "http-route", "-name", "store")
+    assert "(404 app-client-error)" in (await mesh.problem("since http-route store was deleted"))["Text"]
+    await mesh.write(route())
+    await mesh.healthy()
+
+
+async def test_a_listener_that_moves_under_traffic_is_reported_until_its_new_port_is_used(mesh: SmallMesh) -> None:
+    proxy: Any = mesh.proxies["edge"][0].sidecar
+    for _ in range(STEADY_TICKS):
+        assert await mesh.get() == 200
+        proxy.roles.ingress.tick(0.0, sweep=False)
+    (new_port,) = free_ports(1)
+    await mesh.listen({"Port": new_port})
+    moved = f"listener web of the gateway edge moved from port {mesh.port} to {new_port}"
+    await mesh.problem(moved)
+
+    await mesh.get()  # on a connection to the old port that is still open
+    await mesh.node.get("/v1/mesh/status?fresh")  # probes the new port, as does `why`
+    await why(mesh, f"http://shop.example:{new_port}/cart", "the gateway responds without TLS")
+    proxy.roles.ingress.tick(0.0, sweep=False)
+    assert not proxy.report().observations.closed_ports[0].new_port_used
+    mesh.port = new_port
+    assert await mesh.get() == 200
     await mesh.healthy()
 
 
