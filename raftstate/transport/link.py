@@ -44,7 +44,8 @@ _BULK = {_tag(AppendEntries): 1, _tag(InstallSnapshot): 2}
 def lane_of_message(frame: bytes) -> int:
     """0: heartbeats, votes and replies; 1: entries; 2: snapshot chunks. A lower lane goes first.
 
-    A message is a MessagePack array of under 16 elements whose first is its tag: the second byte.
+    A message is a MessagePack array with a one-byte header, so its tag (the first element) is the frame's second
+    byte.
     """
     return _BULK.get(frame[1], 0) if len(frame) > 1 else 0
 

@@ -1,8 +1,8 @@
 """The fast path for writes: proposes a command without creating a task or aiohttp request, or running a handler.
 
-Those cost a server more than the write itself. The fast path applies to commands that depend only on path and body,
-on the leader and on servers connected to it. With ACLs, the token must also be known on this node and have the
-permissions that the command declares.
+Those cost a server more than the write itself. The leader, and servers connected to it, use the fast path for
+commands that depend only on the request's path and body. With ACLs, the token must also be known on this node and
+have the permissions that the command declares.
 
 All other writes go through the middleware and handler, which build the command with the same function: requests with
 a query string, with headers that affect the write, or with a body that causes an error or a warning, and all requests
