@@ -39,7 +39,7 @@ def _noop() -> None:
 
 
 class StreamOwner(Protocol):
-    """Observer of a stream. It is called for each stream: accepted, then closed; or refused; or closed."""
+    """Observer of a stream. Each stream ends as either refused or closed, and may be accepted before it is closed."""
 
     def stream_accepted(self, stream: MuxStream) -> None:
         """Called when the stream is accepted and the app is connected (dialing side only)."""
@@ -198,8 +198,8 @@ class MuxStream:
             # As ReceiveWindow.received without a grant: nearly all data comes this way.
             window.left -= size
             window.unacknowledged += size
-            # isinstance makes this a direct call of compiled code instead of a lookup by name. With the type
-            # Channel, which ChannelProtocol is not, it would remain a lookup.
+            # isinstance lets compiled code call the method directly instead of looking it up by name. That needs
+            # the type Any, because ChannelProtocol is not a subtype of Channel.
             peer: Any = self.peer
             if isinstance(peer, ChannelProtocol):
                 peer.write(payload)
@@ -465,7 +465,7 @@ class MuxCore:
             peer = stream.peer
             self.remove_stream(stream)
             reason = f"{frames.CODE_NAMES.get(code, code)}: {text}"
-            # The app of an accepted stream may end while nothing of the data has reached it.
+            # The app may go down after the stream was accepted, but before any data reached it.
             peer.abort(StreamRefused(code, reason) if code == frames.APP_DOWN else StreamClosed(reason))
         elif self._acceptor is not None or stream.accepted:
             raise MuxError(f"admission frame {kind} out of place on stream {stream_id}")

@@ -1,6 +1,6 @@
 """Instance selection, retries and circuit breaking for one request, for every HTTP version. Performs no I/O.
 
-A request is retried only where that is safe: nothing of a response has reached the client, all that was sent is
+A request is retried only where that is safe: no part of a response has reached the client, all that was sent is
 still buffered (:data:`REPLAY_BYTES`), and either no app can have processed it or its method is idempotent (RFC 9110,
 section 9.2.2). A route may allow more: retries after certain statuses, and for any method. Retries have a budget.
 Unprocessed requests are exempt from it, because hundreds may be in flight to an instance that starts to drain.

@@ -67,7 +67,7 @@ class AppHttp1Connection(Http1Connection):
             server.close()
             return
         if problem and isinstance(self._channel, MuxStream):
-            # Nothing of this request has reached our app, so the caller's sidecar may try another instance.
+            # No part of this request has reached our app, so the caller's sidecar may try another instance.
             self._record_end(503, APP_DOWN)
             self._channel.reset(frames.APP_DOWN, f"app {problem}{detail}")
             self._finish()

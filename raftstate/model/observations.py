@@ -123,7 +123,10 @@ class Dependencies(Wire, frozen=True):
 
 
 def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations:
-    """Merge the observations of several roles or workers. Failures that clients cause are dropped first."""
+    """Merge the observations of several roles or workers.
+
+    If there are too many streaks, those that clients cause are dropped first.
+    """
     streaks: dict[tuple[object, ...], FailureStreak] = {}
     unbound: dict[str, str] = {}
     files: dict[str, CertificateFile] = {}

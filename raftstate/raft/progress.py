@@ -73,8 +73,10 @@ class Progress:
 
     config: RaftConfig
     next: int
-    """The next entry to send. While probing, the follower may lack the previous one; otherwise it has that one, or it
-    is in flight.
+    """The next entry to send.
+
+    While probing, the follower may lack the previous entry. Otherwise the previous entry is on the follower or in
+    flight.
     """
     match: int = 0
     """The follower's log is durable and equal to ours up to here. It never decreases, since commits rely on it."""
