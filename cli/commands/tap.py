@@ -63,8 +63,10 @@ def format_call(call: dict[str, Any]) -> list[object]:
         target = (call["Destination"] or call["Gateway"]) + (f" ({via})" if via else "")
     request = f"{call['Method']} {call.get('Host', '')}{call['Path']}" if call["Method"] else call["Protocol"]
     outcome = call["Outcome"] if call["Outcome"] != "app" or not call["Status"] else ""
-    result = " ".join(str(part) for part in (call["Status"] or "", "ended" if outcome == "app" else outcome) if part)
-    failed = call["Status"] >= 500 or call["Outcome"] != "app"
+    grpc_status = call.get("GRPCStatus", "")
+    parts = (call["Status"], grpc_status, "ended" if outcome == "app" else outcome)
+    result = " ".join(str(part) for part in parts if part)
+    failed = call["Status"] >= 500 or call["Outcome"] != "app" or grpc_status not in ("", "OK")
     return [
         call["Time"][11:23],
         one_line(f"{source} -> {target}"),

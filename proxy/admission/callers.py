@@ -15,9 +15,10 @@ import msgspec
 
 from proxy.admission.seen_requests import RequestRecorder
 from proxy.authz import Decision, Request, refusal_of
-from proxy.http.counters import FAILED_GRPC, HttpCounters
+from proxy.http.counters import HttpCounters
 from proxy.message.local_reply import FAULT, RATE_LIMITED, LocalReply
 from proxy.telemetry.metrics import PairStats
+from raftstate.model.grpc import FAILED_GRPC
 from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import (
     CALLERS_MAX,

@@ -48,6 +48,7 @@ class AccessLogFilter(Filter):
                 trace.trace_id if trace is not None else trace_id_of(head.headers),
                 trace,
                 ingress,
+                exchange.grpc_status,
             )
         )
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from proxy.message.head import RequestView
 from proxy.telemetry.failures import FailureLog
+from raftstate.model.grpc import FAILED_GRPC
 from raftstate.model.route_traffic import RouteCounts
 from raftstate.model.traffic import LATENCY_BOUNDS_S
 
@@ -23,8 +24,6 @@ METHODS = frozenset({
 GRPC_METHODS_MAX = 256
 """gRPC methods counted by name for each pair of services; callers choose them, so further ones count as ``other``."""
 GRPC_METHOD_BYTES_MAX = 256
-FAILED_GRPC = frozenset({"2", "4", "13", "14", "15"})
-"""gRPC statuses that indicate a server error: unknown, deadline exceeded, internal, unavailable, data loss."""
 
 
 class RouteCounters:

@@ -62,6 +62,8 @@ class Entry(NamedTuple):
     """The request's trace context, if this sidecar takes part in the trace."""
     ingress: IngressInfo | None = None
     """Set for ingress requests."""
+    grpc_status: bytes = b""
+    """The value of ``grpc-status``; empty without one."""
 
 
 def path_of(target: bytes) -> str:

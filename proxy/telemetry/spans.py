@@ -13,6 +13,7 @@ import msgspec
 
 from proxy.telemetry.access_log import INBOUND, Entry
 from proxy.telemetry.tracing import RequestTrace
+from raftstate.model.grpc import GRPC_STATUSES
 
 SERVER, CLIENT = 2, 3
 ERROR = 2
@@ -20,11 +21,6 @@ TEXT_MAX = 1024
 """Maximum length of caller-controlled attributes; longer ones are truncated."""
 METHODS = frozenset({"CONNECT", "DELETE", "GET", "HEAD", "OPTIONS", "PATCH", "POST", "PUT", "QUERY", "TRACE"})
 """Methods in the conventions; others are ``_OTHER``."""
-GRPC_STATUSES = (
-    "OK", "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS",
-    "PERMISSION_DENIED", "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED",
-    "INTERNAL", "UNAVAILABLE", "DATA_LOSS", "UNAUTHENTICATED",
-)  # fmt: skip
 _SERVER_FAULTS = frozenset(
     {"UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"}
 )  # fmt: skip

@@ -5,14 +5,17 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from proxy.telemetry.access_log import Entry, IngressInfo, LineClock
 from raftstate.chain.listener_name import is_listener
+from raftstate.model.grpc import GRPC_STATUSES
 from raftstate.model.traffic import Tap, TappedCall, matches
 
 CALLS_PER_S = 200
 """Maximum calls per second that one process reports; nobody can read more."""
+_GRPC_NAMES = {b"%d" % code: name for code, name in enumerate(GRPC_STATUSES)}
 
 OnCall = Callable[[TappedCall], None]
 
@@ -40,6 +43,7 @@ class CallTap:
             status=entry.code,
             outcome=entry.origin,
             duration_ms=round(entry.seconds * 1000, 3),
+            grpc_status=_GRPC_NAMES.get(entry.grpc_status, "UNKNOWN") if entry.grpc_status else UNSET,
         )
         for view in self._views(call, entry.ingress):
             if any(matches(tap, view) for tap in self._taps):

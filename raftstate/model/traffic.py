@@ -9,6 +9,7 @@ from collections.abc import Iterable
 
 import msgspec
 
+from raftstate.model.grpc import FAILED_GRPC_NAMES
 from raftstate.model.intention import ENFORCE
 from raftstate.model.observations import ProxyObservations
 from raftstate.model.route_traffic import RouteCounts
@@ -166,7 +167,7 @@ class Tap(Wire, frozen=True):
     """A prefix of the request path."""
     method: str = ""
     status: str = ""
-    """An HTTP status, or its class such as ``5xx``."""
+    """An HTTP status, or its class such as ``5xx``, which includes gRPC server errors."""
 
 
 class TappedCall(Wire, frozen=True):
@@ -194,6 +195,8 @@ class TappedCall(Wire, frozen=True):
     host: str | msgspec.UnsetType = msgspec.UNSET
     """Set by an ingress gateway: the requested host. ``source`` is then the client's address, and ``destination`` is
     empty if no route matched."""
+    grpc_status: str | msgspec.UnsetType = msgspec.UNSET
+    """The name of a gRPC call's status, such as ``OK`` or ``INTERNAL``."""
 
 
 def matches(tap: Tap, call: TappedCall) -> bool:
@@ -203,9 +206,11 @@ def matches(tap: Tap, call: TappedCall) -> bool:
         and (not tap.source or tap.source in (call.source, call.source_instance))
         and call.path.startswith(tap.path)
         and (not tap.method or tap.method == call.method)
-        and (not tap.status or _has_status(tap.status, call.status))
+        and (not tap.status or _has_status(tap.status, call))
     )
 
 
-def _has_status(pattern: str, status: int) -> bool:
-    return str(status)[:1] == pattern[0] if pattern.endswith("xx") else str(status) == pattern
+def _has_status(pattern: str, call: TappedCall) -> bool:
+    if pattern == "5xx" and call.grpc_status in FAILED_GRPC_NAMES:
+        return True
+    return str(call.status)[:1] == pattern[0] if pattern.endswith("xx") else str(call.status) == pattern

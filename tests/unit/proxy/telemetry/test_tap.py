@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
+from cli.commands.tap import format_call
+from cli.output import Styled
 from proxy.telemetry.access_log import INBOUND, Entry
 from proxy.telemetry.tap import CALLS_PER_S, CallTap
 from raftstate.model.traffic import Tap, TappedCall
+from raftstate.model.wire import to_json
 
 
 def entry(method: str = "GET", path: str = "/v1/a", code: int = 200, origin: str = "app") -> Entry:
@@ -48,3 +53,24 @@ def test_a_flood_is_truncated_and_counted(monkeypatch: pytest.MonkeyPatch) -> No
     tap.observe(entry())
     tap.observe(entry())
     assert [call.missed for call in found[-2:]] == [5, 0]
+
+
+@pytest.mark.parametrize(
+    ("status", "shown", "colour", "is_error"),
+    [
+        (b"", "200", "green", False),
+        (b"0", "200 OK", "green", False),
+        (b"5", "200 NOT_FOUND", "red", False),
+        (b"13", "200 INTERNAL", "red", True),
+        (b"\xff", "200 UNKNOWN", "red", True),
+    ],
+)
+def test_a_tap_shows_and_filters_by_the_grpc_status(status: bytes, shown: str, colour: str, is_error: bool) -> None:
+    calls: list[TappedCall] = []
+    errors: list[TappedCall] = []
+    CallTap([Tap("1", "api")], calls.append).observe(entry()._replace(grpc_status=status))
+    CallTap([Tap("1", "api", status="5xx")], errors.append).observe(entry()._replace(grpc_status=status))
+    result = format_call(json.loads(to_json(calls[0])))[3]
+    assert isinstance(result, Styled)
+    assert (result, result.style) == (shown, colour)
+    assert bool(errors) == is_error

@@ -6,7 +6,8 @@ import { count, ms, plural } from "../parts/format.js";
 
 const ROWS_MAX = 100;
 const CLOCK = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
-const FILTERS = [["path", "Path prefix", "any"], ["method", "Method", "any"], ["status", "Status", "503, 5xx"], ["source", "From", "any"]];
+const FILTERS = [["path", "Path prefix", "any"], ["method", "Method", "any"], ["status", "Status", "503 or 5xx"], ["source", "From", "any"]];
+const GRPC_SERVER_ERRORS = ["UNKNOWN", "DEADLINE_EXCEEDED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS"];
 const COLUMNS = [["Time", "wide"], ["Status"], ["Request"], ["From", "wide"], ["To", "wide"], ["Duration", "end"]];
 
 /** Return the tap's element. */
@@ -73,13 +74,15 @@ export function liveTap(page, service) {
 
 function row(call) {
   const isLocal = call.Outcome !== "app";
-  const tone = call.Status >= 500 || (!call.Status && isLocal) ? "bad" : call.Status >= 400 ? "warn" : "good";
+  const failed = call.Status >= 500 || (!call.Status && isLocal) || GRPC_SERVER_ERRORS.includes(call.GRPCStatus);
+  const tone = failed ? "bad" : call.Status >= 400 || (call.GRPCStatus ?? "OK") !== "OK" ? "warn" : "good";
+  const destination = (call.Gateway && call.Destination) || call.Instance || "–";
   const cells = [
     CLOCK.format(new Date(call.Time)),
-    h("span", { class: `badge ${tone}` }, call.Status || call.Protocol),
+    h("span", { class: `badge ${tone}` }, call.GRPCStatus || call.Status || call.Protocol),
     [h("code", { dir: "auto" }, call.Method ? `${call.Method} ${call.Host ?? ""}${call.Path}` : "connection"), isLocal && h("span", { class: "faint" }, ` ${call.Outcome}`)],
     h("bdi", {}, call.SourceInstance || call.Source || "–"),
-    h("bdi", {}, (call.Gateway && call.Destination) || call.Instance || "–", call.Gateway && call.Instance && call.Instance !== call.Gateway && h("span", { class: "faint" }, ` ${call.Instance}`)),
+    h("bdi", {}, destination, call.Gateway && call.Instance && ![call.Gateway, destination].includes(call.Instance) && h("span", { class: "faint" }, ` ${call.Instance}`)),
     ms(call.DurationMs),
   ];
   return h("tr", {}, cells.map((cell, n) => h("td", { class: COLUMNS[n][1] }, cell)));
