@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import re
+import shlex
 from pathlib import Path
 
 import pytest
 import pytest_asyncio
-from playwright.async_api import Browser, Locator, Page, expect
+from msgspec.structs import replace
+from playwright.async_api import Browser, Locator, Page, Route, expect
 
 from node.mesh.reports import CALLS
 from raftstate.model.traffic import TappedCall
@@ -69,6 +71,7 @@ async def test_gateways_and_external_services_are_listed_and_labelled(gateways: 
     await expect(figure(route_named(page, "cart"), "Requests")).to_have_text("3.5/s")
     await page.get_by_role("navigation").get_by_role("link", name="Gateways").click()
     await expect(page.get_by_role("row", name="edge")).to_contain_text("5 routes")
+    await expect(page.get_by_role("row", name="egress")).to_contain_text(re.compile(r"\d/s"))
     await page.get_by_role("link", name="egress").click()
     await expect(route_named(page, "stripe")).to_contain_text("api.stripe.example:443")
     await page.get_by_role("link", name="stripe").click()
@@ -137,6 +140,9 @@ async def test_a_service_has_charts_and_a_live_tap(shop: Node, page: Page) -> No
     await expect(tap).to_contain_text("150 calls")
     await expect(tap.locator("tbody tr")).to_have_count(100)
     await expect(tap.locator("tbody tr").first).to_contain_text(f"503GET {MARKUP}149")
+    failed = replace(calls[0], grpc_status="INTERNAL")
+    await shop.backend.operator(CALLS, {"calls": to_msgpack([failed])})
+    await expect(tap.locator("tbody tr").first.locator(".badge.bad")).to_have_text("INTERNAL")
     await tap.get_by_role("button", name="Stop tap").click()
     await expect(tap.get_by_role("status")).to_have_text("Stopped.")
 
@@ -161,3 +167,49 @@ async def test_a_narrow_token_sees_the_listeners_but_no_routes(browser: Browser,
         await expect(page.get_by_role("main")).not_to_contain_text("0/s")
         await page.goto("/ui/gateways")
         await expect(page.get_by_role("row", name="API gateway")).to_contain_text("0 visible routes")
+
+
+async def test_data_that_has_not_loaded_is_not_shown_as_empty(gateways: Node, page: Page) -> None:
+    held: list[Route] = []
+
+    def hold(request: Route) -> None:
+        held.append(request)
+
+    await page.route("**/v1/health/service/cart", hold)
+    await page.goto("/ui/services/cart")
+    await expect(page.locator(".sides").get_by_text(re.compile(r"\d/s")).first).to_be_visible()
+    await expect(page.get_by_role("main")).not_to_contain_text("No instance")
+    await held[0].continue_()
+    await expect(page.locator(".summary")).to_contain_text("healthy")
+
+    await page.route("**/v1/mesh/traffic*", hold)
+    await page.goto("/ui/gateways/egress")
+    await expect(route_named(page, "stripe")).to_be_visible()
+    await expect(page.get_by_role("main")).not_to_contain_text("0/s")
+
+
+async def test_a_pending_read_becomes_a_stale_read_when_the_quorum_is_lost(shop: Node, page: Page) -> None:
+    await page.route("**/v1/internal/ui/services", lambda _: None)  # waits for a leader
+    async with page.expect_request("**/v1/internal/ui/services"):
+        await page.goto("/ui/services")
+    lost = {"Cause": "quorum", "Level": 0, "Text": "there is no leader", "Remedy": "", "Service": ""}
+    await page.route("**/v1/mesh/status", lambda request: request.fulfill(json={"Troubles": [lost]}))
+    async with page.expect_request("**/v1/internal/ui/services?stale", timeout=14_000):  # before the read times out
+        pass
+    await expect(page.get_by_role("link", name="cart", exact=True)).to_be_visible()
+
+
+async def test_suggested_commands_quote_names(empty: Node, page: Page) -> None:
+    await page.goto("/ui/services/a%26b's")
+    await expect(page.get_by_role("main")).to_contain_text("""register -name 'a&b'"'"'s' -port""")
+    command = "lictor gateway " + shlex.quote("a;b's (c)")
+    script = "async (text) => (await import('/ui/assets/mesh/cards.js')).withCommands(text)[1].textContent"
+    assert await page.evaluate(script, f"run {command}, then check the gateway's log") == command
+
+
+async def test_an_external_service_that_is_not_registered_is_listed_as_failing(gateways: Node, page: Page) -> None:
+    entry = {"Kind": "terminating-gateway", "Name": "partners", "Services": [{"Name": "bank"}]}
+    assert (await ask(gateways, "PUT", "/v1/config", "", json=entry))[0] == 200
+    await page.goto("/ui/services")
+    await expect(page.get_by_role("row", name="bank")).to_contain_text("Not registered")
+    await expect(page.locator(".pulse")).to_have_text(re.compile(r"\d+ problems?, \d+ warnings?"))

@@ -171,10 +171,12 @@ export async function follow(url, onData, signal, { everyS = 3, block = true, mi
     const stop = () => attempt.abort();
     const stopIfHidden = () => document.hidden && stop();
     const restart = () => ((index = 0), stop()); // another token sees other data at the same index
+    const readStale = () => quorum.lost && !index && STALE_READABLE.test(url) && stop(); // instead of waiting for a leader
     let timedOut = false;
     const timer = setTimeout(() => ((timedOut = true), stop()), (RESPONSE_TIMEOUT_S + (index ? WAIT_S : 0)) * 1000);
     signal.addEventListener("abort", stop);
     events.addEventListener("token", restart);
+    events.addEventListener("quorum", readStale);
     document.addEventListener("visibilitychange", stopIfHidden);
     try {
       // Long polls use stale reads: one held by the leader would fail with it, and log an error in the console.
@@ -205,6 +207,7 @@ export async function follow(url, onData, signal, { everyS = 3, block = true, mi
       clearTimeout(timer);
       signal.removeEventListener("abort", stop);
       events.removeEventListener("token", restart);
+      events.removeEventListener("quorum", readStale);
       document.removeEventListener("visibilitychange", stopIfHidden);
       if (signal.aborted) setConnectionError(url, "");
     }

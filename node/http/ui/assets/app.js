@@ -188,7 +188,8 @@ onStatus(({ Troubles }) => {
   setQuorumLost(lost?.Text ?? "");
   const problemCount = Troubles.filter(({ Level }) => Level < 2).length;
   const text = problemCount ? plural(problemCount, "problem") : Troubles.length ? plural(Troubles.length, "warning") : access.cut ? "" : "All is well";
-  if (statusLink.textContent !== text) fill(statusLink, text && icon(Troubles.length ? "warning" : "check"), text);
+  const more = problemCount && Troubles.length > problemCount ? `, ${plural(Troubles.length - problemCount, "warning")}` : "";
+  if (statusLink.textContent !== text + more) fill(statusLink, text && icon(Troubles.length ? "warning" : "check"), text && h("span", {}, text, h("span", { class: "wide" }, more)));
   statusLink.className = `pulse ${problemCount ? "bad" : Troubles.length ? "warn" : "good"}`;
   showQuorum();
 });

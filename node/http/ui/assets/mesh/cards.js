@@ -6,7 +6,8 @@ import { allowButton } from "./allow.js";
 import { pairName } from "./panel.js";
 
 const LISTED_MAX = 3;
-const COMMAND = /((?:lictor|systemctl) [^;,()]*)/;
+/** A command ends at punctuation that is not quoted. */
+const COMMAND = /((?:lictor|systemctl) (?:(?<=[ "])'[^']*'|"'"|[^;,()])*)/;
 /** By problem level. */
 const TONES = ["bad", "bad", "warn", "warn"];
 

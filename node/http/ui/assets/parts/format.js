@@ -33,6 +33,9 @@ export const size = (bytes) => (bytes < 1000 ? plural(bytes, "byte") : bytes < 1
 /** "10.0.0.1:80". Gateways are registered without a port, so 0 is omitted. */
 export const address = (host, port) => (port ? `${host.includes(":") ? `[${host}]` : host}:${port}` : host);
 
+/** Quote a name for a suggested shell command, if necessary. */
+export const shellQuote = (word) => (/^[\w@%+=:,./-]+$/.test(word) ? word : `'${word.replaceAll("'", `'"'"'`)}'`);
+
 /** A time as "5 minutes ago" or "in 3 days"; the exact one shows on hover. It keeps itself up to date. `largest`: the largest unit. */
 export function ago(time, largest = "year") {
   const when = new Date(time);

@@ -11,11 +11,11 @@ const RANK = { critical: 0, warning: 1, maintenance: 2, passing: 3 };
 
 /**
  * Return `{ element, follow }`. `follow(onChange)` keeps the table current, and calls `onChange` with the instances
- * and the mesh traffic. `gateway`: the instances are their own proxies.
+ * and the mesh traffic, each null until it has loaded. `gateway`: the instances are their own proxies.
  */
 export function instanceTable(page, service, { empty, gateway = false }) {
-  let rows = [];
-  let traffic = { Pairs: [], Sidecars: [] };
+  let rows = null;
+  let traffic = null;
   let opened = null;
   const key = (row) => `${row.Node.Node} ${row.Service.ID}`;
   const instances = table({
@@ -44,7 +44,8 @@ export function instanceTable(page, service, { empty, gateway = false }) {
   }
 
   function draw(onChange) {
-    const all = rows.map((row) => ({ ...row, sidecar: traffic.Sidecars.find((one) => one.Node === row.Node.Node && one.Instance === row.Service.ID) }));
+    if (!rows) return onChange(null, traffic);
+    const all = rows.map((row) => ({ ...row, sidecar: traffic?.Sidecars.find((one) => one.Node === row.Node.Node && one.Instance === row.Service.ID) }));
     instances.update(all);
     const current = opened && all.find((row) => key(row) === opened.key);
     if (current) fill(opened.content, instanceDetails(current, current.sidecar));

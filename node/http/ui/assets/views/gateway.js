@@ -7,7 +7,7 @@ import { certificateTable } from "../gateways/certificates.js";
 import { flow } from "../gateways/flow.js";
 import { explanation, isFailing, stateBadge, trafficFigures } from "../gateways/state.js";
 import { badge } from "../parts/badge.js";
-import { plural } from "../parts/format.js";
+import { plural, shellQuote } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { instanceTable } from "../parts/instances.js";
 import { renderIfChanged } from "../parts/keyed.js";
@@ -28,7 +28,7 @@ function createPage(page, first) {
   const { Name: name, Kind: kind } = first;
   const ingress = kind !== "terminating-gateway";
   let gateway = first;
-  let traffic = { Pairs: [], Sidecars: [] };
+  let traffic = null;
   let kinds = new Map();
 
   const summary = h("div", {});
@@ -39,7 +39,7 @@ function createPage(page, first) {
   const certificateSection = h("section", { class: "view certificates" }, h("h2", {}, "Certificates"), certificates.element);
   const instances = instanceTable(page, name, {
     gateway: true,
-    empty: () => h("p", { class: "faint" }, "No instance is visible. To start one: ", h("code", {}, `lictor gateway ${name}`)),
+    empty: () => h("p", { class: "faint" }, "No instance is visible. To start one: ", h("code", {}, `lictor gateway ${shellQuote(name)}`)),
   });
   const newEntry = (entryKind, more) => `/ui/configuration?${new URLSearchParams({ new: entryKind, ...more })}`;
   page.title(
@@ -58,7 +58,7 @@ function createPage(page, first) {
     const branches = ingress ? ingressBranches(gateway) : egressBranches(gateway, traffic);
     const failing = new Set(branches.flatMap((branch) => branch.routes.filter(isFailing).map((route) => `${route.Kind}/${route.Name}`))).size;
     const rates = ingress ? gateway.Traffic : branches[0].head.Traffic;
-    const unmeasured = !rates && gateway.Health.State === "working";
+    const unmeasured = ingress && !rates && gateway.Health.State === "working";
     renderIfChanged(summary, [gateway.Health, gateway.Unverified, failing, unmeasured], () =>
       h(
         "div",

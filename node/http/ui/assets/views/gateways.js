@@ -1,7 +1,7 @@
 // The gateway list, with each gateway's listeners, routes and traffic.
 import { access, path } from "../api.js";
 import { h } from "../dom.js";
-import { listenerAddress } from "../gateways/branches.js";
+import { egressBranches, listenerAddress } from "../gateways/branches.js";
 import { needsAttention } from "../gateways/certificates.js";
 import { errorShare, isFailing, stateBadge } from "../gateways/state.js";
 import { health, tag } from "../parts/badge.js";
@@ -46,5 +46,12 @@ export async function show(page) {
     empty: () => empty("No gateways yet", "An API gateway routes requests from outside into the mesh. A terminating gateway forwards calls to external services."),
   });
   page.root.append(gateways.element);
-  await page.follow("/v1/mesh/gateways", (rows) => gateways.update(rows.map(summarize)), { block: false, everyS: 4 });
+  let rows = null;
+  let traffic = null;
+  const withTraffic = (row) => (row.Kind === "terminating-gateway" ? { ...row, Traffic: egressBranches(row, traffic)[0].head.Traffic } : row);
+  const draw = () => rows && gateways.update(rows.map(withTraffic).map(summarize));
+  await Promise.all([
+    page.follow("/v1/mesh/gateways", (latest) => ((rows = latest), draw()), { block: false, everyS: 4 }),
+    page.follow("/v1/mesh/traffic", (latest) => ((traffic = latest), draw()), { block: false, everyS: 4 }),
+  ]);
 }

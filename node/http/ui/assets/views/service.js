@@ -6,7 +6,7 @@ import { allowButton } from "../mesh/allow.js";
 import { chainPicture } from "../mesh/chain.js";
 import { isRejected, tone, total } from "../mesh/figures.js";
 import { badge, health, worst } from "../parts/badge.js";
-import { ago, ms, plural, rate, share } from "../parts/format.js";
+import { ago, ms, plural, rate, share, shellQuote } from "../parts/format.js";
 import { icon } from "../parts/icon.js";
 import { instanceTable } from "../parts/instances.js";
 import { EXTERNAL, followKinds, isGateway, kindLabel, serviceLink } from "../parts/kinds.js";
@@ -16,13 +16,13 @@ import { liveTap } from "../traffic/tap.js";
 
 export async function show(page) {
   const { service } = page.params;
-  let rows = [];
-  let traffic = { Pairs: [], Sidecars: [] };
+  let rows = null;
+  let traffic = null;
   let kinds = new Map();
 
   const summary = h("p", { class: "summary" });
   const instances = instanceTable(page, service, {
-    empty: () => empty("No instance is registered", h("code", {}, `lictor services register -name ${service} -port …`)),
+    empty: () => empty("No instance is registered", h("code", {}, `lictor services register -name ${shellQuote(service)} -port …`)),
   });
   const charts = historyCharts(page, service);
   const callers = h("section", { class: "card" });
@@ -38,14 +38,19 @@ export async function show(page) {
   function draw() {
     const kind = kinds.get(service);
     if (isGateway(kind)) return go(serviceLink(service, kind), { replace: true });
+    if (rows) drawHealth(kind);
+    else fill(summary, h("span", { class: "faint" }, "Loading instances…"));
+    drawCalls();
+    showEgress(egress, service, traffic?.Sidecars ?? []);
+  }
+
+  function drawHealth(kind) {
     const healthy = rows.filter((row) => worst(row.Checks) === "passing").length;
     const state = rows.length ? worst(rows.flatMap((row) => row.Checks)) : "none";
     const broken = rows.filter((row) => row.sidecar && (row.sidecar.Trouble || !row.sidecar.Ready)).length;
     const instanceHealth = (rows.length > 0 || !kind) && health(state, rows.length ? `${healthy} of ${plural(rows.length, "instance")} healthy` : undefined);
     fill(summary, kindLabel(kind), " ", instanceHealth, " ", broken > 0 && badge(`${plural(broken, "sidecar")} with errors`, "bad"));
     instances.element.hidden = kind === EXTERNAL && !rows.length;
-    drawCalls();
-    showEgress(egress, service, traffic.Sidecars);
   }
 
   function drawCalls() {
@@ -53,10 +58,11 @@ export async function show(page) {
       fill(
         element,
         h("h2", {}, title),
-        pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))) : h("p", { class: "faint" }, emptyText),
+        pairs.length ? h("ul", { class: "sides" }, pairs.map((pair) => callRow(pair, pair[name], kinds.get(pair[name])))) : h("p", { class: "faint" }, traffic ? emptyText : "Loading…"),
       );
-    fillPairList(callers, "Called by", traffic.Pairs.filter((pair) => pair.Destination === service), "Source", "No recent incoming calls.");
-    fillPairList(callees, "Calls", traffic.Pairs.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
+    const all = traffic?.Pairs ?? [];
+    fillPairList(callers, "Called by", all.filter((pair) => pair.Destination === service), "Source", "No recent incoming calls.");
+    fillPairList(callees, "Calls", all.filter((pair) => pair.Source === service), "Destination", "No recent outgoing calls.");
   }
 
   await Promise.all([

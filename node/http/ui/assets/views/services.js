@@ -9,9 +9,9 @@ import { onStatus } from "../status.js";
 
 const RANK = { critical: 0, warning: 1, none: 2, passing: 3 };
 
-/** `row.CallsFail`: the sidecars report failing calls, regardless of the health checks. */
+/** `row.CallsFail`: the sidecars report failing calls, regardless of the health checks. `row.Missing`: it is used, but not registered. */
 function status(row) {
-  if (row.ChecksCritical || row.Unreachable || row.CallsFail) return "critical";
+  if (row.ChecksCritical || row.Unreachable || row.CallsFail || row.Missing) return "critical";
   if (row.ChecksWarning) return "warning";
   return row.InstanceCount ? "passing" : "none";
 }
@@ -19,6 +19,7 @@ function status(row) {
 function statusText(row) {
   if (row.ChecksCritical) return `${count(row.ChecksCritical)} of ${count(row.InstanceCount)} failing`;
   if (row.Unreachable) return `${count(row.Unreachable)} of ${count(row.InstanceCount)} without a sidecar`;
+  if (row.Missing) return "Not registered";
   if (row.CallsFail) return "Calls failing";
   if (row.ChecksWarning) return `${count(row.ChecksWarning)} of ${count(row.InstanceCount)} with warnings`;
   return row.Kind === EXTERNAL && !row.InstanceCount ? "No health checks" : undefined;
@@ -44,17 +45,19 @@ export async function show(page) {
   page.root.append(services.element);
   let catalogRows = null;
   let failing = new Set();
+  let missing = new Set();
   let kinds = new Map();
   const draw = () => {
     if (!catalogRows) return;
     // Gateways that are not running, and external services that are only a destination, are not in the catalog.
     const registered = new Set(catalogRows.map((row) => row.Name));
     const declared = [...kinds.keys()].filter((name) => !registered.has(name)).map((Name) => ({ Name, InstanceCount: 0, Nodes: [], Tags: [] }));
-    services.update([...catalogRows, ...declared].map((row) => ({ ...row, Kind: kinds.get(row.Name) ?? row.Kind, CallsFail: failing.has(row.Name) })));
+    services.update([...catalogRows, ...declared].map((row) => ({ ...row, Kind: kinds.get(row.Name) ?? row.Kind, CallsFail: failing.has(row.Name), Missing: missing.has(row.Name) })));
   };
   followKinds(page, (latest) => ((kinds = latest), draw()));
   onStatus(({ Troubles }) => {
     failing = new Set(Troubles.filter(({ Level }) => Level === 0).map(({ Service }) => Service));
+    missing = new Set(Troubles.filter(({ Cause }) => Cause === "not-registered").map(({ Service }) => Service));
     draw();
   }, page.signal);
   await page.follow("/v1/internal/ui/services", (rows) => {
