@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import textwrap
 from typing import Any
 
@@ -63,7 +64,9 @@ def why(args: Args) -> int:
 def _explain_ingress(args: Args, service: str) -> int:
     """Show the gateways, listeners and routes through which external clients reach a service, and any problems."""
     if flag := next((name for name in ("method", "path") if args.text(name)), ""):
-        raise UsageError(f"lictor why: -{flag} needs a source too, such as the gateway: lictor why GATEWAY {service}")
+        raise UsageError(
+            f"lictor why: -{flag} needs a source too, such as the gateway: lictor why GATEWAY {shlex.quote(service)}"
+        )
     api = Api.of(args)
     routes: list[dict[str, Any]] = api.get(f"/v1/mesh/outside/{quote(service)}").json()
     status = min((int(route["Status"]) for route in routes), default=CAUSES["route"])
@@ -116,7 +119,7 @@ def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | Non
         text = one_line(f"the certificate {name}: {condition['Message']}")
         if condition["Reason"] == "OrderFailed":
             echo(Styled(text, "red"))
-            echo(f"To fix it: {remedy_for(name, entry)}")
+            echo(f"To fix it: {remedy_for(name, entry, condition['Message'])}")
             return CAUSES["certificate"]
         if not only_failed:
             echo(text)

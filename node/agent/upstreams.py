@@ -7,6 +7,7 @@ to that app.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 
@@ -72,7 +73,8 @@ def _by_port(label: str, port: int, source: Identity, rows: list[ServiceInstance
         return Resolution(
             error=(
                 f"upstream {label!r}: port {port} belongs to {', '.join(found)}, but no intention lets {caller} "
-                f"reach it; create one: lictor intentions create -from {caller} -to {found[0]}"
+                f"reach it; create one: lictor intentions create -from {shlex.quote(caller)} "
+                f"-to {shlex.quote(found[0])}"
             ),
             denied=found[0],
         )

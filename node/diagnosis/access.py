@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from functools import cached_property
 
 from node.diagnosis.evidence import Evidence
@@ -72,7 +73,7 @@ class Access:
             return None
         target = targets[-1]
         intention = self._policy.decide(Identity(service=source), target, "").intention
-        command = f"lictor intentions create {source} {target}"
+        command = f"lictor intentions create {shlex.quote(source)} {shlex.quote(target)}"
         if intention is None:
             level, reason = REFUSED, "no intention allows them, and the default is to deny"
         else:

@@ -7,6 +7,7 @@ already explain is not listed twice.
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
@@ -186,7 +187,7 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
         remedy = "check that the listener's Protocol, TLS settings and certificates are what its clients expect"
         return "protocol", "fail", remedy
     if streak.destination:
-        return "failures", "fail", f"lictor why {streak.source} {streak.destination}"
+        return "failures", "fail", f"lictor why {shlex.quote(streak.source)} {shlex.quote(streak.destination)}"
     return "failures", "fail", f"check the log of {streak.source}"
 
 

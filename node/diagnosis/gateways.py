@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
@@ -237,7 +238,7 @@ def _running(name: str, parties: Sequence[Party]) -> Finding:
     """Return whether a gateway with these instances is running."""
     if not parties:
         text = f"the gateway {name} is not running: no instance of it is registered"
-        return failing("not-registered", text, f"on its host: lictor gateway {name}", service=name)
+        return failing("not-registered", text, f"on its host: lictor gateway {shlex.quote(name)}", service=name)
     down = sorted(filter(_is_down, parties), key=lambda item: (bool(item.agent), item.node, item.id))
     if not down:
         return Finding(text=f"{len(parties)} of {len(parties)} instances are running")

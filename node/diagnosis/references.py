@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -42,4 +43,4 @@ def suggestion(name: str, known: Iterable[str]) -> str:
 
 def read_command(kind: str, name: str) -> str:
     """Return the command that prints an entry."""
-    return f"lictor config read -kind {kind} -name {name}"
+    return f"lictor config read -kind {shlex.quote(kind)} -name {shlex.quote(name)}"

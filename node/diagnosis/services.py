@@ -67,7 +67,9 @@ def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) ->
         remedy = "free the port, or give the upstream another one"
         return failing("port", f"{what} is not listening: {error}", remedy, service=proxy.service, node=proxy.node)
     if upstream.error:
-        remedy = f"lictor config chain {upstream.service}" if upstream.service else "correct the upstream"
+        remedy = (
+            f"lictor config chain {shlex.quote(upstream.service)}" if upstream.service else "correct the upstream"
+        )
         text = f"{what} has no destination: {upstream.error}"
         return failing("upstream", text, remedy, service=upstream.service, source=proxy.service, node=proxy.node)
     key = (proxy.node, proxy.instance, upstream.name)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
 from node.external.assignment import EXTERNAL_NODE, is_set
@@ -88,15 +89,18 @@ def blockers(party: Party, service: str) -> Iterator[Reason]:
     if party.acl_token:
         yield token_reason(f"the sidecar of {party.named}", party.node, party.acl_token)
     if party.sidecar:
-        new = f"lictor connect -name {service} -service-id {party.id}, with -upstreams for the services that it calls"
+        new = (
+            f"lictor connect -name {shlex.quote(service)} -service-id {shlex.quote(party.id)}, with -upstreams for "
+            "the services that it calls"
+        )
         remedy = f"on {party.node}: {party.restart or new}"
         if party.sidecar.endswith(HUNG):  # a second process would be rejected while this one is connected
             remedy = f"resume its process, or kill it and then run {remedy}"
         yield Reason("sidecar", f"{party.named} has no running sidecar: {party.sidecar}", remedy)
     if party.revoked:
-        subject = f"-service {service}" if party.service_revoked else f"-service-id {party.id}"
+        flags = shlex.join(("-service", service) if party.service_revoked else ("-service-id", party.id))
         yield Reason(
-            "revoked", f"the identity of {party.id} is revoked: {party.revoked}", f"lictor identity restore {subject}"
+            "revoked", f"the identity of {party.id} is revoked: {party.revoked}", f"lictor identity restore {flags}"
         )
 
 
@@ -118,11 +122,11 @@ def token_error(checks: Iterable[Check]) -> str:
 def health_problem(party: Party, service: str) -> Reason | None:
     """Return why an instance is unhealthy, according to its checks, or None."""
     if party.maintenance is not None:
-        subject = "" if party.maintenance.check_id == NODE_MAINTENANCE else f" -service {party.id}"
+        flags = "" if party.maintenance.check_id == NODE_MAINTENANCE else f" -service {shlex.quote(party.id)}"
         reason = " ".join(party.maintenance.notes.split()) or "no reason given"
         text = f"{party.named} is in maintenance mode: {reason}"
         return Reason(
-            "unhealthy", text, f"when maintenance is finished, on {party.node}: lictor maint -disable{subject}"
+            "unhealthy", text, f"when maintenance is finished, on {party.node}: lictor maint -disable{flags}"
         )
     if party.failing:
         text = f"{party.named} is failing health check {party.failing}"
@@ -132,7 +136,9 @@ def health_problem(party: Party, service: str) -> Reason | None:
                 text,
                 f"check {party.id} on its host; to see which agent runs the health check: lictor catalog external",
             )
-        return Reason("unhealthy", text, f"fix the application or its health check: lictor health {service}")
+        return Reason(
+            "unhealthy", text, f"fix the application or its health check: lictor health {shlex.quote(service)}"
+        )
     return None
 
 

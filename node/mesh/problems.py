@@ -5,6 +5,7 @@ When a database is down, its callers fail, and so do theirs. All of those failur
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
@@ -243,10 +244,10 @@ def _allow_remedy(mesh: Mesh, source: str, destination: str) -> str:
     if (source, destination) in mesh.per_request:
         return (
             "to allow these calls, add a permission to the intention that applies: lictor intentions match "
-            f"{destination}"
+            f"{shlex.quote(destination)}"
         )
-    replace = " -replace" if (source, destination) in mesh.explicitly_denied else ""
-    return f"to allow these calls: lictor intentions create{replace} {source} {destination}"
+    flags = " -replace" if (source, destination) in mesh.explicitly_denied else ""
+    return f"to allow these calls: lictor intentions create{flags} {shlex.quote(source)} {shlex.quote(destination)}"
 
 
 def _is_denied(pair: Mapping[str, Any]) -> bool:
@@ -303,7 +304,7 @@ class _Attribution:
     def _refused(self, pair: Mapping[str, Any]) -> Key:
         """Return why a pair's calls are rejected."""
         source, destination, reason = pair["Source"], pair["Destination"], pair["RefusedBy"]
-        text, why_command = reason["Text"], f"lictor why {source} {destination}"
+        text, why_command = reason["Text"], f"lictor why {shlex.quote(source)} {shlex.quote(destination)}"
         code, cause = refusal_of(pair)
         if code == "limited":  # rate limiting is intentional
             text = text.rstrip(".")
@@ -355,23 +356,26 @@ class _Attribution:
         last = max(inbound, key=lambda pair: str(pair["LastError"]))
         reason = failure_reason(last)
         if reason == CONNECT_FAILED and service in self._external:
-            remedy = f"lictor why {last['Source']} {service}"
+            remedy = f"lictor why {shlex.quote(last['Source'])} {shlex.quote(service)}"
         elif reason == INJECTED_FAULT:
             remedy = tests_remedy(service)
         elif reason == CONNECT_FAILED:
             remedy = (
                 "start the application, and check that it listens on the registered port: lictor catalog instances "
-                f"{service}"
+                f"{shlex.quote(service)}"
             )
         elif reason == SERVER_ERROR:
-            remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
+            remedy = (
+                "check the application's log, and watch the failing requests: "
+                f"lictor tap {shlex.quote(service)} -status 5xx"
+            )
         elif reason in (NO_RESPONSE, ABANDONED):
             remedy = (
                 "unless clients disconnected early, the application may be hung: check its log or restart it; to "
-                f"watch its calls: lictor tap {service}"
+                f"watch its calls: lictor tap {shlex.quote(service)}"
             )
         else:
-            remedy = f"check the application's log, and watch its calls: lictor tap {service}"
+            remedy = f"check the application's log, and watch its calls: lictor tap {shlex.quote(service)}"
         text += f"; last error: {last['FailedBy']}" if last["FailedBy"] else ""
         return Problem("errors", STOPPED if share >= ERRORS_MANY else DEGRADED, text, remedy, service)
 
@@ -424,7 +428,10 @@ def _ejected(mesh: Mesh, found: Mapping[Key, Problem]) -> Iterator[Problem]:
             f"{instance} {reason}: it is temporarily ejected by {named(sorted(sources))}, and calls go to the other "
             "instances"
         )
-        remedy = f"check the application's log, and watch the failing requests: lictor tap {service} -status 5xx"
+        remedy = (
+            "check the application's log, and watch the failing requests: "
+            f"lictor tap {shlex.quote(service)} -status 5xx"
+        )
         yield Problem("left-out", DEGRADED, text, remedy, service)
 
 
@@ -505,7 +512,9 @@ def _active_tests(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
         joined = merged_mirror_counts(mirrored)
         text = "; ".join((f"{service}: {tested}", *(item.description for item in joined)))
         unreachable = [item.service for item in joined if item.lost and not (item.same or item.other)]
-        remedy = f"lictor why {service} {unreachable[0]}" if unreachable else tests_remedy(entry)
+        remedy = (
+            f"lictor why {shlex.quote(service)} {shlex.quote(unreachable[0])}" if unreachable else tests_remedy(entry)
+        )
         yield Problem("tested", INFO, text, remedy, service)
 
 

@@ -6,6 +6,7 @@ sent by the caller's sidecar (`proxy.clusters.probe`).
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
@@ -148,7 +149,7 @@ def _success_text(facts: Facts) -> str:
 def _reasons(facts: Facts) -> Iterator[Reason]:
     if not facts.callers and facts.is_gateway:
         text = f"the gateway {facts.source} is not running"
-        yield Reason("not-registered", text, f"on its host: lictor gateway {facts.source}")
+        yield Reason("not-registered", text, f"on its host: lictor gateway {shlex.quote(facts.source)}")
     if not facts.callers:
         yield _unregistered(facts.source, facts.services)
     yield from _caller_problems(facts)
@@ -156,7 +157,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason(
             "route",
             f"the configuration entries produce no route to {facts.destination}: {facts.route_error}",
-            f"lictor config chain {facts.destination}",
+            f"lictor config chain {shlex.quote(facts.destination)}",
         )
     if not facts.callees and not facts.routed_to and not facts.subset:
         yield _unregistered(facts.destination, facts.services)
@@ -170,22 +171,23 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
         yield Reason(
             "upstream",
             f"the sidecar of {facts.source} has no upstream for {facts.destination}",
-            f"restart it with -upstreams {facts.destination} in addition to its current upstreams (or add the "
-            "upstream to its registration), and point the application at the address printed by `lictor connect "
-            f"env -service-id {facts.callers[0].id}`",
+            f"restart it with -upstreams {shlex.quote(facts.destination)} in addition to its current upstreams "
+            "(or add the upstream to its registration), and point the application at the address printed by "
+            f"`lictor connect env -service-id {shlex.quote(facts.callers[0].id)}`",
         )
     if facts.uses_envoy and facts.is_external:
         yield Reason(
             "upstream",
             f"the sidecar of {facts.source} is Envoy, which cannot reach external services",
-            f"replace it with the built-in sidecar: lictor connect proxy -sidecar-for {facts.callers[0].id}",
+            "replace it with the built-in sidecar: "
+            f"lictor connect proxy -sidecar-for {shlex.quote(facts.callers[0].id)}",
         )
     if not facts.callees:
         where = f"subset {facts.subset} of {facts.destination}" if facts.subset else " and ".join(facts.routed_to)
         yield Reason(
             "route",
             f"calls to {facts.destination} are routed to {where}, which has no instances",
-            f"lictor config chain {facts.destination}",
+            f"lictor config chain {shlex.quote(facts.destination)}",
         )
     yield from _callee_problems(facts, facts.callees)
     if not facts.verdict.allowed and not facts.verdict.audited:
@@ -203,7 +205,7 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
             "route",
             f"calls to {facts.destination} succeed, but go to {' and '.join(facts.routed_to)}: {facts.routed_by} "
             "routes them there",
-            f"lictor config chain {facts.destination}",
+            f"lictor config chain {shlex.quote(facts.destination)}",
         )
 
 
@@ -213,7 +215,7 @@ def _unregistered(service: str, services: Sequence[str]) -> Reason:
     return Reason(
         "not-registered",
         f"{service} is not registered: the catalog has no instance of it",
-        f"{hint}on its host: lictor services register -name {service} -port PORT",
+        f"{hint}on its host: lictor services register -name {shlex.quote(service)} -port PORT",
     )
 
 
@@ -229,7 +231,9 @@ def _failing_splits(facts: Facts) -> Iterator[Reason]:
         callees = [callee for callee in facts.callees if (callee.node, callee.id) in share.callees]
         routed = f"{share.percent:g} % of the calls to {facts.destination} are routed to {share.where}"
         if not callees:
-            yield Reason("route", f"{routed}, which has no instances", f"lictor config chain {facts.destination}")
+            yield Reason(
+                "route", f"{routed}, which has no instances", f"lictor config chain {shlex.quote(facts.destination)}"
+            )
         for reason in (*_callee_problems(facts, callees), *_failed_probes(facts, callees)):
             yield Reason(reason.cause, f"{routed}: {reason.text}", reason.remedy)
 
@@ -248,7 +252,7 @@ def _errors(facts: Facts) -> Iterator[Reason]:
             yield Reason("token", text, f"{remedy}; see docs/tasks/jwt.md")
         if recent.errors >= ERRORS_MIN * recent.calls > 0:
             share = f"{100 * recent.errors / recent.calls:.0f} %"
-            command = f"lictor tap {recent.service} -status 5xx"
+            command = f"lictor tap {shlex.quote(recent.service)} -status 5xx"
             remedy = f"check the application's log, and watch the failing requests: {command}"
             when = "failed in the last few minutes" if recent.is_past else "are failing"
             yield Reason(
@@ -261,12 +265,12 @@ def _errors(facts: Facts) -> Iterator[Reason]:
 
 def tests_remedy(service: str) -> str:
     """Return how to stop fault injection and mirroring for a service."""
-    return f"to stop the test early: lictor config delete -kind request-tests -name {service}"
+    return f"to stop the test early: lictor config delete -kind request-tests -name {shlex.quote(service)}"
 
 
 def limit_remedy(entry: Sequence[str]) -> str:
     """Return how to raise a rate limit. ``entry``: the kind and name of its entry, if known."""
-    command = f": lictor config read -kind {entry[0]} -name {entry[-1]}" if entry else ""
+    command = f": lictor config read -kind {shlex.quote(entry[0])} -name {shlex.quote(entry[-1])}" if entry else ""
     return f"if the limit is too low, raise it{command}"
 
 
@@ -298,20 +302,20 @@ def _denied(facts: Facts) -> Reason:
         return Reason(
             "denied",
             f"denied: no intention allows {source} to call {destination}",
-            f"lictor intentions create -from {source} -to {destination}",
+            f"lictor intentions create -from {shlex.quote(source)} -to {shlex.quote(destination)}",
         )
     if verdict.by_request:
         return Reason(
             "denied",
             f"{facts.request or 'the call'} is denied by the permissions of intention {verdict.intention}: "
             f"{verdict.reason}",
-            f"add a permission to it: lictor intentions get {verdict.intention.replace(' => ', ' ')}",
+            f"add a permission to it: lictor intentions get {shlex.join(verdict.intention.split(' => '))}",
         )
-    same = verdict.intention == f"{source} => {destination}"
+    flags = " -replace" if verdict.intention == f"{source} => {destination}" else ""
     return Reason(
         "denied",
         f"denied by intention {verdict.intention}",
-        f"lictor intentions create -from {source} -to {destination}{' -replace' if same else ''}",
+        f"lictor intentions create -from {shlex.quote(source)} -to {shlex.quote(destination)}{flags}",
     )
 
 
@@ -384,7 +388,7 @@ def _probe_reason(facts: Facts, callee: Party, probe: ProbeResult) -> Reason:
             "app",
             f"the application {callee.named} is not accepting connections: {probe.text}",
             "start the application, and check that it listens on the registered port: lictor catalog instances "
-            f"{(facts.routed_to or (facts.destination,))[0]}",
+            f"{shlex.quote((facts.routed_to or (facts.destination,))[0])}",
         )
     if probe.cause == "unusable-answer" and facts.is_external:
         return Reason("outside", f"{facts.destination} is reachable, but {probe.text}", EGRESS_REMEDY)
@@ -394,11 +398,13 @@ def _probe_reason(facts: Facts, callee: Party, probe: ProbeResult) -> Reason:
             "app",
             f"the application {callee.named} sent {facts.source} no valid response: {probe.text}",
             "check the application's log, and that it uses the declared protocol: lictor config read -kind "
-            f"service-defaults -name {service}",
+            f"service-defaults -name {shlex.quote(service)}",
         )
     if probe.cause == "denied":
         return Reason(
-            "denied", f"denied by {callee.named}: {probe.text}", f"lictor intentions match {facts.destination}"
+            "denied",
+            f"denied by {callee.named}: {probe.text}",
+            f"lictor intentions match {shlex.quote(facts.destination)}",
         )
     return Reason("unclear", f"{callee.named} does not accept the call: {probe.text}", "check the log of its sidecar")
 

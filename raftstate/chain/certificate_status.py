@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Any
@@ -32,15 +33,18 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     """What to do if orders fail."""
 
 
-def remedy_for(name: str, entry: Mapping[str, Any]) -> str:
-    """Return what to do if an entry's orders fail, which depends on its challenge type."""
-    if (entry.get("DNS") or {}).get("RFC2136"):
+def remedy_for(name: str, entry: Mapping[str, Any], problem: str) -> str:
+    """Return what to do if an entry's orders fail, which depends on the problem and on the challenge type."""
+    spec = msgspec.convert(entry, AcmeEntry)
+    if spec.url in problem:  # the directory itself has failed, not a challenge
+        check = "check the Directory URL, and that the servers can reach it"
+    elif (entry.get("DNS") or {}).get("RFC2136"):
         check = "check the name server and the TSIG key in DNS.RFC2136, and DNS.PropagationSeconds"
-    elif msgspec.convert(entry, AcmeEntry).uses_dns:
+    elif spec.uses_dns:
         check = "check the acme_dns_hook program on every server, and DNS.PropagationSeconds"
     else:
         check = "check that its hosts resolve to the gateways"
-    return f"{check}, then run lictor acme renew {name}; see docs/tasks/automatic-https.md"
+    return f"{check}, then run lictor acme renew {shlex.quote(name)}; see docs/tasks/automatic-https.md"
 
 
 def certificate_statuses(
@@ -56,7 +60,7 @@ def certificate_statuses(
             status = _with_missing_hosts(
                 _status(row, now, referenced=name in referenced), row, entry.get("Hosts") or ()
             )
-            yield msgspec.structs.replace(status, remedy=remedy_for(name, entry))
+            yield msgspec.structs.replace(status, remedy=remedy_for(name, entry, status.problem))
 
 
 def _with_missing_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:

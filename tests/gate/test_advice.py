@@ -5,7 +5,7 @@ from __future__ import annotations
 import ast
 
 from tests.e2e import test_advice, test_advice_cluster
-from tests.support.advice import ROOT, Advice, advice_in, advice_in_source
+from tests.support.advice import ROOT, SOURCES, Advice, advice_in, advice_in_source, unquoted_in
 
 IN_HOSTS_LAYER = {Advice("certificate_status.remedy_for", "acme renew"): "tests/hosts/test_acme.py"}
 """Commands that need an ACME server and several hosts, with the file that runs them."""
@@ -32,3 +32,14 @@ def test_every_repair_belongs_to_a_remedy_that_exists() -> None:
 def test_a_new_remedy_is_noticed() -> None:
     source = 'def remedy(a):\n    """For lictor kv get."""\n    return f"to allow it: lictor intentions create {a} b"'
     assert untested(set(advice_in(ast.parse(source), "new"))) == {Advice("new.remedy", "intentions create")}
+
+
+def test_advised_commands_quote_their_arguments() -> None:
+    paths = [path for pattern in SOURCES for path in ROOT.glob(pattern)]
+    unquoted = [f"{path}:{value.lineno}" for path in paths for value in unquoted_in(ast.parse(path.read_text()))]
+    assert not unquoted, "use shlex.quote: names may contain characters that a shell interprets"
+
+
+def test_an_unquoted_argument_is_noticed() -> None:
+    source = 'f"on {node}: lictor why {shlex.quote(a)} {b}; then check {c}"'
+    assert [ast.unparse(item.value) for item in unquoted_in(ast.parse(source))] == ["b"]

@@ -19,6 +19,7 @@ SOURCES = (
     "raftstate/chain/certificate_status.py",
 )
 _COMMAND = re.compile(r"\blictor ([a-z].*?)(?=[;,`]|: |$)")
+_QUOTED = re.compile(r"shlex\.(quote|join)\(.*\)|flags")
 
 
 class Advice(NamedTuple):
@@ -66,3 +67,22 @@ def advice_in(node: ast.AST, module: str, function: str = "") -> Iterator[Advice
         yield Advice(f"{module}.{function}", command_name(words.split()))
     for child in ast.iter_child_nodes(node):
         yield from advice_in(child, module, function)
+
+
+def unquoted_in(tree: ast.AST) -> Iterator[ast.FormattedValue]:
+    """Yield the values that f-strings insert into a command without shell quoting.
+
+    A variable named ``flags`` holds arguments that are already quoted.
+    """
+    for node in ast.walk(tree):
+        if not isinstance(node, ast.JoinedStr):
+            continue
+        text = ""
+        for part in node.values:
+            if isinstance(part, ast.FormattedValue):
+                text += "x"
+                is_argument = any(match.end() == len(text) for match in _COMMAND.finditer(text))
+                if is_argument and not _QUOTED.fullmatch(ast.unparse(part.value)):
+                    yield part
+            elif isinstance(part, ast.Constant):
+                text += str(part.value)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import shlex
 
 import msgspec
 
@@ -53,7 +54,7 @@ class SidecarDefinitions:
         if target not in self._local.services:
             raise UnknownTarget(
                 f'unknown service ID: "{target}": the service of sidecar {sidecar_id} is not registered with this '
-                f"agent; register it first: lictor services register -name NAME -id {target}"
+                f"agent; register it first: lictor services register -name NAME -id {shlex.quote(target)}"
             )
         if (existing := self._local.services.get(sidecar_id)) is not None and existing.row.kind != KIND_CONNECT_PROXY:
             raise BadDefinition(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Awaitable, Callable, Mapping
 
 from node.diagnosis.objects import WORKING, ObjectState
@@ -122,7 +123,9 @@ async def _handshakes(
                 return Reason("certificate", text, f"give the listener a valid certificate for {url.host}")
             if result.cause == "route":
                 return Reason("route", text, "check the Hostname of each listener on the port")
-            return Reason("port", text, f"check its log on {request.node}: lictor logs {request.instance}")
+            return Reason(
+                "port", text, f"check its log on {request.node}: lictor logs {shlex.quote(request.instance)}"
+            )
         else:
             steps.append(Step("handshake", f"{where}, at {result.address}: {result.text}"))
     return None

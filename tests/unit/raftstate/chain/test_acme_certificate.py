@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from raftstate.chain import BadEntry, check_new_entry
-from raftstate.chain.certificate_status import certificate_statuses, status_field
+from raftstate.chain.certificate_status import certificate_statuses, remedy_for, status_field
 from raftstate.chain.kinds.acme_certificate import HTTP_01, TLS_ALPN_01, AcmeEntry, challenge_for
 from raftstate.chain.kinds.api_gateway import Listener, ListenerTls
 from raftstate.model.acme import AcmeAccount, AcmeCertificate
@@ -141,3 +141,12 @@ def secure(port: int, asked: ClientValidation | None = None) -> Listener:
 def test_the_listeners_determine_the_challenge_type(listeners: list[Listener], challenge: str) -> None:
     assert challenge_for(AcmeEntry(), listeners) == challenge
     assert challenge_for(AcmeEntry(challenge=TLS_ALPN_01), listeners) == TLS_ALPN_01
+
+
+def test_the_remedy_names_the_directory_if_that_has_failed() -> None:
+    dns = {"RFC2136": {"Server": "ns.example:53", "KeyName": "acme", "Secret": "c2VjcmV0"}}
+    entry = {"Name": "a&b", "Hosts": ["*.example.com"], "Directory": "https://ca.example/dir", "DNS": dns}
+    unreachable = remedy_for("a&b", entry, "cannot reach https://ca.example/dir: Connection refused")
+    assert "Directory URL" in unreachable
+    assert "lictor acme renew 'a&b';" in unreachable
+    assert "TSIG key" in remedy_for("a&b", entry, "cannot update _acme-challenge.example.com at ns.example:53")
