@@ -60,8 +60,8 @@ def describe(gap: WriteGap) -> str:
         f"{fault.kind} {', '.join(fault.nodes)} {fault.begin_s:.1f}-{fault.end_s:.1f} s" for fault in gap.faults
     )
     return (
-        f"{gap.length_s:.2f} s from {gap.begin_s:.1f} to {gap.end_s:.1f} s, {gap.fault_free_s:.2f} s of it in a row "
-        f"with no active fault ({faults or 'no fault'})"
+        f"{gap.length_s:.2f} s from {gap.begin_s:.1f} to {gap.end_s:.1f} s, {gap.fault_free_s:.2f} s of it "
+        f"continuously fault-free ({faults or 'no fault'})"
     )
 
 

@@ -36,7 +36,7 @@ from raftstate.model.traffic import SERVER_ERROR
 
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
 """A streak is sustained once it has this many failures, over this time."""
-ALL_COUNT, ALL_S, ALL_SHARE = 8, 4.0, 0.9
+OUTAGE_COUNT, OUTAGE_S, OUTAGE_SHARE = 8, 4.0, 0.9
 """Thresholds above which client-caused failures are a problem: count, duration, and share of a listener's calls."""
 SAME_FAILURES_S = 6.0
 """A streak counts as already reported if the pair's counters show a failure within this time of its last one."""
@@ -93,7 +93,9 @@ def notes(streaks: Iterable[FailureStreak]) -> Iterator[str]:
 
 
 def _is_problem(streak: FailureStreak) -> bool:
-    is_all = streak.count >= max(ALL_COUNT, ALL_SHARE * streak.attempts) and streak.last - streak.since >= ALL_S
+    is_outage = (
+        streak.count >= max(OUTAGE_COUNT, OUTAGE_SHARE * streak.attempts) and streak.last - streak.since >= OUTAGE_S
+    )
     if streak.origin in _DELIBERATE:
         return False
     if streak.entry:
@@ -101,15 +103,15 @@ def _is_problem(streak: FailureStreak) -> bool:
     if streak.reason == SERVER_ERROR:
         return streak.count >= ERRORS_MIN * streak.attempts
     if streak.reason == APP_BAD_REQUEST:  # in the other directions, clients outside the mesh can cause it
-        return is_all and streak.direction == OUTBOUND
+        return is_outage and streak.direction == OUTBOUND
     if (streak.reason, streak.origin, streak.direction) == (ABANDONED, CONNECTION, INGRESS):
-        return is_all
+        return is_outage
     if streak.reason == ABANDONED:
-        return streak.count >= ALL_SHARE * streak.attempts
+        return streak.count >= OUTAGE_SHARE * streak.attempts
     if streak.direction != INGRESS or streak.reason == NO_CERTIFICATE:
         return True
     if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
-        return is_all
+        return is_outage
     return not 0 < streak.status < 500
 
 

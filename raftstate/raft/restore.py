@@ -7,7 +7,7 @@ cancelled, by an ABORT entry or by a new term. Parts do not identify their resto
 at a time (`raftstate.replica.backup.RestoreGuard`).
 
 Indexes must never decrease, but the restored rows carry the backup's indexes, which may be higher than this log's.
-From then on the state machine counts ahead of the log by `StateMachine.offset`, which is part of its state.
+From then on, the state machine's index is the log index plus `StateMachine.offset`, which is part of its state.
 """
 
 from __future__ import annotations

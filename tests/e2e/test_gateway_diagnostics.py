@@ -163,7 +163,7 @@ async def test_why_names_a_missing_provider_of_the_matching_rule(mesh: SmallMesh
 
 
 async def test_an_app_that_rejects_every_request_is_reported_only_for_callers_in_the_mesh(mesh: SmallMesh) -> None:
-    mesh.patch.setattr(failures, "ALL_S", 0.2)
+    mesh.patch.setattr(failures, "OUTAGE_S", 0.2)
     mesh.app_status = 400
     mesh.keep_sending()
     status = await poll(mesh.status, lambda status: any(" (400 " in note for note in status["Notes"]))

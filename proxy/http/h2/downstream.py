@@ -98,7 +98,7 @@ class Http2Connection(StreamRelay):
     def recheck(self) -> int:
         """Re-evaluate each request in flight against the filters; return how many were ended.
 
-        A client that has received nothing of the response gets the local reply, and a gRPC client gets a status.
+        A client that has received no part of the response gets the local reply, and a gRPC client gets a status.
         """
         ended = 0
         self.now = monotonic()

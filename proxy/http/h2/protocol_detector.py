@@ -9,7 +9,7 @@ from proxy.http.h2.frames import PREFACE
 from proxy.net.channel import Channel, Data
 
 _DECISIVE_BYTES: Final = 3
-"""No accepted HTTP/1.1 method starts with ``PRI``. Fewer bytes could start ``PUT``, ``POST`` or ``PATCH``."""
+"""No accepted HTTP/1.1 method starts with ``PRI``. A shorter prefix could belong to a method such as ``PUT``."""
 
 
 class ProtocolDetector:
