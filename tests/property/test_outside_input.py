@@ -56,7 +56,7 @@ class _Directory:
     async def node(self, name: str) -> Node | None:
         return self.row.node
 
-    async def name_at(self, address: str) -> str:
+    async def reverse_lookup(self, address: str) -> str:
         return "n1.node"
 
 

@@ -362,7 +362,7 @@ class Nobody:
     async def node(self, name: str) -> None:
         return None
 
-    async def name_at(self, address: str) -> str:
+    async def reverse_lookup(self, address: str) -> str:
         return ""
 
 
