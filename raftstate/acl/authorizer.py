@@ -42,17 +42,17 @@ class _ResourceRules:
         self.max_access = max(self.inherited(""), *self.prefixes.values(), *self.exact.values(), DENY)
 
     def access(self, name: str) -> int:
-        found = self.exact.get(name)
-        return self.inherited(name) if found is None else found
+        access = self.exact.get(name)
+        return self.inherited(name) if access is None else access
 
     def inherited(self, name: str) -> int:
         """Return the access that prefix rules grant for a name."""
         prefixes, size = self.prefixes, len(name)
         for length in self.lengths:
             if length <= size:
-                found = prefixes.get(name[:length])
-                if found is not None:
-                    return found
+                access = prefixes.get(name[:length])
+                if access is not None:
+                    return access
         return self.default
 
     def min_access_below(self, prefix: str) -> int:
@@ -81,15 +81,15 @@ class Authorizer:
         return names.min_access >= access or names.access(name) >= access
 
     def allows_below(self, resource: str, prefix: str, access: int) -> bool:
-        """Whether it is granted for every possible name that begins with ``prefix``."""
+        """Whether ``access`` is granted for every possible name that begins with ``prefix``."""
         return self._names[resource].min_access_below(prefix) >= access
 
     def allows_all(self, resource: str, access: int) -> bool:
-        """Whether it is granted for every name."""
+        """Whether ``access`` is granted for every name."""
         return self._names[resource].min_access >= access
 
     def allows_any(self, resource: str, access: int) -> bool:
-        """Whether it is granted for at least one name."""
+        """Whether ``access`` is granted for at least one name."""
         return self._names[resource].max_access >= access
 
 
@@ -113,7 +113,7 @@ def compile_rules(rules: Iterable[Rule], default: int) -> Authorizer:
             intentions[key] = rule.intentions if explicit is None else stronger(explicit, rule.intentions)
     for (prefix, name), explicit in intentions.items():
         services = names["service"].prefixes if prefix else names["service"].exact
-        # Without an explicit `intentions`, they are readable if the service is, and never writable.
+        # Unless a rule sets `intentions`, a service's intentions are readable if the service is, and never writable.
         access = min(services.get(name, DENY), READ) if explicit is None else explicit
         (names[INTENTION].prefixes if prefix else names[INTENTION].exact)[name] = access
     for resource in OPERATOR_FALLBACK:

@@ -150,5 +150,5 @@ def parse_hcl(text: str) -> list[Entry]:
         if isinstance(error.orig_exc, BadSyntax):
             raise error.orig_exc from None
         raise
-    found: list[Entry] = entries
-    return found
+    typed_entries: list[Entry] = entries
+    return typed_entries

@@ -30,7 +30,7 @@ OPERATOR_FALLBACK = ("mesh", "peering")
 NAMED_RESOURCES = ("agent", "event", "key", "node", "query", "service", "session")
 """Resources with names: ``node "web-1" {…}``, and ``node_prefix "web-" {…}``."""
 INTENTION = "intention"
-"""Has no block of its own, and is set in a service rule: ``service "web" { intentions = "read" }``."""
+"""This resource has no block of its own. It is set in a service rule: ``service "web" { intentions = "read" }``."""
 
 
 class BadRules(ValueError):
@@ -39,7 +39,7 @@ class BadRules(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """Access to one name or prefix. An access is None where a service rule does not specify it."""
+    """Access to one name or prefix. ``access`` and ``intentions`` are None if the rule omits them."""
 
     resource: str
     name: str

@@ -108,18 +108,18 @@ TEMPLATES = {
 
 def template(template_name: str) -> PolicyTemplate:
     """Return a template. Raises BadTemplate."""
-    found = TEMPLATES.get(template_name)
-    if found is None:
+    policy_template = TEMPLATES.get(template_name)
+    if policy_template is None:
         known = ", ".join(TEMPLATES)
         raise BadTemplate(f"no such ACL templated policy with Name {template_name[:80]!r}; there are {known}")
-    return found
+    return policy_template
 
 
 def rules_of(template_name: str, name: str) -> str:
     """Return a template's rules for a name. Raises BadTemplate."""
-    found = template(template_name)
-    if found.named and not name:
+    policy_template = template(template_name)
+    if policy_template.named and not name:
         raise BadTemplate(f"{template_name} needs TemplateVariables with a name")
-    if name and not found.named:
+    if name and not policy_template.named:
         raise BadTemplate(f"{template_name} takes no name: leave TemplateVariables out")
-    return found.rules(name)
+    return policy_template.rules(name)

@@ -28,14 +28,14 @@ def apply_changes(changes: Changes, entries: Entries) -> dict[tuple[str, str], M
 
 def affected_by(changes: Changes, entries: Entries) -> list[str]:
     """Return the sorted services whose plans the changes may affect. A value of None deletes the entry."""
-    changed = apply_changes(changes, entries)
+    new_entries = apply_changes(changes, entries)
     if any(kind == PROXY_DEFAULTS.name for kind, _ in changes):
-        return sorted({entry_name for entry_kind, entry_name in changed if entry_kind in _CHAIN_KINDS})
+        return sorted({entry_name for entry_kind, entry_name in new_entries if entry_kind in _CHAIN_KINDS})
     affected = {name for kind, name in changes if kind in (*_CHAIN_KINDS, SERVICE_DEFAULTS.name)}
     if not affected:
         return []
     referrers: dict[str, set[str]] = {}
-    for (entry_kind, entry_name), item in changed.items():
+    for (entry_kind, entry_name), item in new_entries.items():
         if entry_kind in _CHAIN_KINDS:
             for service in KINDS[entry_kind].references(item):
                 referrers.setdefault(service, set()).add(entry_name)

@@ -28,7 +28,7 @@ class CertificateStatus(msgspec.Struct, frozen=True):
     missing_hosts: tuple[str, ...] = ()
     """The entry's hosts that the served certificate does not cover: they are new, or have failed validation."""
     expires: float = 0.0
-    """When that certificate expires, in seconds since the epoch."""
+    """When the served certificate expires, in seconds since the epoch."""
     remedy: str = ""
     """What to do if orders fail."""
 
@@ -64,7 +64,7 @@ def certificate_statuses(
 
 
 def _with_missing_hosts(status: CertificateStatus, row: AcmeCertificate, hosts: Iterable[str]) -> CertificateStatus:
-    """Add to a served certificate's status any of the entry's hosts that it does not cover."""
+    """Return the status with the entry's hosts that the served certificate does not cover."""
     if not status.is_served or not row.hosts:
         return status
     missing = tuple(host for host in hosts if host.lower() not in row.hosts)
@@ -112,7 +112,7 @@ def _format_time(at: str) -> str:
 
 
 def referenced_certificates(entries: Entries, gateway: str = "", listener: str = "") -> Iterator[str]:
-    """Yield the ``acme-certificate`` entries that one listener refers to or, by default, that any listener does."""
+    """Yield the names of the ``acme-certificate`` entries that the given listener (by default, any) refers to."""
     for (kind, name), entry in entries.items():
         if kind != API_GATEWAY.name or gateway not in ("", name):
             continue

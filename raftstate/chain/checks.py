@@ -38,7 +38,7 @@ def read_entry(kind: str, name: str, entry: Mapping[str, Any]) -> Any:
 
 
 def check_entry(kind: str, name: str, entry: Mapping[str, Any]) -> dict[str, Any]:
-    """Validate an entry, and return it with its keys in the spelling of Consul's API. Raises :class:`BadEntry`.
+    """Validate an entry, and return it with its keys spelled as in Consul's API. Raises :class:`BadEntry`.
 
     Replicas run only this validation. User input goes through `check_new_entry`.
     """

@@ -40,10 +40,10 @@ from raftstate.model.sidecar import settings_of
 Lookup = Callable[[str, str], Mapping[str, Any] | Form | None]
 """(kind, name) -> the entry, as a mapping or a form, or None."""
 SPLITS_MAX = 1024
-"""The limit for one splitter, including those nested in it."""
+"""The maximum number of splits in one splitter, including the splits of nested splitters."""
 NODES_MAX = 4096
 NESTING_MAX = 64
-"""Levels of splitters in a plan that is compiled with a budget."""
+"""The maximum nesting depth of splitters. It applies only to a plan that is compiled with a budget."""
 DEFAULTS, GLOBAL = SERVICE_DEFAULTS.name, PROXY_DEFAULTS.name
 ROUTER, SPLITTER, RESOLVER = SERVICE_ROUTER.name, SERVICE_SPLITTER.name, SERVICE_RESOLVER.name
 
@@ -59,7 +59,7 @@ class Budget:
         self.remaining = steps
 
     def spend(self, steps: int) -> None:
-        """Raises :class:`OverBudget`."""
+        """Deduct ``steps`` from the budget. Raises :class:`OverBudget`."""
         self.remaining -= steps
         if self.remaining < 0:
             raise OverBudget
@@ -110,12 +110,12 @@ class _Compiler:
         router: RouterEntry | None = self._entry(ROUTER, service)
         start = self._route(router) if router is not None else self._start_node(service, "", ROUTER, service, "")
         node = self._nodes[start]
-        default = (
+        is_default = (
             isinstance(node, model.ResolverNode)
             and node == model.ResolverNode(node.target)
             and self._targets[node.target] == Target(node.target, service)
         )
-        return Plan(service, self._protocol, start, self._nodes, self._targets, default)
+        return Plan(service, self._protocol, start, self._nodes, self._targets, is_default)
 
     # Entries
 
@@ -131,8 +131,8 @@ class _Compiler:
         if defaults is not None and defaults.protocol:
             return defaults.protocol
         proxy_defaults: GlobalEntry | None = self._entry(GLOBAL, "global")
-        declared = settings_of(proxy_defaults.config).get("protocol", "") if proxy_defaults is not None else ""
-        return declared if isinstance(declared, str) else ""
+        protocol = settings_of(proxy_defaults.config).get("protocol", "") if proxy_defaults is not None else ""
+        return protocol if isinstance(protocol, str) else ""
 
     def _spend(self, steps: int) -> None:
         if self._budget is not None:
@@ -207,15 +207,15 @@ class _Compiler:
             request_changes = merge_header_changes(request, part.request_headers)
             response_changes = merge_header_changes(response, part.response_headers)
             self._spend((_length(request_changes) + _length(response_changes)) // 8)
-            nested = (
+            is_nested = (
                 target_service != service
                 and not part.service_subset
                 and self._entry(SPLITTER, target_service) is not None
             )
-            if nested:
+            if is_nested:
                 if target_service in ancestors:
-                    visited = " -> ".join((*ancestors[ancestors.index(target_service) :], target_service))
-                    raise BadEntry(SPLITTER, service, f"{path}.Service", f"splitters lead in a circle: {visited}")
+                    cycle = " -> ".join((*ancestors[ancestors.index(target_service) :], target_service))
+                    raise BadEntry(SPLITTER, service, f"{path}.Service", f"splitters lead in a circle: {cycle}")
                 self._flatten(
                     target_service, share * part.weight / 100, request_changes, response_changes, ancestors, into
                 )
@@ -315,7 +315,7 @@ class _Compiler:
         references = [(f"{path}.Targets[{n}]", part) for n, part in enumerate(item.targets or ())] or [
             (path, Redirect(service=item.service, service_subset=item.service_subset))
         ]
-        found: dict[str, None] = {}
+        target_ids: dict[str, None] = {}
         for where, part in references:
             self._require_local(part.datacenter, target.service, f"{where}.Datacenter")
             service = part.service or target.service
@@ -323,8 +323,8 @@ class _Compiler:
             subset = part.service_subset or (target.subset if service == target.service else "")
             failover_target, _ = self._target(service, subset, RESOLVER, target.service, where)
             if failover_target.id != target.id:
-                found[failover_target.id] = None
-        return tuple(found)
+                target_ids[failover_target.id] = None
+        return tuple(target_ids)
 
     def _require_local(self, datacenter: str, service: str, field: str) -> None:
         if datacenter not in ("", self._datacenter):

@@ -15,7 +15,10 @@ Routes = dict[str, HttpRouteEntry]
 
 
 def routing_differences(entries: Mapping[str, Mapping[str, Any]]) -> list[str]:
-    """Return warnings about valid routes, which are given by name. Each route warns about its own rules."""
+    """Return warnings about conflicts between routes. ``entries``: valid routes, by name.
+
+    Conflicts between the rules of a single route are reported when that route is validated.
+    """
     by_gateway: dict[str, Routes] = {}
     for name, entry in sorted(entries.items()):
         route = msgspec.convert(entry, HttpRouteEntry)
@@ -41,13 +44,16 @@ def _share_a_listener(first: HttpRouteEntry, second: HttpRouteEntry) -> bool:
 
 
 def _fallthroughs(routes: Routes) -> Iterator[str]:
-    """Consul has one table of rules for each hostname. Here, the routes without hostnames apply to all of them."""
-    general = {name: route for name, route in routes.items() if not route.hostnames}
-    complete = [route for route in routes.values() if any(map(_matches_everything, _matches(route)))]
-    covered = {host for route in complete for host in route.hostnames}
+    """Yield a warning for each route whose unmatched requests fall through to a route without hostnames.
+
+    Consul has a separate table of rules for each hostname. In Lictor, a route without hostnames applies to all hosts.
+    """
+    hostless_routes = {name: route for name, route in routes.items() if not route.hostnames}
+    catch_all_routes = [route for route in routes.values() if any(map(_matches_everything, _matches(route)))]
+    covered_hosts = {host for route in catch_all_routes for host in route.hostnames}
     for route in routes.values():
-        host = next((host for host in route.hostnames if host not in covered), "")
-        other = next((name for name in general if _share_a_listener(route, general[name])), "")
+        host = next((host for host in route.hostnames if host not in covered_hosts), "")
+        other = next((name for name in hostless_routes if _share_a_listener(route, hostless_routes[name])), "")
         if host and other:
             yield (
                 f"requests for {host} that match none of its rules reach http-route {other}, which has no "
@@ -56,7 +62,7 @@ def _fallthroughs(routes: Routes) -> Iterator[str]:
 
 
 def _precedence(routes: Routes) -> Iterator[str]:
-    """Yield the pairs of routes in which a regex wins here, and a longer prefix in Consul."""
+    """Yield a warning for each route whose regex wins in Lictor, where Consul prefers another's longer prefix."""
     for name, route in routes.items():
         has_regex = any(match.paths.match == "regex" for match in _matches(route))
         for other_name, other in routes.items() if has_regex else ():

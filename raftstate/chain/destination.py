@@ -41,25 +41,25 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
 
     Keys may use any supported spelling.
     """
-    provided = entry.get("Destination") if entry else None
-    if isinstance(provided, list) and len(provided) == 1:
-        provided = provided[0]  # HCL's JSON form wraps a block in a list
-    if not provided:
+    block = entry.get("Destination") if entry else None
+    if isinstance(block, list) and len(block) == 1:
+        block = block[0]  # HCL's JSON form wraps a block in a list
+    if not block:
         return None
-    if not isinstance(provided, Mapping):
+    if not isinstance(block, Mapping):
         raise BadDestination("", "expected Addresses and Port")
-    fields = {str(key).replace("_", "").lower(): value for key, value in provided.items()}
+    fields = {str(key).replace("_", "").lower(): value for key, value in block.items()}
     if unknown := fields.keys() - {"addresses", "port"}:
         raise BadDestination(min(unknown), "unknown field; known: Addresses, Port")
     addresses, port = fields.get("addresses") or (), fields.get("port") or 0
     if not addresses and not port:
         return None
-    stripped = tuple(str(item).strip() for item in ([addresses] if isinstance(addresses, str) else addresses))
-    if not stripped:
+    clean_addresses = tuple(str(item).strip() for item in ([addresses] if isinstance(addresses, str) else addresses))
+    if not clean_addresses:
         raise BadDestination("Addresses", "must contain an IP address or hostname, such as db.example.com")
-    if len(stripped) > ADDRESSES_MAX:
-        raise BadDestination("Addresses", f"has {len(stripped)} items; the maximum is {ADDRESSES_MAX}")
-    for number, item in enumerate(stripped):
+    if len(clean_addresses) > ADDRESSES_MAX:
+        raise BadDestination("Addresses", f"has {len(clean_addresses)} items; the maximum is {ADDRESSES_MAX}")
+    for number, item in enumerate(clean_addresses):
         if not is_ip(item) and (not _HOST.fullmatch(item) or len(item) > 253 or item.replace(".", "").isdigit()):
             raise BadDestination(
                 f"Addresses[{number}]",
@@ -73,7 +73,7 @@ def destination(entry: Mapping[str, Any] | None) -> Destination | None:
         raise BadDestination(
             "Port", f"{port!r} is not a valid port: set one from 1 to 65535, which applies to all Addresses"
         )
-    return Destination(stripped, number)
+    return Destination(clean_addresses, number)
 
 
 def stored_destination(entry: Mapping[str, Any] | None) -> Destination | None:

@@ -1,7 +1,7 @@
 """Limits on the size of one configuration entry. Pure.
 
 They apply where a write is admitted, never in the state machine: the log and backups may hold larger entries. An
-entry that is above a limit already may be written again as long as it does not grow.
+entry that already exceeds a limit may be written again as long as it does not grow.
 
 Limits on the product of two counts exist where data must be duplicated, such as in Envoy or OpenSSL.
 """
@@ -23,7 +23,7 @@ Entry = Mapping[str, Any]
 KIB = 1024
 REGEX_INSTRUCTIONS_MAX = 1_000_000
 REGEX_OVERHEAD = 50
-"""What a compiled expression needs besides its program, in instructions."""
+"""The memory that a compiled expression needs in addition to its program, expressed in instructions."""
 FILTER_CHARS_MAX = 64 * KIB
 SPLIT_ADVICE = "split it into several entries"
 
@@ -70,13 +70,13 @@ def too_costly_to_compile(entry: Entry) -> bool:
 
 def _values_at(value: Any, *path: str) -> list[Any]:
     """Return the values at a path. Lists are flattened, and ``*`` matches every key."""
-    found = [value]
+    values = [value]
     for key in path:
-        maps = [node for node in found if isinstance(node, Mapping)]
-        found = []
+        maps = [node for node in values if isinstance(node, Mapping)]
+        values = []
         for item in (item for node in maps for item in (node.values() if key == "*" else (node.get(key),))):
-            found += item if isinstance(item, list | tuple) else () if item is None else (item,)
-    return found
+            values += item if isinstance(item, list | tuple) else () if item is None else (item,)
+    return values
 
 
 def _count(*path: str) -> Callable[[Entry], int]:
@@ -93,15 +93,15 @@ def _longest(names: Iterator[str]) -> int:
 
 def _blocks(entry: Entry) -> list[Mapping[str, Any]]:
     """Return all objects in an entry."""
-    found: list[Mapping[str, Any]] = []
+    blocks: list[Mapping[str, Any]] = []
     pending: list[Any] = [entry]
     while pending:
         value = pending.pop()
         if isinstance(value, dict):
-            found.append(value)
+            blocks.append(value)
             value = value.values()
         pending += [item for item in value if isinstance(item, dict | list | tuple)]
-    return found
+    return blocks
 
 
 def _filters(entry: Entry) -> list[str]:
@@ -125,7 +125,10 @@ def _patterns(entry: Entry) -> Iterator[str]:
 
 
 def _regex_instructions(entry: Entry) -> int:
-    """Return the size of all compiled expressions. Once it is above the limit, the rest are estimated by length."""
+    """Return the size of all compiled expressions.
+
+    Once the total exceeds the limit, the remaining expressions are estimated by their length.
+    """
     total = 0
     for pattern in _patterns(entry):
         try:
@@ -149,7 +152,7 @@ def _hosts_by_services(entry: Entry) -> int:
 
 
 def _client_cas(entry: Entry) -> int:
-    """OpenSSL keeps the trusted CAs with each certificate that a listener serves."""
+    """Return the total size of the client CAs. OpenSSL keeps a copy with each certificate that a listener serves."""
     return sum(
         sum(map(_bytes, _values_at(tls, "ClientValidation"))) * len(_values_at(tls, "Certificates"))
         for tls in _values_at(entry, "Listeners", "TLS")
@@ -157,7 +160,10 @@ def _client_cas(entry: Entry) -> int:
 
 
 def _certificate_host_chars(entry: Entry) -> int:
-    """With TLS, the hosts are names in the gateway's mesh certificate, and OpenSSL rejects a chain above 100 KiB."""
+    """Return the total length of the hosts of TLS listeners.
+
+    These hosts are names in the gateway's mesh certificate, and OpenSSL rejects a chain above 100 KiB.
+    """
     listeners = [
         item
         for item in _values_at(entry, "Listeners")
@@ -176,7 +182,10 @@ def _wildcard_bytes(*path: str) -> Callable[[Entry], int]:
 
 
 def _repeated_jwt_size(entry: Entry, measure: Callable[[Any], int]) -> int:
-    """Each source is stored with the entry's JWT, and Envoy needs that again in each permission."""
+    """Return the total size of the JWT requirements, counting every copy.
+
+    Each source is stored with the entry's JWT requirement, and Envoy needs a copy of it in each permission.
+    """
     shared = measure(entry.get("JWT"))
     return sum(
         (sum(map(measure, _values_at(item, "JWT"))) or shared) * max(1, len(_values_at(item, "Permissions")))

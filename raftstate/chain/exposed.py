@@ -21,11 +21,11 @@ def exposed_by(entry: Mapping[str, Any] | None) -> Expose:
     """Return what an entry exposes. Raises :class:`BadEntry`."""
     if not entry or not entry.get("Expose"):
         return Expose()
-    provided = {field: value for field, value in entry["Expose"].items() if value is not None}
+    fields = {field: value for field, value in entry["Expose"].items() if value is not None}
     kind, name = str(entry.get("Kind") or ""), str(entry.get("Name") or "")
     try:
         return msgspec.convert(
-            normalize_keys({"Expose": provided}, shape_of(_ExposeField), kind, name), _ExposeField, strict=False
+            normalize_keys({"Expose": fields}, shape_of(_ExposeField), kind, name), _ExposeField, strict=False
         ).expose
     except msgspec.ValidationError as error:
         raise BadEntry(kind, name, "Expose", str(error)) from error

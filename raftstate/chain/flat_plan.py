@@ -67,20 +67,25 @@ class _Flattener:
 
     def flat(self) -> Plan:
         plan = self._plan
-        ranked: list[tuple[Any, Route]] = []
+        ranked_routes: list[tuple[Any, Route]] = []
         for name, route in sorted(plan.http_routes.items()):
             hosts = list(_host_conditions(route.hosts))
             for number, rule in enumerate(route.rules):
                 next_node = self._node_of(rule, f"splitter:{plan.service}/{name}/{number}.default.default")
                 action = replace(rule.action, next_node=next_node)
-                if _changes_url(rule):  # ignoring that would expose other paths of the service
+                if _changes_url(rule):  # ignoring the change would expose other paths of the service
                     action = replace(action, next_node=self._no_route, redirect=None)
-                ranked += self._routes(rule, replace(action, jwt=plan.jwt) if rule.listener_jwt else action, hosts)
-        ranked.sort(key=itemgetter(0))  # stable: equal ones stay in the order of their entries
+                ranked_routes += self._routes(
+                    rule, replace(action, jwt=plan.jwt) if rule.listener_jwt else action, hosts
+                )
+        ranked_routes.sort(key=itemgetter(0))  # stable: routes of equal rank stay in the order of their entries
         start_router = plan.nodes[plan.start]
         assert isinstance(start_router, RouterNode)
         self._copy_node(self._no_route)
-        nodes = {**self._nodes, plan.start: RouterNode((*(route for _, route in ranked), *start_router.routes))}
+        nodes = {
+            **self._nodes,
+            plan.start: RouterNode((*(route for _, route in ranked_routes), *start_router.routes)),
+        }
         resolvers = (node for node in nodes.values() if isinstance(node, ResolverNode))
         targets = {id: plan.targets[id] for node in resolvers for id in (node.target, *node.failover)}
         return Plan(plan.service, plan.protocol, plan.start, nodes, targets, default=False)

@@ -19,7 +19,9 @@ Duration = str | int | float
 Problems = Iterator[tuple[str, str]]
 """(field path, error message)"""
 UnsupportedFields = Mapping[str, tuple[str, tuple[str, ...]]]
-"""By field: why it is unsupported, and the values that are accepted anyway because they are neutral or implemented.
+"""Maps a field to the reason why it is unsupported, and to the values that are accepted anyway.
+
+Those values either have no effect or are implemented.
 """
 
 
@@ -32,11 +34,15 @@ class BadEntry(ValueError):
 
 
 class Part(Wire, frozen=True):
-    """A part of an entry that validates itself. Field paths are relative to it; an empty one means the whole part."""
+    """A part of an entry that validates itself.
+
+    Field paths are relative to the part, and an empty path means the whole part.
+    """
 
     unsupported_fields: ClassVar[UnsupportedFields] = {}
-    """Unsupported fields, rejected only in user input. Neutral values are accepted, because clients send whole
-    entries.
+    """Unsupported fields, which are rejected only in user input.
+
+    Values that have no effect are accepted, because clients send whole entries.
     """
 
     required_fields: ClassVar[tuple[str, ...]] = ()
@@ -52,7 +58,7 @@ class Part(Wire, frozen=True):
 
 
 class Form(Part, frozen=True):
-    """Fields that every entry and many parts have. Only the default value is accepted."""
+    """The tenancy fields, which every entry and many parts have. Only their default values are accepted."""
 
     namespace: str = ""
     partition: str = ""

@@ -41,13 +41,13 @@ class AttachedRoutes:
 
     def _by_section(self, protocol: str) -> dict[tuple[str, int], dict[str, Any]]:
         kind = ROUTES[protocol]
-        found: dict[tuple[str, int], dict[str, Any]] = {}
+        routes: dict[tuple[str, int], dict[str, Any]] = {}
         for name, entry in self._listing(kind.name):
             parents = [item for item in entry.get("Parents") or () if item.get("Name") == self._gateway]
             route = msgspec.convert(entry, kind.form) if parents else None
             for parent in parents:
-                found.setdefault((parent.get("SectionName", ""), parent.get("Port", 0)), {})[name] = route
-        return found
+                routes.setdefault((parent.get("SectionName", ""), parent.get("Port", 0)), {})[name] = route
+        return routes
 
 
 def selectors(listener: Listener) -> list[tuple[str, int]]:

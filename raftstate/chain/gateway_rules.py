@@ -1,6 +1,7 @@
 """The rules of ``http-route`` and ``ingress-gateway`` entries, compiled for a gateway. Pure.
 
-A compiled rule refers to services by name and does not depend on their entries, so only its own entry changes it.
+A compiled rule refers to services by name and does not depend on their entries, so it changes only when its own entry
+does.
 """
 
 from __future__ import annotations
@@ -134,8 +135,8 @@ def _service_rewrite(filters: Filters | None, rule: Rule) -> str:
     path = _new_path(filters)
     if filters is None or not isinstance(path, str):
         return ""
-    discarded = filters.request_redirect is not None or not isinstance(_new_path(rule.filters), str)
-    return path if discarded or rule.services[1:] else ""
+    is_discarded = filters.request_redirect is not None or not isinstance(_new_path(rule.filters), str)
+    return path if is_discarded or rule.services[1:] else ""
 
 
 def _new_path(filters: Filters | None) -> str | PathModifier:
@@ -148,7 +149,7 @@ def _route_filters(
     """Return the filters that :class:`Route` has no fields for; None if there are none."""
     filters = request or Filters()
     rewrite, timeouts, retry = filters.url_rewrite, filters.timeout_filter, filters.retry_filter
-    found = RouteFilters(
+    route_filters = RouteFilters(
         host_rewrite=rewrite.hostname if rewrite is not None else "",
         path_rewrite=rewrite.path if rewrite is not None and not isinstance(rewrite.path, str) else None,
         prefix_rewrite=prefix_rewrite,
@@ -159,14 +160,14 @@ def _route_filters(
         repeated_request_headers=_repeated_adds(filters.headers),
         repeated_response_headers=_repeated_adds(response.headers if response is not None else ()),
     )
-    return found if found != RouteFilters() else None
+    return route_filters if route_filters != RouteFilters() else None
 
 
 def _repeated_adds(changes: tuple[HeaderChange, ...]) -> tuple[tuple[str, str], ...]:
     """Return the added headers that :func:`_merged_headers` drops, because a later change adds the same name."""
-    added = [pair for change in changes for pair in change.add.items()]
-    last = {name: position for position, (name, _) in enumerate(added)}
-    return tuple(pair for position, pair in enumerate(added) if last[pair[0]] != position)
+    additions = [pair for change in changes for pair in change.add.items()]
+    last = {name: position for position, (name, _) in enumerate(additions)}
+    return tuple(pair for position, pair in enumerate(additions) if last[pair[0]] != position)
 
 
 def _merged_headers(filters: Filters | ResponseFilters | None) -> HeaderChange:

@@ -38,8 +38,8 @@ def _route_status(kind: str, parents: Sequence[Parent], hosts: Sequence[str], en
 
 
 def _condition(type: str, problem: str, reason: str, message: str, resource: Mapping[str, str]) -> dict[str, Any]:
-    found = {"Type": type, "Status": "False" if problem else "True", "Reason": problem or reason}
-    return {**found, "Message": message, "Resource": {key: value for key, value in resource.items() if value}}
+    condition = {"Type": type, "Status": "False" if problem else "True", "Reason": problem or reason}
+    return {**condition, "Message": message, "Resource": {key: value for key, value in resource.items() if value}}
 
 
 def _reported_error(name: str, text: str) -> dict[str, Any]:

@@ -77,10 +77,10 @@ class TrustCompiler:
     def _update_requirements(self, routes: Mapping[str, Entry | None]) -> bool:
         changed = False
         for name, entry in routes.items():
-            found = frozenset(() if entry is None else _requirements(entry, self._listeners))
-            changed |= found != self._requirements.pop(name, frozenset())
-            if found:
-                self._requirements[name] = found
+            requirements = frozenset(() if entry is None else _requirements(entry, self._listeners))
+            changed |= requirements != self._requirements.pop(name, frozenset())
+            if requirements:
+                self._requirements[name] = requirements
         return changed
 
     def _build(self) -> list[TrustRow]:
@@ -91,8 +91,8 @@ class TrustCompiler:
         for gateway, provider, service in requirements:
             if names := headers.get(provider):
                 by_gateway[gateway] |= names
-                for reached in self._services_reached_through(service):
-                    by_service[reached.lower()] |= names
+                for target in self._services_reached_through(service):
+                    by_service[target.lower()] |= names
         self._plans.retain({requirement.service for requirement in requirements})
         gateways = tuple(TrustedGateway(name, _sorted(by_gateway[name])) for name in sorted(by_gateway))
         return [TrustRow(gateways=gateways)] + [
@@ -107,7 +107,7 @@ class TrustCompiler:
         return [service, *(target.service for target in plan.targets.values())]
 
     def _tcp_gateways_by_service(self, source: Source) -> dict[str, set[str]]:
-        found: dict[str, set[str]] = {}
+        gateways: dict[str, set[str]] = {}
         for gateway, listener, services in self._tcp_listeners(source):
             try:
                 plan = tcp_plan(listener_service(gateway, listener), iter(services), source, self._datacenter)
@@ -115,8 +115,8 @@ class TrustCompiler:
                 continue  # the listener forwards nothing
             for target in plan.targets.values():
                 if not is_listener(target.service):
-                    found.setdefault(target.service.lower(), set()).add(gateway)
-        return found
+                    gateways.setdefault(target.service.lower(), set()).add(gateway)
+        return gateways
 
     def _tcp_listeners(self, source: Source) -> Iterator[tuple[str, str, list[str]]]:
         """Yield the gateway, the name and the services of each TCP listener."""
@@ -140,7 +140,7 @@ def _listeners(gateway: Entry) -> tuple[Listener, ...]:
 
 
 def _requirements(entry: Entry, listeners: Mapping[str, tuple[Listener, ...]]) -> Iterator[_Requirement]:
-    """Yield what an ``http-route`` requires at the listeners to which it is attached."""
+    """Yield the JWT requirements of an ``http-route`` at the listeners to which it is attached."""
     route = msgspec.convert(entry, HttpRouteEntry)
     policies = {
         (parent.name, _jwt_of(item.override), _jwt_of(item.default))
@@ -155,9 +155,9 @@ def _requirements(entry: Entry, listeners: Mapping[str, tuple[Listener, ...]]) -
         services = [backend.service for backend in rule.backends] or [""]
         services += [mirror.service for filters in rule.all_filters for mirror in filters.mirrors]
         for gateway, override, default in policies:
-            inherited = None if rule.skips_default_jwt else default
+            default_jwt = None if rule.skips_default_jwt else default
             for provider in provider_names(
-                (rule_jwt if rule.action.redirect else override or rule_jwt or inherited,)
+                (rule_jwt if rule.action.redirect else override or rule_jwt or default_jwt,)
             ):
                 yield from (_Requirement(gateway, provider, service) for service in services)
 

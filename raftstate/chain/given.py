@@ -34,8 +34,9 @@ _NAME_FIELDS = frozenset(
 
 
 def normalized_entry(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
-    """Return an entry with normalized keys, and values coerced to their types where possible. Raises
-    :class:`BadEntry`.
+    """Return an entry with normalized keys, and values coerced to their types where possible.
+
+    Raises :class:`BadEntry`.
     """
     try:
         coerced = _coerce(normalize_keys(entry, form, kind, name), form, "")
@@ -75,7 +76,7 @@ def _coerce(value: Any, form: shape.Type, path: str) -> Any:
 
 
 def _is_nullable(form: shape.Type) -> bool:
-    """Whether a field is nullable. If it is not, null means that it is omitted, which is how Go clients write it."""
+    """Whether a field is nullable. In other fields null means "omitted", which is how Go clients use it."""
     return isinstance(form, shape.NoneType | shape.AnyType) or (
         isinstance(form, shape.UnionType) and any(isinstance(item, shape.NoneType) for item in form.types)
     )
@@ -88,7 +89,7 @@ def _strip_name(field: str, value: Any) -> Any:
 
 
 def _coerce_scalar(value: Any, form: shape.Type) -> Any:
-    """Coerce a scalar to ``form``. One that cannot be coerced is left unchanged, for validation to reject."""
+    """Coerce a scalar to ``form``. If that is impossible, return it unchanged, for validation to reject."""
     text = value.strip() if isinstance(value, str) else None
     if isinstance(form, shape.StrType) and isinstance(value, int | float):
         return ("1" if value else "0") if isinstance(value, bool) else format(Decimal(repr(value)), "f")

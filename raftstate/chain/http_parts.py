@@ -40,10 +40,10 @@ _NO_VARIABLES = "header variables are not supported, and this one would be sent 
 
 
 def warn_about_duplicate_methods(methods: Iterable[str]) -> None:
-    """Warn if an HTTP method is listed twice. That is harmless, but another one may have been meant."""
-    found = [method.upper() for method in methods]
-    for position in duplicate_indexes(found):
-        warn(f"Methods has {found[position][:20]} more than once")
+    """Warn if an HTTP method is listed twice. That is harmless, but the user may have meant another method."""
+    names = [method.upper() for method in methods]
+    for position in duplicate_indexes(names):
+        warn(f"Methods has {names[position][:20]} more than once")
 
 
 def header_change_problems(change: HeaderChange) -> Problems:
@@ -66,8 +66,8 @@ def variable_problems(change: HeaderChange) -> Problems:
     """Reject header values that contain Envoy variables."""
     for field, pairs in (("Add", change.add), ("Set", change.set)):
         for name, value in pairs.items():
-            if found := _VARIABLE.search(value):
-                yield f"{field}[{name!r}]", f"{found[0]}: {_NO_VARIABLES}"
+            if variable := _VARIABLE.search(value):
+                yield f"{field}[{name!r}]", f"{variable[0]}: {_NO_VARIABLES}"
 
 
 def match_problems(http: Match) -> Problems:

@@ -42,8 +42,8 @@ def default_host(service: str) -> str:
 def listeners_of(gateway: str, entry: Entry) -> dict[str, Any]:
     """Return the ``api-gateway`` equivalent of an ``ingress-gateway``.
 
-    TLS listeners refer to the entry itself as their certificate, meaning the one that the mesh CA issues to the
-    gateway.
+    TLS listeners refer to the entry itself as their certificate. This reference stands for the certificate that the
+    mesh CA issues to the gateway.
     """
     form = msgspec.convert(entry, IngressEntry)
     return {"Listeners": [_listener(gateway, form, listener) for listener in form.listeners]}
@@ -67,8 +67,7 @@ def _listener(gateway: str, form: IngressEntry, listener: IngressListener) -> di
 
 
 def certificate_hosts(entry: Entry) -> tuple[str, ...] | None:
-    """Return the ``Hosts`` for which an ``ingress-gateway`` needs a certificate; None if none of its listeners has
-    TLS."""
+    """Return the ``Hosts`` for which an ``ingress-gateway`` needs a certificate; None if it has no TLS listener."""
     form = msgspec.convert(entry, IngressEntry)
     tls_listeners = [listener for listener in form.listeners if tls_of(form, listener) is not None]
     if not tls_listeners:
@@ -107,7 +106,7 @@ def translate_ingress(gateway: str, entry: Entry, lookup: Lookup, services: Serv
 
 
 def exposed_services(listener: IngressListener, lookup: Lookup, services: Services) -> Iterator[IngressService]:
-    """Yield the services behind a listener. ``*`` matches those that have the listener's protocol.
+    """Yield the services behind a listener. ``*`` matches all services that have the listener's protocol.
 
     Source: ``checkProtocolMatch`` in Consul's state store.
     """

@@ -71,13 +71,13 @@ def ingress_paths(
 
 def filter_services(gateway: str, entries: Entries) -> set[str]:
     """Return the services that the filters of a gateway's routes call: mirrors and forward authentication."""
-    found: set[str] = set()
+    services: set[str] = set()
     attached = AttachedRoutes(gateway, listing_of(entries))
     for listener in msgspec.convert(entries.get((API_GATEWAY.name, gateway), {}), GatewayEntry).listeners:
         for _, route in attached.for_listener(listener):
             if isinstance(route, HttpRouteEntry) and common_hosts(listener.hostname, route.hostnames):
-                found.update(name for rule in route.rules for name in _called_by_filters(rule))
-    return found
+                services.update(name for rule in route.rules for name in _called_by_filters(rule))
+    return services
 
 
 def _called_by_filters(rule: Rule) -> Iterator[str]:
@@ -112,32 +112,33 @@ def _listener_paths(
 def _http_paths(
     path: IngressPath, route: HttpRouteEntry, hosts: Sequence[str], destinations: Container[str] | None
 ) -> Iterator[IngressPath]:
-    """Yield a path for each host, match and service. If there are too many, the first host or match represents the
-    rest.
+    """Yield a path for each host, match and service.
+
+    If there are too many combinations, the first host or match represents the rest.
     """
     paths = [item for rule in route.rules for item in _rule_paths(path, rule, destinations)]
-    listed = hosts if len(paths) <= 1 or len(hosts) * len(paths) <= PATHS_MAX else hosts[:1]
-    omitted = _omitted_note(len(hosts) - len(listed), "hosts")
-    for host in listed:
+    listed_hosts = hosts if len(paths) <= 1 or len(hosts) * len(paths) <= PATHS_MAX else hosts[:1]
+    note = _omitted_note(len(hosts) - len(listed_hosts), "hosts")
+    for host in listed_hosts:
         for item in paths:
-            yield msgspec.structs.replace(item, host="" if host == "*" else host, only=_joined(item.only, omitted))
+            yield msgspec.structs.replace(item, host="" if host == "*" else host, only=_joined(item.only, note))
 
 
 def _rule_paths(path: IngressPath, rule: Rule, destinations: Container[str] | None) -> Iterator[IngressPath]:
-    weighted = any(item.weight for item in rule.services)
-    backends = dict.fromkeys(item.name for item in rule.services if item.weight or not weighted)
+    has_weights = any(item.weight for item in rule.services)
+    backends = dict.fromkeys(item.name for item in rule.services if item.weight or not has_weights)
     services = [name for name in backends if destinations is None or name in destinations]
     matches = rule.matches or (RouteMatch(),)
-    listed = matches if len(services) <= 1 or len(matches) * len(services) <= PATHS_MAX else matches[:1]
-    omitted = _omitted_note(len(matches) - len(listed), "matches")
+    listed_matches = matches if len(services) <= 1 or len(matches) * len(services) <= PATHS_MAX else matches[:1]
+    note = _omitted_note(len(matches) - len(listed_matches), "matches")
     auth = rule.filters.forward_auth if rule.filters is not None else None
-    for match in listed:
+    for match in listed_matches:
         for service in services:
             yield msgspec.structs.replace(
                 path,
                 service=service,
                 path=_path(match),
-                only=_joined(_conditions(match), omitted, rule.name and f"rule {rule.name}"),
+                only=_joined(_conditions(match), note, rule.name and f"rule {rule.name}"),
                 auth_service=auth.service if auth is not None else "",
             )
 

@@ -51,7 +51,7 @@ def with_normalized_certificates(kind: str, entry: Entry) -> dict[str, Any]:
 
 
 def private_key_problems(kind: str, entry: Entry) -> Problems:
-    """Yield each field that holds a private key and would not be sealed. Paths never contain the key."""
+    """Yield each field that holds a private key and would not be sealed. The field paths never contain the key."""
     return ((path, _EXPOSED_KEY_ERROR) for path in _key_paths(with_secret(kind, entry, lambda secret: "")))
 
 
@@ -89,7 +89,10 @@ def field_of(entry: Entry, path: str) -> str | None:
 
 
 def with_field(entry: Entry, path: str, value: str | None) -> dict[str, Any]:
-    """Return an entry with the field at a path set, or removed for None. Does nothing if its parent is absent."""
+    """Return an entry with the field at ``path`` set to ``value``, or removed if ``value`` is None.
+
+    The entry is unchanged if the field's parent is absent.
+    """
     name, _, rest = path.partition(".")
     if rest:
         return {**entry, name: with_field(entry[name], rest, value)} if entry.get(name) else dict(entry)
@@ -143,12 +146,12 @@ def _normalized(kind: str, entry: Entry) -> dict[str, Any]:
 
 def _normalized_pem(text: str) -> str:
     """Return only the certificates of a text. A text that needs no change keeps its comments and line endings."""
-    found = [block for block in pem.blocks(text) if block.is_certificate and not has_private_key(block.text)]
-    if not found or pem.is_truncated(text):
+    certificates = [block for block in pem.blocks(text) if block.is_certificate and not has_private_key(block.text)]
+    if not certificates or pem.is_truncated(text):
         return text  # validation rejects it
     lines = "\n" + text.replace("\r\n", "\n") + "\n"
-    is_strict = all(f"\n{item.text}" in lines for item in found)
-    return text if is_strict and text.isascii() and not has_private_key(text) else pem.joined(found)
+    is_strict = all(f"\n{item.text}" in lines for item in certificates)
+    return text if is_strict and text.isascii() and not has_private_key(text) else pem.joined(certificates)
 
 
 def _normalized_base64(encoded: str) -> str:

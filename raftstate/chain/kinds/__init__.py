@@ -53,8 +53,10 @@ UNSUPPORTED_KINDS: dict[str, str] = {
     "exported-services": _ONE_DATACENTER,
     "sameness-group": _ONE_DATACENTER,
 }
-"""Consul's other kinds, each with advice for the user; empty for one that Consul generates itself. When you add one
-of them to `KINDS`, remove it here.
+"""Consul's other kinds, each with advice for the user.
+
+The advice is empty for a kind that Consul generates itself. When you add one of these kinds to `KINDS`, remove it
+here.
 """
 
 

@@ -117,7 +117,7 @@ class AcmeEntry(StatusEntry, frozen=True):
 def challenge_for(form: AcmeEntry, listeners: Collection[Listener]) -> str:
     """Return the challenge type: the one that the entry specifies, or else one that the listeners can serve.
 
-    ``listeners``: those of all gateways that serve the certificate.
+    ``listeners``: the listeners of all gateways that serve the certificate.
     """
     if form.challenge or form.uses_dns:
         return form.challenge or DNS_01
