@@ -41,7 +41,7 @@ class Stopped(RaftError):
 
 
 class MembershipRefused(RaftError):
-    """The membership change is not allowed, now or at all; nothing was proposed."""
+    """The membership change is not allowed, either temporarily or permanently; nothing was proposed."""
 
 
 class TransferFailed(RaftError):

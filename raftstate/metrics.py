@@ -5,8 +5,9 @@ A module declares its metrics once, at import, and updates them as events happen
     _QUERIES = counter("lictor_dns_queries_total", "DNS queries that were answered, by type.", "type")
     _QUERIES.labels("SRV").add()
 
-Names and units are Prometheus': counters end in ``_total``, timings in ``_seconds``. `consul` is the name that
-Consul's agent has for the same metric, so that Consul dashboards work. ``GET /v1/agent/metrics`` returns them all.
+Names and units follow Prometheus conventions: counters end in ``_total``, timings in ``_seconds``. `consul` is the
+name that Consul's agent has for the same metric, so that Consul dashboards work. ``GET /v1/agent/metrics`` returns
+them all.
 """
 
 from __future__ import annotations
@@ -91,20 +92,20 @@ class Metric(Generic[Series]):
     ) -> None:
         self.name, self.help, self.label_names = name, help, labels
         self.consul = consul
-        """Its name in Consul's agent, such as ``consul.raft.commitTime``, or one for each label value."""
+        """Its name in Consul's agent, such as ``consul.raft.commitTime``, or a map from label value to name."""
         self._kind: type[Series] = kind
         self._series: dict[tuple[str, ...], Series] = {}
 
     def labels(self, *values: str) -> Series:
         """Return the series for these label values, creating it on first use."""
-        found = self._series.get(values)
-        if found is None:
+        series = self._series.get(values)
+        if series is None:
             if len(values) != len(self.label_names):
                 raise ValueError(f"{self.name} has the labels {self.label_names}, not {values}")
             if len(self._series) >= SERIES_MAX:
                 values = ("other",) * len(values)
-            found = self._series.setdefault(values, self._kind())
-        return found
+            series = self._series.setdefault(values, self._kind())
+        return series
 
     def series(self) -> list[tuple[tuple[str, ...], Series]]:
         """Return every series with its label values."""
@@ -117,7 +118,7 @@ TIMINGS: dict[str, Metric[Timing]] = {}
 
 
 def counter(name: str, help: str, *labels: str, consul: str | Mapping[str, str] = "") -> Metric[Counter]:
-    """Declare a counter. One without labels is exported from the start, at zero."""
+    """Declare a counter. A counter without labels is exported from the start, at zero."""
     return _register(COUNTERS, Metric(Counter, name, help, labels, consul))
 
 

@@ -68,8 +68,8 @@ def _precedence(routes: Routes) -> Iterator[str]:
         for other_name, other in routes.items() if has_regex else ():
             same_hosts = not (route.hostnames or other.hostnames) or set(route.hostnames) & set(other.hostnames)
             competes = other is not route and same_hosts and _share_a_listener(route, other)
-            if competes and (overriding := regex_over_longer_prefix(route, other)):
-                regex, prefix = overriding
+            if competes and (conflict := regex_over_longer_prefix(route, other)):
+                regex, prefix = conflict
                 yield (
                     f"requests that match both the regex {regex[:80]!r} of http-route {name} and the prefix "
                     f"{prefix[:80]!r} of http-route {other_name} take the regex; Consul would choose the longer one"

@@ -73,8 +73,7 @@ class _Route:
 
 
 class ServicePlans:
-    """The plans of the services behind gateways. A plan is dropped when an entry that it was compiled from
-    changes."""
+    """The cached plans of the services behind gateways. A plan is dropped when one of its entries changes."""
 
     def __init__(self) -> None:
         self.plans: dict[str, Plan] = {}
@@ -128,10 +127,10 @@ class ListenerCompiler:
         gateway, _, name = service[1:].partition("/")
         try:
             if (entry := source.lookup(API_GATEWAY.name, gateway)) is not None:
-                if (found := _listener(entry, "Name", name)) is not None:
-                    listener = msgspec.convert({**found, "TLS": None}, Listener)
+                if (block := _listener(entry, "Name", name)) is not None:
+                    listener = msgspec.convert({**block, "TLS": None}, Listener)
                     plan = self._api_gateway_plan(service, gateway, listener, source, datacenter)
-                    if feature := _port_feature(entry, found):
+                    if feature := _port_feature(entry, block):
                         plan = msgspec.structs.replace(plan, port_feature=feature)
                     addresses = listener.client_addresses
                     return (
@@ -139,9 +138,9 @@ class ListenerCompiler:
                         if addresses is None
                         else msgspec.structs.replace(plan, client_addresses=addresses.compiled())
                     )
-            elif (found := _listener(source.lookup(INGRESS, gateway), "Port", name)) is not None:
+            elif (block := _listener(source.lookup(INGRESS, gateway), "Port", name)) is not None:
                 return self._ingress_gateway_plan(
-                    service, msgspec.convert(found, IngressListener), source, datacenter
+                    service, msgspec.convert(block, IngressListener), source, datacenter
                 )
             entries = _NO_ROUTES if name == ACME_LISTENER else {}
             return _synthetic_plan(service, entries, source, datacenter)
@@ -158,15 +157,15 @@ class ListenerCompiler:
             )
         kind, jwt = _jwt_of(listener)
         hostname, parents = listener.hostname.lower(), [(gateway, *selector) for selector in selectors(listener)]
-        found: dict[str, GatewayRoute] = {}
+        http_routes: dict[str, GatewayRoute] = {}
         services: list[str] = []
         mirror_targets: list[str] = []
         for name, route in self._current_routes(source).items():
             if not route.parents.isdisjoint(parents) and (variant := route.variants[hostname, kind]).hosts:
-                found[name] = variant
+                http_routes[name] = variant
                 services += route.services
                 mirror_targets += route.mirror_targets
-        plan = self._http_plan(service, found, services, source, datacenter)
+        plan = self._http_plan(service, http_routes, services, source, datacenter)
         return msgspec.structs.replace(plan, jwt=jwt, mirror_targets=tuple(sorted(set(mirror_targets))))
 
     def _ingress_gateway_plan(self, service: str, listener: IngressListener, source: Source, datacenter: str) -> Plan:
@@ -214,15 +213,15 @@ def _listener(entry: Entry | None, field: str, name: str) -> Entry | None:
 
 
 def _port_feature(gateway: Entry, listener: Entry) -> str:
-    """Return the value of `Plan.port_feature`."""
+    """Return the first listener feature in use that release 0.3.0 does not support (`Plan.port_feature`)."""
     tls = listener.get("TLS") or {}
-    used = {
+    features = {
         "a shared port": sum(item.get("Port") == listener.get("Port") for item in gateway["Listeners"]) > 1,
         "ProxyProtocol": any((listener.get("ProxyProtocol") or {}).values()),
         "TLS passthrough": (tls.get("Mode") or "").lower() == "passthrough",
         "TLS.ALPN": bool(tls.get("ALPN")),
     }
-    return next((name for name, is_used in used.items() if is_used), "")
+    return next((name for name, is_used in features.items() if is_used), "")
 
 
 def _jwt_of(listener: Listener) -> tuple[int, JwtRequirement | None]:

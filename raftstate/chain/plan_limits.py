@@ -4,8 +4,8 @@ Small entries can multiply: splitters nest, each subset has each failover target
 splitter for Envoy, and each listener of a gateway has its own copy of its routes. Sizes are counted in parts: a
 route, a match, a split, a target, a hostname, or :data:`PART_BYTES` of their text.
 
-Like `raftstate.chain.entry_limits`, these are checked when a write is admitted, and exempt anything that was already
-too large.
+Like those of `raftstate.chain.entry_limits`, these limits are checked when a write is admitted. Anything that was
+already too large is exempt.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ from raftstate.model.wire import to_msgpack
 
 PART_BYTES = 256
 PLAN_PARTS_MAX = 50_000
-"""The limit for one service's plan, and for the steps that compiling it may take."""
+"""The maximum number of parts in one service's plan, and of steps for compiling it."""
 FAILOVER_PARTS = 5
-"""For Envoy, each failover target of each resolver has TLS settings of its own."""
+"""The size of one failover target. In Envoy, each failover target of each resolver has its own TLS settings."""
 WRITE_STEPS, SERVICE_STEPS = 100_000, 100
 """The step budget for all plans that one write affects: a base amount, plus an amount per plan."""
 GATEWAY_PARTS_MAX = 100_000
@@ -48,10 +48,10 @@ class _Source:
 
     @cached_property
     def _by_kind(self) -> dict[str, dict[str, Entry]]:
-        found: dict[str, dict[str, Entry]] = {}
+        by_kind: dict[str, dict[str, Entry]] = {}
         for (kind, name), entry in self.entries.items():
-            found.setdefault(kind, {})[name] = entry
-        return found
+            by_kind.setdefault(kind, {})[name] = entry
+        return by_kind
 
     def lookup(self, kind: str, name: str) -> Entry | None:
         return self.entries.get((kind, name))
@@ -70,14 +70,14 @@ def size_problem(
     """Return an error if the changes would push something over its size limit; otherwise an empty string.
 
     ``changes``: valid entries, and None for those that are deleted. ``services``: all services of the mesh.
-    ``compiler``: one that has already compiled ``entries``, which saves time.
+    ``compiler``: a compiler that has already compiled ``entries``, which saves time.
     """
     before, after = _Source(entries, services), _Source(apply_changes(changes, entries), services)
-    affected = affected_by(changes, entries)
-    if problem := _plans_problem(affected, before, after, datacenter):
+    affected_services = affected_by(changes, entries)
+    if problem := _plans_problem(affected_services, before, after, datacenter):
         return problem
     compiler = compiler or ListenerCompiler()
-    for gateway in _gateways(changes, after.entries, include_all=bool(affected)):
+    for gateway in _gateways(changes, after.entries, include_all=bool(affected_services)):
         if not _gateway_fits(gateway, after, datacenter, compiler) and _gateway_fits(
             gateway, before, datacenter, compiler
         ):
@@ -173,13 +173,15 @@ def _change_parts(change: HeaderChange) -> int:
 
 def _gateways(changes: Changes, entries: Entries, *, include_all: bool) -> list[str]:
     """Return the gateways with many listeners that the changes may enlarge."""
-    changed = {name for _, name in changes}
-    changed.update(item.get("Name", "") for entry in changes.values() for item in (entry or {}).get("Parents") or ())
+    changed_names = {name for _, name in changes}
+    changed_names.update(
+        item.get("Name", "") for entry in changes.values() for item in (entry or {}).get("Parents") or ()
+    )
     return sorted(
         name
         for (kind, name), entry in entries.items()
         if kind in (API_GATEWAY.name, INGRESS)
-        and (include_all or name in changed)
+        and (include_all or name in changed_names)
         and len(entry.get("Listeners") or ()) > FEW_LISTENERS
     )
 
@@ -208,5 +210,5 @@ def _route_parts(route: GatewayRoute) -> int:
 
 def _certificate_parts(listener: Mapping[str, Any], source: _Source) -> int:
     references = (listener.get("TLS") or {}).get("Certificates") or ()
-    found = (source.lookup(item.get("Kind", ""), item.get("Name", "")) or {} for item in references)
-    return sum(1 + len(item.get("Certificate", "")) // (4 * PART_BYTES) for item in found)
+    certificates = (source.lookup(item.get("Kind", ""), item.get("Name", "")) or {} for item in references)
+    return sum(1 + len(item.get("Certificate", "")) // (4 * PART_BYTES) for item in certificates)

@@ -46,14 +46,14 @@ def _parse(entry: Mapping[str, Any] | None) -> _InstanceLevel:
     if not entry or not entry.get("RateLimits"):
         return _InstanceLevel()
     kind, name = str(entry.get("Kind") or "service-defaults"), str(entry.get("Name") or "")
-    provided = normalized_entry({"RateLimits": entry["RateLimits"]}, shape_of(_RateLimitsField), kind, name)
-    return convert_entry(provided, _RateLimitsField, kind, name).rate_limits.instance_level
+    normalized = normalized_entry({"RateLimits": entry["RateLimits"]}, shape_of(_RateLimitsField), kind, name)
+    return convert_entry(normalized, _RateLimitsField, kind, name).rate_limits.instance_level
 
 
 def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
     """Return the per-instance limits in a service's defaults. Invalid ones are ignored; writes reject them."""
     try:
-        found = _parse(entry)
+        instance_level = _parse(entry)
     except BadEntry:
         return ()
     limits = [
@@ -62,10 +62,10 @@ def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
             route.requests_max_burst,
             Match(path_exact=route.path_exact, path_prefix=route.path_prefix, path_regex=route.path_regex),
         )
-        for route in found.routes
+        for route in instance_level.routes
     ]
-    if found.requests_per_second:
-        limits.append(RequestLimit(found.requests_per_second, found.requests_max_burst))
+    if instance_level.requests_per_second:
+        limits.append(RequestLimit(instance_level.requests_per_second, instance_level.requests_max_burst))
     name = str((entry or {}).get("Name") or "")
     display_name, key = f"service-defaults {name!r}", ("service-defaults", name)
     return (RequestLimits(display_name, tuple(limits), first_only=True, entry=key),) if limits else ()
@@ -74,14 +74,14 @@ def rate_limits(entry: Mapping[str, Any] | None) -> tuple[RequestLimits, ...]:
 def rate_limit_problems(entry: Mapping[str, Any]) -> Problems:
     """Validate the ``RateLimits`` field of an entry."""
     try:
-        found = _parse(entry)
+        instance_level = _parse(entry)
     except BadEntry as error:
         yield error.field, str(error).partition(f"{error.field}: ")[2]
         return
     at = "RateLimits.InstanceLevel"
-    yield from count_problems(found.routes, f"{at}.Routes")
-    yield from _rate_problems(found, f"{at}.")
-    for number, route in enumerate(found.routes):
+    yield from count_problems(instance_level.routes, f"{at}.Routes")
+    yield from _rate_problems(instance_level, f"{at}.")
+    for number, route in enumerate(instance_level.routes):
         where = f"{at}.Routes[{number}]"
         paths = [item for item in (route.path_exact, route.path_prefix, route.path_regex) if item]
         if len(paths) != 1:

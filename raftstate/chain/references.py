@@ -32,7 +32,7 @@ def references_of_entry(kind: str, entry: Mapping[str, Any]) -> Iterator[EntryKe
 
 
 def references_of_intention(intention: Intention) -> Iterator[EntryKey]:
-    """Yield the JWT providers that an intention needs. One that denies needs none."""
+    """Yield the JWT providers that an intention needs. A deny intention needs none."""
     if intention.action != DENY:
         yield from providers_of(intention.jwt, *(permission.jwt for permission in intention.permissions))
 

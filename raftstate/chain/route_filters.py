@@ -59,12 +59,12 @@ class RequestMirror(Part, frozen=True):
 
 
 def path_modifier_problems(path: PathModifier) -> Problems:
-    """Reject a path modifier unless it sets exactly one replacement, and its ``Type`` matches that one."""
+    """Reject a path modifier unless it sets exactly one replacement, and its ``Type`` names that replacement."""
     replacements = {"ReplaceFullPath": path.replace_full_path, "ReplacePrefixMatch": path.replace_prefix_match}
-    provided = {field: value for field, value in replacements.items() if value is not None}
-    if len(provided) != 1:
+    set_fields = {field: value for field, value in replacements.items() if value is not None}
+    if len(set_fields) != 1:
         yield "", "exactly one of ReplaceFullPath and ReplacePrefixMatch must be set"
-    for field, value in provided.items():
+    for field, value in set_fields.items():
         if path.type not in ("", field):
             yield "Type", f"{path.type!r} does not name the field that is set, {field}"
         yield from rewrite_path_problems(value, field)

@@ -1,8 +1,8 @@
 """Fields of Consul's configuration entries that Lictor does not support. Pure.
 
-Neutral values are accepted, because clients send whole entries: an empty value, or the name of Lictor's actual
-behaviour. Any other value is rejected, so that ``MutualTLSMode = "permissive"`` never appears to be applied. Only
-user input is checked. Replicas skip the check, so that they apply whatever an older release accepted.
+Clients send whole entries, so a value is accepted if it is empty or describes what Lictor does anyway. Any other
+value is rejected, so that ``MutualTLSMode = "permissive"`` never appears to be applied. Only user input is checked.
+Replicas skip the check, so that they apply whatever an older release accepted.
 """
 
 from __future__ import annotations

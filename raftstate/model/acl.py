@@ -11,7 +11,7 @@ from raftstate.model.clean import Name
 from raftstate.model.wire import Row, Wire
 
 ANONYMOUS_ID = "00000000-0000-0000-0000-000000000002"
-"""Accessor ID of the token that applies to requests without one. The same as Consul's."""
+"""Accessor ID of the token that applies to requests without a token. It is the same as in Consul."""
 MANAGEMENT_ID = "00000000-0000-0000-0000-000000000001"
 """ID of the policy that grants everything (Consul's ``global-management``)."""
 READ_ONLY_ID = "00000000-0000-0000-0000-000000000002"
@@ -57,7 +57,7 @@ class Policy(Row, frozen=True):
 
 
 class Role(Wire, frozen=True):
-    """A named set of policies and identities. ``policies`` holds IDs; those of deleted policies are ignored."""
+    """A named set of policies and identities. ``policies`` holds IDs; the IDs of deleted policies are ignored."""
 
     id: str
     name: str
@@ -71,7 +71,7 @@ class Role(Wire, frozen=True):
 
 
 class Token(Wire, frozen=True):
-    """An ACL token. ``policies`` and ``roles`` hold IDs; those of deleted ones are ignored."""
+    """An ACL token. ``policies`` and ``roles`` hold IDs; the IDs of deleted policies and roles are ignored."""
 
     accessor_id: str
     secret_hash: str
@@ -108,7 +108,7 @@ class Grants(Wire, frozen=True):
     accessor_id: str
     expiration_time: str = ""
     rules: tuple[str, ...] = ()
-    """The rules of its policies, ordered by ID, and of its templated policies."""
+    """The rules of the token's policies (ordered by ID) and of its templated policies."""
     service_identities: tuple[ServiceIdentity, ...] = ()
     node_identities: tuple[NodeIdentity, ...] = ()
 

@@ -29,7 +29,10 @@ class AcmeCertificate(Row, frozen=True):
     sealed_key: bytes = b""
     """Its private key, encrypted under the cluster key."""
     ordered: str = ""
-    """What it was issued for, as a JSON list that starts with the hosts. When this changes, a new one is ordered."""
+    """The parameters of the certificate's order, as a JSON list that starts with the hosts.
+
+    When they change, a new certificate is ordered.
+    """
     expires_at: str = ""
     """RFC 3339, like all times here."""
     renew_at: str = ""
@@ -39,7 +42,7 @@ class AcmeCertificate(Row, frozen=True):
     problem: str = ""
     """Why the last order failed or has not been placed; empty if there is no error."""
     failures: int = 0
-    """Orders that have failed since the last successful one."""
+    """The number of orders that have failed since the last successful one."""
     retry_at: str = ""
     """When to retry, unless the entry changes first."""
     tried_index: int = 0
@@ -57,7 +60,10 @@ def certificate_key_name(name: str) -> str:
 
 
 class AcmeAccount(Row, frozen=True):
-    """An ACME account. Its key is stored before it is registered, so that a retry never creates a second account."""
+    """An ACME account.
+
+    The key is stored before the account is registered, so that a retry never creates a second account.
+    """
 
     id: str
     """Identifies the directory and the external account binding."""

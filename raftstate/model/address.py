@@ -30,9 +30,9 @@ def listen_address(config: Mapping[str, object], registered: str, node_address: 
     addresses of the host. ``node_address`` is the agent's address: if it is on loopback, the node is reachable only
     locally, and so are its sidecars.
     """
-    provided = config.get("bind_address")
-    if isinstance(provided, str) and provided:
-        return provided
+    bind_address = config.get("bind_address")
+    if isinstance(bind_address, str) and bind_address:
+        return bind_address
     if registered not in WILDCARD_ADDRESSES and is_ip(registered):
         return registered
     if node_address in ("", "localhost"):

@@ -20,7 +20,7 @@ class MethodConfig(Wire, frozen=True, omit_defaults=True):
     claim_mappings: dict[str, str] = {}
     """Maps a claim (a name or a JSON pointer) to its name under ``value.`` in binding rules."""
     list_claim_mappings: dict[str, str] = {}
-    """The same for claims that are lists, under ``list.``."""
+    """Maps a claim that is a list to its name under ``list.`` in binding rules."""
     oidc_discovery_url: str = msgspec.field(default="", name="OIDCDiscoveryURL")
     oidc_discovery_ca_cert: str = msgspec.field(default="", name="OIDCDiscoveryCACert")
 
@@ -54,7 +54,7 @@ class AuthMethod(Row, frozen=True):
     display_name: str = ""
     description: str = ""
     max_token_ttl_s: float = 0.0
-    """0: its tokens do not expire."""
+    """0 means that its tokens do not expire."""
     token_locality: str = ""
     """`LOCAL`, `GLOBAL`, or empty for `LOCAL`."""
 

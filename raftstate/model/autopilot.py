@@ -6,7 +6,7 @@ from raftstate.model.wire import Row
 
 
 class AutopilotConfig(Row, frozen=True):
-    """The part of Consul's autopilot configuration that Lictor acts on, replicated.
+    """The part of Consul's autopilot configuration that Lictor acts on. It is replicated.
 
     Source: Consul's ``/v1/operator/autopilot/configuration``.
     """

@@ -60,9 +60,7 @@ class Upstream(Wire, frozen=True):
     destination_type: str = ""
     """``service`` or ``prepared_query``. A catalog registration may leave it empty, which means ``service``."""
     local_bind_address: Host = ""
-    """Empty means 127.0.0.1. The default is not filled in, because clients compare what they read with what they
-    sent.
-    """
+    """Empty means 127.0.0.1. The default is not stored, because clients compare what they read and wrote."""
     local_bind_port: int = 0
     upstream_name: str = ""
     """The stem of the environment variables (``backend`` -> ``BACKEND_ADDR``); defaults to ``destination_name``."""

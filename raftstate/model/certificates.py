@@ -11,7 +11,7 @@ class CARoot(Row, frozen=True):
     """A root certificate in the trust bundle. Exactly one root is active (signs new leaves)."""
 
     id: str
-    """Lower-case hex SHA-1 of the certificate, bytes joined by ``:``, as Consul's."""
+    """Lower-case hex SHA-1 of the certificate, with ``:`` between bytes, as in Consul."""
     name: str
     root_cert: str
     """PEM."""
@@ -37,7 +37,7 @@ class Leaf(Row, frozen=True):
 
     serial_number: str
     cert_pem: str
-    """The leaf, then any intermediate, PEM."""
+    """The leaf certificate followed by any intermediate, in PEM format."""
     private_key_pem: str
     service: str
     service_uri: str

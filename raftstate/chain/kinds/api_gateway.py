@@ -183,9 +183,9 @@ class GatewayEntry(StatusEntry, frozen=True):
         for number in duplicate_indexes(item.name for item in self.listeners):
             name = self.listeners[number].name
             yield f"Listeners[{number}].Name", f"{name!r} is the name of an earlier listener"
-        first: dict[int, Listener] = {}
+        first_on_port: dict[int, Listener] = {}
         for number, listener in enumerate(self.listeners):
-            if (other := first.setdefault(listener.port, listener)) is not listener:
+            if (other := first_on_port.setdefault(listener.port, listener)) is not listener:
                 yield from ((f"Listeners[{number}].{at}", text) for at, text in _port_conflicts(listener, other))
         for number in duplicate_indexes((item.port, item.host_pattern) for item in self.listeners):
             text = (
@@ -195,9 +195,9 @@ class GatewayEntry(StatusEntry, frozen=True):
             yield f"Listeners[{number}].Port", text
 
     def needed_level(self) -> RequiredLevel:
-        """Servers at feature level 1 reject listeners that share a port."""
-        shared = len({item.port for item in self.listeners}) < len(self.listeners)
-        return RequiredLevel(2, "sharing a port among Listeners") if shared else NO_LEVEL
+        """Return the feature level that the entry needs. Servers at level 1 reject listeners that share a port."""
+        shares_port = len({item.port for item in self.listeners}) < len(self.listeners)
+        return RequiredLevel(2, "sharing a port among Listeners") if shares_port else NO_LEVEL
 
 
 def _port_conflicts(listener: Listener, other: Listener) -> Problems:

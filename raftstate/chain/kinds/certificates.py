@@ -12,7 +12,7 @@ _CERTIFICATE_MARKER, _KEY_MARKER = "-----BEGIN CERTIFICATE-----", "PRIVATE KEY--
 
 
 class CertificateEntry(Entry, frozen=True):
-    """The fields of both kinds: PEM text if inline, otherwise paths on the gateway's host."""
+    """The fields that both kinds share. They hold PEM text if inline, otherwise paths on the gateway's host."""
 
     certificate: str = ""
     private_key: str = ""

@@ -127,7 +127,7 @@ class Rewrite(Part, frozen=True):
 
 
 class RetryFilter(Part, frozen=True):
-    """``RetryFilter``. Consul's documentation and its API client spell the last field differently."""
+    """``RetryFilter``. Consul's documentation and its API client spell ``RetryOnConnectFailure`` differently."""
 
     num_retries: int = 0
     retry_on: tuple[str, ...] = ()
@@ -219,7 +219,7 @@ class RouteService(Form, frozen=True):
 
     name: str = ""
     weight: int = 1
-    """0 receives no requests, unless all of the rule's services have weight 0."""
+    """A service with weight 0 receives no requests, unless all of the rule's services have weight 0."""
     filters: Filters | None = None
     response_filters: ResponseFilters | None = None
     limits: dict[str, Any] | None = None
@@ -234,8 +234,8 @@ class RouteService(Form, frozen=True):
 
     def needed_level(self) -> RequiredLevel:
         """Return the feature level that the service's own redirect requires."""
-        redirects = self.filters is not None and self.filters.request_redirect is not None
-        return RequiredLevel(2, "RequestRedirect of a service") if redirects else NO_LEVEL
+        has_redirect = self.filters is not None and self.filters.request_redirect is not None
+        return RequiredLevel(2, "RequestRedirect of a service") if has_redirect else NO_LEVEL
 
     def problems(self) -> Problems:
         if self.weight < 0:
@@ -243,8 +243,9 @@ class RouteService(Form, frozen=True):
 
 
 class Rule(Part, frozen=True):
-    """One of a route's ``Rules``. It applies to requests that satisfy any of its ``Matches``, or to all if it has
-    none.
+    """One of a route's ``Rules``.
+
+    It applies to requests that satisfy any of its ``Matches``, or to all requests if it has none.
     """
 
     matches: tuple[RouteMatch, ...] = ()
@@ -282,9 +283,9 @@ class Rule(Part, frozen=True):
                 for field in (field for field, value in rule_only.items() if value):
                     yield f"{at}.{field}", "applies to a whole rule: set it in the Filters of the rule"
         if any(service.weight for service in self.services):
-            for unweighted in (service.name for service in self.services if not service.weight):
+            for service_name in (service.name for service in self.services if not service.weight):
                 warn(
-                    f"service {unweighted[:80]!r} has Weight 0 and gets no requests; "
+                    f"service {service_name[:80]!r} has Weight 0 and gets no requests; "
                     "Consul would treat that as Weight 1"
                 )
 
@@ -314,8 +315,8 @@ class HttpRouteEntry(StatusEntry, frozen=True):
             yield from hostname_problems(name, f"Hostnames[{number}]")
 
     def input_problems(self) -> Problems:
-        if overriding := regex_over_longer_prefix(self, self):
-            regex, prefix = overriding
+        if conflict := regex_over_longer_prefix(self, self):
+            regex, prefix = conflict
             warn(
                 f"requests that match both the regex {regex[:80]!r} and the prefix {prefix[:80]!r} take the regex's "
                 "rule; Consul would choose the longer one"
@@ -326,7 +327,7 @@ class HttpRouteEntry(StatusEntry, frozen=True):
 def regex_over_longer_prefix(first: HttpRouteEntry, second: HttpRouteEntry) -> tuple[str, str] | None:
     """Return a path regex of ``first`` and a longer path prefix of ``second``, if they have such a pair.
 
-    Consul prefers the longer of two path matches. Here, a regular expression always wins over a prefix.
+    Consul prefers the longer of two path matches. In Lictor, a regular expression always wins over a prefix.
     """
     regex = min(_path_values(first, "regex"), key=len, default="")
     prefix = max(_path_values(second, "prefix"), key=len, default="")

@@ -78,7 +78,7 @@ class IngressListener(Part, frozen=True):
 
     port: int = 0
     protocol: str = ""
-    """Empty: tcp."""
+    """Empty means tcp."""
     tls: IngressTls | None = None
     services: tuple[IngressService, ...] = ()
 

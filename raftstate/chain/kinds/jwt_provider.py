@@ -54,11 +54,11 @@ class LocalKeys(Part, frozen=True):
         if not self.jwks:
             return
         try:
-            found = json.loads(key_set_text(self.jwks))
+            key_set = json.loads(key_set_text(self.jwks))
         except (ValueError, RecursionError):
             yield "JWKS", "must be a JSON Web Key Set in base64"
             return
-        keys = found.get("keys") if isinstance(found, dict) else None
+        keys = key_set.get("keys") if isinstance(key_set, dict) else None
         if not isinstance(keys, list) or not keys or not all(isinstance(key, dict) for key in keys):
             yield "JWKS", 'must be a JSON Web Key Set: {"keys": […]}'
         elif any(part in key for key in keys for part in JWK_PRIVATE_MEMBERS):
@@ -194,10 +194,10 @@ class ProviderEntry(Entry, frozen=True):
             )
         yield from count_problems(self.locations, "Locations")
         for number, location in enumerate(self.locations):
-            provided = [item for item in (location.header, location.query_param, location.cookie) if item is not None]
-            if len(provided) != 1:
+            sources = [item for item in (location.header, location.query_param, location.cookie) if item is not None]
+            if len(sources) != 1:
                 yield f"Locations[{number}]", "must have exactly one of Header, QueryParam and Cookie"
-            elif not provided[0].name:
+            elif not sources[0].name:
                 yield f"Locations[{number}]", "must have a Name"
         if self.clock_skew_seconds < 0:
             yield "ClockSkewSeconds", "must not be negative"
@@ -255,21 +255,21 @@ def _forwarding_problems(forwarding: JwtForwarding) -> Problems:
         names.append((f"Forwarding.ClaimHeaders[{number}].Name", header.name))
         if not header.path or not all(header.path):
             yield f"Forwarding.ClaimHeaders[{number}].Path", 'must name a claim, such as ["sub"]'
-    used: dict[str, str] = {}
+    names_by_key: dict[str, str] = {}
     for at, name in names:
-        folded = folded_name(name)
+        key = folded_name(name)
         conflict = ""
-        if folded in _RESERVED_HEADERS or folded.startswith("x-forwarded-"):
+        if key in _RESERVED_HEADERS or key.startswith("x-forwarded-"):
             conflict = f"{name!r} cannot be used because proxies set it: choose another name, such as X-Claims"
-        elif folded in used:
+        elif key in names_by_key:
             conflict = f"{name!r} is used twice: give each header its own name"
         if not name:
             yield at, "must not be empty"
-        elif conflict and "." in name + used.get(folded, ""):
+        elif conflict and "." in name + names_by_key.get(key, ""):
             warn(f"{at}: some apps read a dot in a header name as a hyphen, and for those {conflict}")
         elif conflict:
             yield at, conflict
-        used[folded] = name
+        names_by_key[key] = name
         yield from _header_name_problems(name, at)
 
 

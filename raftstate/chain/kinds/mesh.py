@@ -112,16 +112,16 @@ class MeshEntry(Entry, frozen=True):
 def normalization_of(entry: Mapping[str, Any] | None) -> RequestNormalization | None:
     """Return what a stored ``mesh`` entry specifies for incoming requests; None if that is the default."""
     http = msgspec.convert(entry.get("HTTP"), Http | None) if entry else None
-    provided = http.incoming.request_normalization if http is not None and http.incoming is not None else None
-    if provided is None:
+    block = http.incoming.request_normalization if http is not None and http.incoming is not None else None
+    if block is None:
         return None
     slashes, underscores = (
-        provided.path_with_escaped_slashes_action.upper(),
-        provided.headers_with_underscores_action.upper(),
+        block.path_with_escaped_slashes_action.upper(),
+        block.headers_with_underscores_action.upper(),
     )
     settings = RequestNormalization(
-        provided.insecure_disable_path_normalization,
-        provided.merge_slashes,
+        block.insecure_disable_path_normalization,
+        block.merge_slashes,
         slashes if slashes in ESCAPED_SLASH_ACTIONS else "",
         underscores if underscores in UNDERSCORE_ACTIONS else "",
     )

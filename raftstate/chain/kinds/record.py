@@ -9,8 +9,9 @@ from typing import Any, Literal
 from raftstate.chain.form import Form
 
 Permission = Literal["anyone", "service", "intentions", "mesh", "operator"]
-"""The ACL permission that an entry requires. ``service`` and ``intentions`` apply to the service with the entry's
-name.
+"""The ACL permission that an entry requires.
+
+``service`` and ``intentions`` apply to the service with the entry's name.
 """
 Entry = Mapping[str, Any]
 
@@ -41,8 +42,9 @@ class Kind:
     level: int = 0
     """The feature level that it requires. A new kind gets the current `raftstate.model.levels.LEVEL`."""
     destination_fields: tuple[str, ...] = ()
-    """The paths of the fields that name destination services, such as ``Routes.Destination.Service``; ``*`` matches
-    every key.
+    """The paths of the fields that name destination services, such as ``Routes.Destination.Service``.
+
+    In a path, ``*`` matches every key.
     """
     declares_service: bool = False
     """Whether an entry defines the service that it is named after, so that references to it are not dangling."""
@@ -64,7 +66,7 @@ class Kind:
         return (name for _, name in self.located_references(entry))
 
     def located_references(self, entry: Entry) -> Iterator[tuple[str, str]]:
-        """Yield the services that an entry routes to, each after the path of its field."""
+        """Yield (field path, service name) for each service that an entry routes to."""
         for path in self.destination_fields:
             yield from _service_names(entry, "", *path.split("."))
 

@@ -103,7 +103,7 @@ def with_absolute_until(entry: dict[str, Any], now: float) -> dict[str, Any]:
 
 
 def _parse_until(text: str, now: float) -> float:
-    """Raises ValueError."""
+    """Parse a time, or a duration from ``now``, into seconds since the epoch. Raises ValueError."""
     try:
         return parse_time(text)
     except ValueError:

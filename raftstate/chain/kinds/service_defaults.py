@@ -130,11 +130,11 @@ class DefaultsEntry(Entry, frozen=True):
             if key.startswith(_LAMBDA) and value == "true":
                 yield f"Meta[{key!r}]", "give the AWS Lambda function a URL, and set its host as the Destination"
         try:
-            found = destination({"Destination": self.destination})
+            external = destination({"Destination": self.destination})
             if (
-                found is not None
+                external is not None
                 and self.protocol not in ("", "tcp")
-                and any("*" in address for address in found.addresses)
+                and any("*" in address for address in external.addresses)
             ):
                 reason = "callers select the host through TLS SNI"
                 yield "Destination.Addresses", f"a wildcard host requires Protocol tcp, not {self.protocol}: {reason}"

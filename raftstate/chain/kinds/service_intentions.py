@@ -47,8 +47,9 @@ class PermissionPart(Part, frozen=True):
 
 
 class SourcePart(Form, frozen=True):
-    """One of ``Sources``. Consul also returns the precedence and legacy fields; of those, only ``LegacyMeta`` is
-    read.
+    """One of ``Sources``.
+
+    Consul also returns ``Precedence`` and the legacy fields. Of these, Lictor reads only ``LegacyMeta``.
     """
 
     field_levels: ClassVar[Mapping[str, int]] = {"jwt": 1}
@@ -92,9 +93,9 @@ class IntentionsEntry(Entry, frozen=True):
     def input_problems(self) -> Problems:
         if not self.sources:
             yield "Sources", "must not be empty: to remove all intentions of the service, delete the entry"
-        legacy = legacy_meta(self)
+        shared_meta = legacy_meta(self)
         for number, source in enumerate(self.sources or ()):
-            if (source.legacy_meta or {}) != legacy or (legacy and self.meta):
+            if (source.legacy_meta or {}) != shared_meta or (shared_meta and self.meta):
                 yield (
                     f"Sources[{number}].LegacyMeta",
                     "all sources of an entry share the same metadata: set it once, as Meta",

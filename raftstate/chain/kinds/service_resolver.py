@@ -45,7 +45,7 @@ class Redirect(Form, frozen=True):
 
 
 class Failover(Form, frozen=True):
-    """One of a resolver's ``Failover``."""
+    """One value of a resolver's ``Failover`` map."""
 
     service: str = ""
     service_subset: str = ""

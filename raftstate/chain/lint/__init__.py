@@ -22,15 +22,15 @@ WARNINGS_MAX = 50
 
 
 def warnings_about(before: ClusterView, changes: EntryChanges, intentions: Iterable[Intention] = ()) -> list[str]:
-    """Return the warnings about a write: about what it writes, and about the other routes that it breaks."""
+    """Return the warnings for a write. They cover the written entries and intentions, and routes that it breaks."""
     after = before.changed(changes)
-    written = [key for key, entry in changes.items() if entry is not None and key[0] in KINDS]
-    found = chain(
-        _about_entries(after, written),
+    written_keys = [key for key, entry in changes.items() if entry is not None and key[0] in KINDS]
+    all_warnings = chain(
+        _about_entries(after, written_keys),
         (text for intention in intentions for text in _about_intention(after, intention)),
         _about_other_routes(before, after, changes),
     )
-    warnings = list(islice(found, WARNINGS_MAX + 1))
+    warnings = list(islice(all_warnings, WARNINGS_MAX + 1))
     if len(warnings) > WARNINGS_MAX:
         warnings[-1] = f"there are more warnings; only the first {WARNINGS_MAX} are shown"
     return warnings
@@ -49,7 +49,7 @@ def _about_intention(view: ClusterView, intention: Intention) -> Iterator[str]:
 
 
 def _about_other_routes(before: ClusterView, after: ClusterView, changes: EntryChanges) -> Iterator[str]:
-    """Yield the new problems of stored routes, such as those of a listener that the write renames."""
+    """Yield the new problems of stored routes, for example when the write renames their listener."""
     old, new = GatewayRoutes(before), GatewayRoutes(after)
     for key in new.affected_by(changes):
         problems = list(new.problems(key))

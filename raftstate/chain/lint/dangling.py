@@ -31,10 +31,10 @@ _GATEWAYS = (API_GATEWAY.name, INGRESS_GATEWAY.name, TERMINATING_GATEWAY.name)
 
 def dangling_in_entry(view: ClusterView, key: EntryKey) -> Problems:
     """Yield the dangling references of an entry. A service is reported once, however often it is named."""
-    kind, reported = KINDS[key[0]], set()
+    kind, reported_services = KINDS[key[0]], set()
     for at, service in kind.located_references(view.entries[key]):
-        if service not in reported and view.lacks_service(service):
-            reported.add(service)
+        if service not in reported_services and view.lacks_service(service):
+            reported_services.add(service)
             yield at, f"service {service!r} is not registered{did_you_mean(service, view.services)}"
     if kind.write in ("service", "intentions") and not kind.declares_service:
         yield from _misspelled(view, "Name", key[1])
@@ -75,7 +75,10 @@ def _missing_certificate(view: ClusterView, at: str, reference: CertificateRef) 
 
 
 def _misspelled(view: ClusterView, at: str, name: str) -> Problems:
-    """Check the subject of a policy. Policies often precede their services, so only a likely typo is reported."""
+    """Yield a problem if the service that a policy names is probably misspelled.
+
+    Policies are often written before their services are registered, so an unknown name alone is not reported.
+    """
     if name == WILDCARD or not view.lacks_service(name) or any((kind, name) in view.entries for kind in _GATEWAYS):
         return
     known = (*view.services, *(gateway for kind in _GATEWAYS for gateway in view.names(kind)))
@@ -90,8 +93,8 @@ def _is_typo(name: str, other: str) -> bool:
     if name[:-1] == other[:-1] and name[-2:-1] in ("-", "_"):  # siblings, such as shard-a and shard-b
         return False
     first, second = Counter(name.lower()), Counter(other.lower())
-    differing = max((first - second).total(), (second - first).total())
-    return differing <= (1 if max(len(name), len(other)) > 3 else 0)
+    differences = max((first - second).total(), (second - first).total())
+    return differences <= (1 if max(len(name), len(other)) > 3 else 0)
 
 
 def parts_of(value: Any, at: str = "") -> Iterator[tuple[str, msgspec.Struct]]:

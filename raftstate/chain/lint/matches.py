@@ -1,6 +1,7 @@
 """Reasoning about request conditions: whether one match includes another, and whether one contradicts itself.
 
-The answers are conservative. If a relation cannot be proved, as between most regular expressions, it is not reported.
+The answers are conservative. A relation that cannot be proved is not reported, which is the case for most regular
+expressions.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from raftstate.model.plan import Match, QueryCondition
 from raftstate.model.regex import compiled
 
 CONDITIONS_MAX = 16
-"""The number of a match's header and query conditions that are compared with each other."""
+"""The maximum number of a match's header and query conditions that are compared with each other."""
 _PREFIX_REGEX = re.compile(r"\^?([\w/~-]*)(?:\.\*|\(\.\*\))\$?", re.ASCII)
 _RELATIVE_REGEX = re.compile(r"\^?[A-Za-z0-9]{2}[^|]*")
 
@@ -36,7 +37,7 @@ def includes(first: Match, second: Match) -> bool:
 
 
 def contradiction(match: Match) -> str:
-    """Return why no request can satisfy a match; empty if one may."""
+    """Return why no request can satisfy a match; empty if some request might."""
     if "?" in (path := match.path_exact or match.path_prefix):
         return f"the path {path[:80]!r} contains '?', but paths are matched without the query string"
     if _RELATIVE_REGEX.fullmatch(match.path_regex):
@@ -65,10 +66,10 @@ def _includes_path(first: Match, second: Match) -> bool:
 
 
 def _whole_prefix(match: Match) -> str | None:
-    """Return the prefix if the match accepts exactly the paths that have it, as ``/api/.*`` does; otherwise None."""
+    """Return the path prefix that a match is equivalent to, such as ``/api/`` for ``/api/.*``; otherwise None."""
     if match.path_regex:
-        found = _PREFIX_REGEX.fullmatch(match.path_regex)
-        return found[1] if found else None
+        parts = _PREFIX_REGEX.fullmatch(match.path_regex)
+        return parts[1] if parts else None
     return None if match.path_exact else match.path_prefix
 
 

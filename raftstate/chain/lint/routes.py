@@ -25,7 +25,7 @@ Binding = tuple[str, str, str]
 Scope = frozenset[Binding]
 """Where a route is served."""
 AFFECTED_MAX = 1000
-"""The number of stored routes that are checked again after a write."""
+"""The maximum number of stored routes that are checked again after a write."""
 _ROUTE_KINDS = frozenset(kind.name for kind in ROUTES.values())
 
 
@@ -39,7 +39,7 @@ class _RankedMatch:
 
 
 PathTable = dict[tuple[str, str], list[_RankedMatch]]
-"""Matches by exact path and prefix, in order of rank. Regular expressions have neither."""
+"""Matches in order of rank, keyed by (exact path, prefix). For a regular expression, both are empty."""
 
 
 def _by_path(matches: Iterable[_RankedMatch]) -> PathTable:
@@ -77,10 +77,10 @@ class GatewayRoutes:
     def affected_by(self, changes: EntryChanges) -> list[EntryKey]:
         """Return the other routes that share a hostname with a changed route, or whose gateway changes."""
         gateways = {name for kind, name in changes if kind == API_GATEWAY.name}
-        found = {key for key in self._routes if gateways and any(p.name in gateways for p in self._parents(key))}
+        keys = {key for key in self._routes if gateways and any(p.name in gateways for p in self._parents(key))}
         for binding in {binding for key in self._routes if key in changes for binding in self._scope(key)}:
-            found.update(self._by_binding[binding])
-        return sorted(found - changes.keys())[:AFFECTED_MAX]
+            keys.update(self._by_binding[binding])
+        return sorted(keys - changes.keys())[:AFFECTED_MAX]
 
     def _parent_problems(self, kind: str, parent: Parent, at: str) -> Problems:
         gateway = API_GATEWAY.name, parent.name
@@ -103,18 +103,18 @@ class GatewayRoutes:
             yield at, f"{text}, so it accepts only {ROUTES[protocol].name} entries"
 
     def _unserved_hostnames(self, key: EntryKey) -> Problems:
-        attached = [(parent.name, self._listeners(key[0], parent)) for parent in self._parents(key)]
-        if not attached or not all(listeners for _, listeners in attached):
-            return  # a parent is missing or hidden, and may be the one that serves them
-        pairs = [(gateway, listener) for gateway, listeners in attached for listener in listeners]
+        parent_listeners = [(parent.name, self._listeners(key[0], parent)) for parent in self._parents(key)]
+        if not parent_listeners or not all(listeners for _, listeners in parent_listeners):
+            return  # a parent is missing or hidden, and may serve these hostnames
+        pairs = [(gateway, listener) for gateway, listeners in parent_listeners for listener in listeners]
         for number, host in enumerate(self._view.form(key).hostnames):
             if any(self._hosts_at(gateway, listener, (host,)) for gateway, listener in pairs):
                 continue
             if any(common_hosts(listener.hostname, (host,)) for _, listener in pairs):
                 text = f"requests for {host!r} go to a listener with a more specific Hostname: attach the route to it"
             else:
-                served = sorted({listener.hostname for _, listener in pairs})
-                advice = did_you_mean(host, served) or f"; they serve {', '.join(served[:8])}"
+                served_hosts = sorted({listener.hostname for _, listener in pairs})
+                advice = did_you_mean(host, served_hosts) or f"; they serve {', '.join(served_hosts[:8])}"
                 text = f"none of the route's listeners serves {host!r}{advice}"
             yield f"Hostnames[{number}]", f"can never match: {text}"
 
@@ -144,19 +144,19 @@ class GatewayRoutes:
 
     def _ranked(self, route: str) -> list[_RankedMatch]:
         if route not in self._matches:
-            found = self._matches[route] = []
+            matches = self._matches[route] = []
             for number, rule in enumerate(self._view.form((HTTP_ROUTE.name, route)).rules):
-                for position, written in enumerate(rule.matches or (RouteMatch(),)):
+                for position, route_match in enumerate(rule.matches or (RouteMatch(),)):
                     at = f"Rules[{number}]" + (f".Matches[{position}]" if rule.matches[1:] else "")
-                    match = with_lower_case_headers(compiled_match(written))
-                    found.append(_RankedMatch(route, at, match, (*precedence(match), route, len(found))))
+                    match = with_lower_case_headers(compiled_match(route_match))
+                    matches.append(_RankedMatch(route, at, match, (*precedence(match), route, len(matches))))
         return self._matches[route]
 
     def _competing_routes(self, key: EntryKey) -> list[EntryKey]:
         """Return the other routes that are served wherever this one is."""
         scope = self._scope(key)
-        sharing = self._by_binding[min(scope)] if scope else ()
-        return [other for other in sharing if other != key and scope <= self._scope(other)]
+        candidates = self._by_binding[min(scope)] if scope else ()
+        return [other for other in candidates if other != key and scope <= self._scope(other)]
 
     @cached_property
     def _routes(self) -> list[EntryKey]:
@@ -164,11 +164,11 @@ class GatewayRoutes:
 
     @cached_property
     def _by_binding(self) -> dict[Binding, list[EntryKey]]:
-        found: dict[Binding, list[EntryKey]] = {}
+        routes: dict[Binding, list[EntryKey]] = {}
         for key in self._routes:
             for binding in self._scope(key):
-                found.setdefault(binding, []).append(key)
-        return found
+                routes.setdefault(binding, []).append(key)
+        return routes
 
     def _scope(self, key: EntryKey) -> Scope:
         if key not in self._scopes:
@@ -197,10 +197,12 @@ class GatewayRoutes:
         """Return the listeners that a parent reference selects, and that accept this kind of route."""
         gateway = API_GATEWAY.name, parent.name
         listeners = self._view.form(gateway).listeners if gateway in self._view.entries else ()
-        return [one for one in listeners if parent.selects(one.name, one.port) and ROUTES[one.protocol].name == kind]
+        return [
+            item for item in listeners if parent.selects(item.name, item.port) and ROUTES[item.protocol].name == kind
+        ]
 
     def _hosts_at(self, gateway: str, listener: Listener, hostnames: tuple[str, ...]) -> list[str]:
-        """Return the hostnames that reach a listener, and not a more specific one on its port."""
+        """Return the hostnames that reach a listener, excluding those of a more specific listener on its port."""
         if not (hosts := common_hosts(listener.hostname, hostnames)):
             return []
         narrower = [

@@ -14,7 +14,7 @@ from raftstate.model.intention import DENY, HTTPMatch, Permission
 from raftstate.model.plan import Match
 
 EARLIER_MAX = 128
-"""The number of earlier rules that each rule is compared with."""
+"""The maximum number of earlier rules that each rule is compared with."""
 
 
 def unreachable_in_entry(view: ClusterView, key: EntryKey) -> Problems:
@@ -37,9 +37,11 @@ def unreachable_permissions(permissions: Sequence[Permission | PermissionPart]) 
             return False  # the next permission may accept other tokens
         if permissions[earlier].action == DENY:
             return True
-        # An allow is narrower than it is written; see `proxy.authz.permission`.
+        # An allow rule matches fewer requests than its conditions suggest; see `proxy.authz.permission`.
         misses_connect = not conditions[earlier].methods and "CONNECT" in map(str.upper, conditions[later].methods)
-        misses_absent = permissions[later].action == DENY and any(one.invert for one in conditions[earlier].header)
+        misses_absent = permissions[later].action == DENY and any(
+            header.invert for header in conditions[earlier].header
+        )
         return not (misses_connect or misses_absent)
 
     matches = [

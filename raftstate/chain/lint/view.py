@@ -25,7 +25,7 @@ class ClusterView:
     registered: Collection[str] = ()
     """The names of the services in the catalog."""
     may_read: Callable[[str, str], bool] = lambda kind, name: True
-    """Whether an entry with this kind and name would be visible. If not, its absence means nothing."""
+    """Whether the token may read an entry with this kind and name. If not, a missing entry may still exist."""
     _forms: dict[EntryKey, Any] = field(default_factory=dict, init=False, repr=False)
 
     def changed(self, changes: EntryChanges) -> ClusterView:
@@ -50,8 +50,8 @@ class ClusterView:
     @cached_property
     def services(self) -> frozenset[str]:
         """The services that are registered, or that an entry such as ``service-defaults`` declares."""
-        declaring = {name for name, kind in KINDS.items() if kind.declares_service}
-        return frozenset((*self.registered, *(name for kind, name in self.entries if kind in declaring)))
+        declaring_kinds = {name for name, kind in KINDS.items() if kind.declares_service}
+        return frozenset((*self.registered, *(name for kind, name in self.entries if kind in declaring_kinds)))
 
     def lacks_service(self, name: str) -> bool:
         """Whether a service is known not to exist."""
