@@ -14,9 +14,9 @@ class CARoot(Row, frozen=True):
     """Lower-case hex SHA-1 of the certificate, with ``:`` between bytes, as in Consul."""
     name: str
     root_cert: str
-    """PEM."""
+    """In PEM format."""
     intermediate_certs: tuple[str, ...] = ()
-    """PEM; the cross-signed form of this root while an older root is still trusted."""
+    """This root's cross-signed certificate in PEM format, present while an older root is still trusted."""
     serial_number: int = 0
     signing_key_id: str = ""
     active: bool = False
@@ -74,4 +74,4 @@ class SigningMaterial(Wire, frozen=True):
 
     root: CARoot
     sealed_key: bytes
-    """AES-256-GCM under the cluster key; useless without it."""
+    """The root's private key, encrypted with AES-256-GCM under the cluster key."""

@@ -20,7 +20,7 @@ Host = Annotated[str, HOST]
 Address = Annotated[str, ADDRESS]
 """The address of a service or node. Anything but a `Host`, such as a URL, is stored with a warning."""
 TaggedAddress = Annotated[str, TAGGED_ADDRESS]
-"""An address that only clients interpret. Some, such as the Go framework Kratos, store URLs here."""
+"""An address that only clients interpret. Some clients, such as the Go framework Kratos, store URLs here."""
 
 _NOT_IN_HOST = re.compile(r"[\s/:\[\]@]")
 _USER_OR_QUERY = re.compile(r"(?:(?<=://)|^(?!.*://)).*@|\?.*", re.DOTALL)
@@ -68,13 +68,15 @@ def clean_tagged_address(value: Any) -> Any:
 
 def _invalid_host_message(text: str) -> str:
     text = _USER_OR_QUERY.sub("", text.strip()[:2048])
-    rendered = repr(text[:80])
+    quoted_text = repr(text[:80])
     if "/" in text:
         host = re.split(r"[/:]", text.rpartition("://")[2])[0][:80] or "10.0.0.1"
-        return f"{rendered} is not an IP address or hostname: omit the scheme, port and path, as in {host}"
+        return f"{quoted_text} is not an IP address or hostname: omit the scheme, port and path, as in {host}"
     if re.search(r":[0-9]+$", text):
-        return f"{rendered} has a port: specify only the address, as in 10.0.0.1, and put the port in its own field"
-    return f"{rendered} is not an IP address or hostname"
+        return (
+            f"{quoted_text} has a port: specify only the address, as in 10.0.0.1, and put the port in its own field"
+        )
+    return f"{quoted_text} is not an IP address or hostname"
 
 
 def is_clean_host(value: Any) -> bool:

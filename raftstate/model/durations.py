@@ -19,8 +19,9 @@ _NANOSECONDS_PER_MS = 1_000_000
 
 
 def parse_duration_s(value: str | int | float) -> float:
-    """Return a duration in seconds. A string is in Go's format (``1h30m``, ``15.0s``, ``0``); a number is
-    nanoseconds.
+    """Return a duration in seconds.
+
+    A string is in Go's format (``1h30m``, ``15.0s``, ``0``); a number is nanoseconds.
 
     Raises :class:`ValueError`, which quotes the input.
     """
@@ -53,8 +54,8 @@ def input_duration_s(value: str | int | float) -> float:
     """Return the seconds of a duration in a user's input; see `stored_duration_s`.
 
     A number between 1000 and 100,000,000 (0.1 s in nanoseconds) is ambiguous. If it is a whole number of
-    milliseconds, as Go clients send, it is accepted with a warning. Any other was probably meant in another unit.
-    Raises :class:`ValueError`.
+    milliseconds, as Go clients send, it is accepted with a warning. Any other number in that range is rejected,
+    because it was probably meant in another unit. Raises :class:`ValueError`.
     """
     seconds = stored_duration_s(value)
     if not isinstance(value, str) and _SECONDS_BELOW <= abs(value) < _NANOSECONDS_FROM:

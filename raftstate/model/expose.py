@@ -6,10 +6,12 @@ from raftstate.model.wire import Wire
 
 PATHS_MAX = 32
 CONNECTIONS_MAX = 256
-"""Maximum open connections on a port with exposed paths, whose clients are unauthenticated. Excess ones are closed.
+"""The maximum number of open connections on a port with exposed paths, whose clients are unauthenticated.
+
+Further connections are closed.
 """
 IDLE_S = 60.0
-"""Idle timeout of those connections."""
+"""The idle timeout of connections on such a port."""
 
 
 class ExposedPath(Wire, frozen=True):

@@ -8,7 +8,7 @@ INTENTION = "intention"
 
 
 class ExposedKey(Wire, frozen=True):
-    """Where a key was found. It holds no secret."""
+    """Where a key was found. This record holds no secret."""
 
     kind: str
     """The kind of the configuration entry, or `INTENTION`."""

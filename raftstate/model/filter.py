@@ -106,17 +106,17 @@ def patterns_in(expression: str) -> list[str]:
 
 
 def _comparisons(parsed: Any) -> list[Comparison]:
-    found = []
+    result = []
     for tree in parsed.iter_subtrees():
         operator = str(tree.data).removeprefix("not_")
         if operator == "empty":
-            found.append(Comparison(_path(tree.children[0]), operator))
+            result.append(Comparison(_path(tree.children[0]), operator))
         elif operator in ("equal", "matches", "contains", "within"):
             selector, literal = _selector_and_value(operator, tree.children)
-            found.append(
+            result.append(
                 Comparison(_path(selector), "contains" if operator == "within" else operator, _text(literal))
             )
-    return found
+    return result
 
 
 @lru_cache(maxsize=256)

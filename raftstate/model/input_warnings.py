@@ -24,7 +24,10 @@ def warn(text: str) -> None:
 
 
 class WarningsTo:
-    """Context manager that passes warnings to ``handler``. A class, because every API request enters one."""
+    """Context manager that passes warnings to ``handler``.
+
+    It is a class rather than a generator for speed, because every API request enters it.
+    """
 
     __slots__ = ("_handler", "_token")
 

@@ -19,13 +19,16 @@ from raftstate.model.wire import Wire
 
 ALLOW, DENY = "allow", "deny"
 ALLOW_JWT = "allow-jwt"
-"""How an ``allow`` that requires a JWT is stored and sent to sidecars. Users see it as ``allow`` with ``JWT``. A
-release without JWT support treats it as an unknown action, and denies.
+"""How an ``allow`` that requires a JWT is stored and sent to sidecars.
+
+Users see it as ``allow`` with ``JWT``. A release without JWT support treats it as an unknown action, and denies.
 """
 WILDCARD = "*"
 ENFORCE, RECORD, AUDIT = "enforce", "record", "audit"
-"""How a service's sidecars apply intentions. ``record`` also records the method and path of requests. ``audit``
-records them too, and allows the calls that would be denied.
+"""How a service's sidecars apply intentions.
+
+``record`` enforces them, and records the method and path of requests. ``audit`` records the same, but allows the
+calls that would be denied.
 """
 MODES = (ENFORCE, RECORD, AUDIT)
 MODE_KEY = "lictor-intentions"
@@ -87,8 +90,10 @@ class Intention(Wire, frozen=True):
     meta: dict[str, str] = {}
     precedence: int = 0
     position: int = 0
-    """Its position, from 1, in the service-intentions entry that wrote it; 0 if it was written individually. It does
-    not affect precedence: it preserves the order for clients that compare what they read with what they wrote.
+    """Its position, from 1, in the service-intentions entry that wrote it; 0 if it was written individually.
+
+    The position does not affect precedence. It preserves the order for clients that compare what they read with what
+    they wrote.
     """
     created_at: str = ""
     """RFC 3339, UTC; set by the proposer."""
@@ -96,8 +101,9 @@ class Intention(Wire, frozen=True):
     create_index: int = 0
     modify_index: int = 0
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
-    """The JWT required of every request that it allows. In a command, None leaves the requirement unspecified, and a
-    requirement without providers removes it.
+    """The JWT that every request allowed by this intention must carry.
+
+    In a command, None leaves the requirement unspecified, and a requirement without providers removes it.
     """
 
 
@@ -128,7 +134,7 @@ def display_action(action: str) -> str:
 
 
 def rank(name: str, service: str) -> int:
-    """Return how specific one side is: 0 for ``*``, 1 for a service, 2 for an instance."""
+    """Return how specific a source or destination is: 0 for ``*``, 1 for a service, 2 for an instance."""
     return 0 if name == WILDCARD else 2 if service else 1
 
 

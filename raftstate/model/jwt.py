@@ -86,7 +86,9 @@ class JwtForwarding(Wire, frozen=True):
 
     @property
     def header_names(self) -> set[str]:
-        """These header names as applications may read them: lower case, with ``-`` for ``_`` and ``.``."""
+        """The names of the forwarded headers as applications may read them: lower case, with ``-`` for ``_`` and
+        ``.``.
+        """
         names = (self.header_name, *(header.name for header in self.claim_headers))
         return {folded_name(name) for name in names if name}
 
@@ -107,7 +109,9 @@ class SidecarJwtProvider(Wire, frozen=True):
     problem: str = ""
     """Why there are no keys."""
     refreshes: int = 0
-    """Changes whenever the agent refetches the keys for an unknown one. 0 if it cannot refetch: requests do not wait.
+    """Changes whenever the agent refetches the key set because a JWT was signed with an unknown key.
+
+    It is 0 if the agent cannot refetch the key set. Requests then do not wait for a refetch.
     """
 
 

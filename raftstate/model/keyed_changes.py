@@ -18,9 +18,9 @@ def changed_items(before: Mapping[K, V], after: Mapping[K, V]) -> dict[K, V | No
     """Return the items that are new or different, and None for each key that is gone."""
     if before is after:
         return {}
-    replaced = compress(after, map(is_not, map(before.get, after), after.values()))
-    found: dict[K, V | None] = {key: after[key] for key in replaced if before.get(key) != after[key]}
-    return found | dict.fromkeys(before.keys() - after.keys())
+    replaced_keys = compress(after, map(is_not, map(before.get, after), after.values()))
+    changes: dict[K, V | None] = {key: after[key] for key in replaced_keys if before.get(key) != after[key]}
+    return changes | dict.fromkeys(before.keys() - after.keys())
 
 
 def with_items(before: dict[K, V], changes: Mapping[K, V | None]) -> dict[K, V]:

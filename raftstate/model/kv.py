@@ -25,7 +25,7 @@ class KVEntry(Row, frozen=True):
     """One key. JSON shows the value in base64, and ``null`` when it is empty."""
 
     lock_index: int
-    """How often the lock on this key was acquired."""
+    """How many times the lock on this key was acquired."""
     key: str
     flags: int
     value: bytes | None

@@ -1,9 +1,9 @@
 """Feature levels, which keep all servers' state identical during a rolling upgrade.
 
-An older server rejects or drops what only a newer one can apply, so their states would diverge permanently. To
-prevent that, the cluster has a level, which is part of its state. The leader raises it to `LEVEL` once every server
-reports that it supports that level. Until then, a write that needs the level is rejected on submission, with an error
-that names the older servers. Afterwards, no older server can join.
+An older server rejects or drops a command that only a newer server can apply, so their states would diverge
+permanently. To prevent that, the cluster has a level, which is part of its state. The leader raises it to `LEVEL`
+once every server reports that it supports that level. Until then, a write that needs the level is rejected on
+submission, with an error that names the older servers. Afterwards, no older server can join.
 
 When you add something that the last release cannot apply, declare its level where it is defined:
 
@@ -37,12 +37,14 @@ from msgspec import inspect
 from msgspec.structs import FieldInfo, fields
 
 LEVEL = 2
-"""The level that this release supports. All features added between two releases share one level: raise it with the
-first such feature after a release.
+"""The level that this release supports.
+
+All features added between two releases share one level, so raise it with the first such feature after a release.
 """
 RAFT_PROTOCOLS = tuple(f"lictor-raft/{level + 1}" for level in range(LEVEL, -1, -1))
-"""The ALPN protocols that servers offer on Raft links, preferred first. The negotiated one only identifies the
-highest level that both servers support.
+"""The ALPN protocols that servers offer on Raft links, preferred first.
+
+The negotiated protocol has no other purpose than to identify the highest level that both servers support.
 """
 
 
@@ -123,12 +125,12 @@ def _field_levels(kind: type[msgspec.Struct]) -> dict[str, int]:
 def _fields(kind: type[msgspec.Struct]) -> list[tuple[FieldInfo, int]]:
     """Return the fields of a struct that need a level or may contain values that do, each with its own level."""
     levels = _field_levels(kind)
-    found = fields(kind)
-    if unknown := levels.keys() - {field.name for field in found}:
+    all_fields = fields(kind)
+    if unknown := levels.keys() - {field.name for field in all_fields}:
         raise TypeError(f"{kind.__name__}.field_levels names {', '.join(sorted(unknown))}, which it does not have")
     return [
         (field, levels.get(field.name, 0))
-        for field in found
+        for field in all_fields
         if field.name in levels or any(map(_needs_level, _structs(inspect.type_info(field.type))))
     ]
 

@@ -157,4 +157,5 @@ def merged_closed_ports(reported: Iterable[ClosedPort]) -> tuple[ClosedPort, ...
 
 
 def _noise_last(failure: FailureStreak) -> tuple[bool, int]:
+    """Return a sort key that puts the most frequent failures first, and those that clients cause last."""
     return 0 < failure.status < 500 and not failure.entry, -failure.count

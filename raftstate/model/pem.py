@@ -21,7 +21,7 @@ _LINE_CHARS = 64
 
 @dataclass(frozen=True)
 class Block:
-    """One block. Its content is not validated: whatever loads it reports damage."""
+    """One block. Its content is not validated here: the code that loads it reports any damage."""
 
     label: str
     body: str
@@ -50,7 +50,7 @@ class Block:
 def blocks(pem: str | bytes) -> Iterator[Block]:
     """Yield the blocks of a PEM text."""
     text = pem.decode(errors="replace") if isinstance(pem, bytes) else pem
-    return (Block(*found.groups()) for found in _BLOCK.finditer(text.replace("\r\n", "\n").replace("\r", "\n")))
+    return (Block(*match.groups()) for match in _BLOCK.finditer(text.replace("\r\n", "\n").replace("\r", "\n")))
 
 
 def joined(found: Iterable[Block]) -> str:
@@ -75,7 +75,10 @@ def is_truncated(pem: str) -> bool:
 
 
 def normalized(pem: bytes) -> bytes:
-    """Return all blocks of a file in strict form. A file without any, or with a truncated certificate, is returned
-    unchanged, so that its parser reports the error."""
+    """Return all blocks of a file in strict form.
+
+    A file without blocks, or with a truncated certificate, is returned unchanged, so that its parser reports the
+    error.
+    """
     text = pem.decode(errors="replace")
     return pem if is_truncated(text) else joined(blocks(text)).encode() or pem

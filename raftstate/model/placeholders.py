@@ -24,11 +24,11 @@ def fill(text: str, value_of: Callable[[str], str | None], known: str) -> str:
     def value(match: re.Match[str]) -> str:
         if match[1] is None:
             return "${"
-        found = value_of(match[1].strip()) if match[2] else None
-        if found is None:
+        replacement = value_of(match[1].strip()) if match[2] else None
+        if replacement is None:
             raise BadPlaceholder(
                 f"Bad format {match[0][:80]!r}: the supported ${{…}} expressions are {known or 'none'}"
             )
-        return found
+        return replacement
 
     return _PLACEHOLDER.sub(value, text)

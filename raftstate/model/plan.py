@@ -107,7 +107,7 @@ class Route(Wire, frozen=True):
     jwt: JwtRequirement | None = msgspec.field(default=None, name="JWT")
     """Gateway listeners only: the JWT that requests must carry."""
     client_addresses: ClientAddresses | None = None
-    """Gateway listeners only, as are the following filters."""
+    """This filter and the following ones apply only to gateway listeners."""
     forward_auth: ForwardAuth | None = None
     compression: Compression | None = None
     grpc_web: bool = False
@@ -120,8 +120,10 @@ class Route(Wire, frozen=True):
 
     @property
     def guards(self) -> tuple[object, ...]:
-        """The settings other than ``jwt`` that restrict access. A request must not be able to bypass them with a
-        different encoding of its path."""
+        """The settings other than ``jwt`` that restrict access.
+
+        A request must not be able to bypass them with a different encoding of its path.
+        """
         settings = (self.client_addresses, self.forward_auth)
         return tuple(item for item in settings if item)
 
@@ -296,8 +298,9 @@ class Plan(Wire, frozen=True):
 
 
 TABLES: Mapping[str, Any] = {"nodes": Node, "targets": Target, "http_routes": GatewayRoute, "entrances": str}
-"""The fields of a plan that grow with the configuration, with the types of their values. Changes are sent by key,
-prefixed with the field's name, so these names are part of the wire format.
+"""The fields of a plan that grow with the configuration, with the types of their values.
+
+Changes are sent by key, prefixed with the field's name, so these names are part of the wire format.
 """
 
 

@@ -38,7 +38,7 @@ class ServiceQuery(Wire, frozen=True):
 
 
 class PreparedQuery(Row, frozen=True):
-    """A prepared query. One without a name and template belongs to a session."""
+    """A prepared query. A query that has neither a name nor a template belongs to a session."""
 
     id: str
     service: ServiceQuery

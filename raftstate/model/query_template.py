@@ -76,8 +76,8 @@ def _groups(regexp: str, name: str) -> tuple[str, ...]:
     """Return the whole match followed by its groups, or an empty tuple if the name does not match."""
     if not regexp:
         return ()
-    found = _pattern(regexp).search(name)
-    return () if found is None else (found.group(0), *(group or "" for group in found.groups()))
+    match = _pattern(regexp).search(name)
+    return () if match is None else (match.group(0), *(group or "" for group in match.groups()))
 
 
 @lru_cache(maxsize=256)

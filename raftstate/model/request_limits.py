@@ -11,8 +11,9 @@ from raftstate.model.wire import Wire
 
 CLIENT, CALLER, HEADER, CLAIM = "client", "caller", "header", "claim"
 PER = ("", CLIENT, CALLER, HEADER, CLAIM)
-"""What a limit is keyed by: nothing (all requests together), the client address, the calling service, a header value,
-or a JWT claim.
+"""What a limit is keyed by: the client address, the calling service, a header value or a JWT claim.
+
+Empty counts all requests together.
 """
 
 
@@ -43,9 +44,9 @@ class RequestLimits(Wire, frozen=True, omit_defaults=True):
     """The entry's display name, such as ``service-defaults 'api'``."""
     limits: tuple[RequestLimit, ...]
     first_only: bool = False
-    """Whether a request counts only against the first limit that it matches, or against all of them."""
+    """Whether a request counts only against the first limit that it matches, rather than against all of them."""
     shared: bool = False
-    """Whether all instances share one limit, or each has its own."""
+    """Whether all instances share one limit. Otherwise each instance has its own."""
     entry: tuple[str, ...] = ()
     """The entry's kind and name; empty if the agent runs a release before 0.4.0."""
 

@@ -72,8 +72,8 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
 
     def __add__(self, other: MirrorCounts) -> MirrorCounts:
         """Return the sum of both; ``other`` is the newer one."""
-        summed = ("same", "other", "lost", "skipped", "request_s", "mirror_s")
-        changes: dict[str, Any] = {name: getattr(self, name) + getattr(other, name) for name in summed}
+        counter_names = ("same", "other", "lost", "skipped", "request_s", "mirror_s")
+        changes: dict[str, Any] = {name: getattr(self, name) + getattr(other, name) for name in counter_names}
         return MirrorCounts(self.service, last_difference=other.last_difference or self.last_difference, **changes)
 
     @property
@@ -95,10 +95,10 @@ class MirrorCounts(Wire, frozen=True, omit_defaults=True):
 
 def merged_mirror_counts(parts: Iterable[MirrorCounts]) -> tuple[MirrorCounts, ...]:
     """Merge the counts of several workers or instances into one per service."""
-    found: dict[str, MirrorCounts] = {}
+    by_service: dict[str, MirrorCounts] = {}
     for part in parts:
-        found[part.service] = found.get(part.service, MirrorCounts(part.service)) + part
-    return tuple(found.values())
+        by_service[part.service] = by_service.get(part.service, MirrorCounts(part.service)) + part
+    return tuple(by_service.values())
 
 
 class RequestTests(Wire, frozen=True, omit_defaults=True):

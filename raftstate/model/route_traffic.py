@@ -37,7 +37,7 @@ class RouteCounts(Wire, frozen=True, omit_defaults=True):
         )
 
     def since(self, earlier: RouteCounts) -> RouteCounts:
-        """Return the increase since an earlier report. A counter that was reset has not increased."""
+        """Return the increase since an earlier report. For a counter that was reset, the increase is 0."""
         return RouteCounts(
             self.listener,
             self.route,
@@ -55,8 +55,8 @@ def histogram_sum(histograms: Iterable[Sequence[int]]) -> tuple[int, ...]:
 
 def merged_route_counts(parts: Iterable[RouteCounts]) -> tuple[RouteCounts, ...]:
     """Return one sum for each listener and route."""
-    found: dict[tuple[str, str], RouteCounts] = {}
+    totals: dict[tuple[str, str], RouteCounts] = {}
     for counts in parts:
         key = (counts.listener, counts.route)
-        found[key] = found[key].plus(counts) if key in found else counts
-    return tuple(found.values())
+        totals[key] = totals[key].plus(counts) if key in totals else counts
+    return tuple(totals.values())

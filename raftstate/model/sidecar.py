@@ -2,9 +2,9 @@
 
 The agent serves it as newline-delimited JSON at ``POST /v1/agent/connect/proxy/<sidecar-id>/stream``. Each line is a
 :class:`SidecarUpdate`. A section that is not ``None`` replaces the sidecar's copy, except that upstreams may be
-updated incrementally (``changes``). The first line carries every section, and a line with none is a heartbeat. When
-the stream ends, the sidecar reconnects and keeps its last configuration, so it allows and denies the same traffic as
-before.
+updated incrementally (``changes``). The first line carries every section, and a line without sections is a heartbeat.
+When the stream ends, the sidecar reconnects and keeps its last configuration, so it allows and denies the same
+traffic as before.
 """
 
 from __future__ import annotations
@@ -51,8 +51,9 @@ class SidecarSelf(Wire, frozen=True):
     local_port: int
     """0 if the application accepts no calls; the mesh listener then rejects every stream."""
     protocol: str = "tcp"
-    """The application's protocol: ``tcp``, ``http``, ``http2`` or ``grpc``. With ``tcp``, L7 permissions still make
-    the sidecar parse HTTP.
+    """The application's protocol: ``tcp``, ``http``, ``http2`` or ``grpc``.
+
+    With ``tcp``, L7 permissions still make the sidecar parse HTTP.
     """
     zone: str = ""
     config: dict[str, object] = {}
@@ -79,8 +80,9 @@ class Endpoint(Wire, frozen=True):
     """False if a check is critical. Such endpoints are still sent, for panic routing."""
     meta: dict[str, str] = {}
     gateway: str = ""
-    """The terminating gateway that is the next hop to an external service; ``service_id`` then names an instance of
-    that gateway. Empty if the next hop is the service's own sidecar.
+    """The terminating gateway that is the next hop to an external service.
+
+    ``service_id`` then names an instance of that gateway. Empty if the next hop is the service's own sidecar.
     """
 
 
@@ -157,9 +159,9 @@ class ListenerCertificate(Wire, frozen=True):
     """A certificate that an ingress listener serves."""
 
     certificate: str
-    """The PEM chain, leaf first, or with ``from_files`` the path of a file that contains it."""
+    """The PEM chain, leaf first. If ``from_files`` is set, this is the path of a file that contains the chain."""
     private_key: str
-    """The PEM key, or with ``from_files`` the path of a file that contains it."""
+    """The PEM key. If ``from_files`` is set, this is the path of a file that contains the key."""
     from_files: bool = False
     """The sidecar reads both files on its host, and reloads them when they change."""
     mesh_issued: bool = msgspec.field(default=False, name="OfMesh")
@@ -196,7 +198,7 @@ class ListenerTls(Wire, frozen=True):
     alpn: tuple[str, ...] = msgspec.field(default=(), name="ALPN")
     """The application protocols, preferred first.
 
-    If empty, an HTTP listener offers HTTP/2 and HTTP/1.1, and others offer none.
+    If empty, an HTTP listener offers HTTP/2 and HTTP/1.1, and a TCP listener offers none.
     """
 
 
@@ -324,7 +326,7 @@ class ProbeReport(Wire, frozen=True):
 
 
 LOG_LINES_MAX, LOG_CHARS_MAX = 300, 1000
-"""How many of a proxy's log lines are kept, and how much of each."""
+"""How many of a proxy's log lines are kept, and how many characters of each."""
 
 
 class LogLine(Wire, frozen=True):
@@ -341,15 +343,16 @@ class SidecarAck(Wire, frozen=True, omit_defaults=True):
     """What a sidecar may report when it acknowledges a line of its stream."""
 
     former_endpoints: dict[str, tuple[Endpoint, ...]] = msgspec.field(default_factory=dict, name="Left")
-    """By upstream: former endpoints that the agent has not reported as deregistered. Sent after the stream is
-    reopened, because a restarted agent does not know about them.
+    """By upstream: former endpoints that the agent has not reported as deregistered.
+
+    They are sent after the stream is reopened, because a restarted agent does not know about them.
     """
     draining: bool = False
     """The sidecar accepts no new calls, so callers should use other instances."""
     traffic: SidecarTraffic | None = None
     """Sent only to an agent that requested it with a :class:`Watch`."""
     calls: tuple[TappedCall, ...] = ()
-    """Calls that match the taps of that watch."""
+    """Calls that match the taps of the agent's :class:`Watch`."""
     probe_reports: tuple[ProbeReport, ...] = msgspec.field(default=(), name="Tried")
     version: int = 0
     """The version of the last applied line; 0 if the agent has not requested ``details``."""
@@ -364,7 +367,7 @@ class SidecarAck(Wire, frozen=True, omit_defaults=True):
     external: tuple[ExternalState, ...] = msgspec.field(default=(), name="Outside")
     """From a terminating gateway: the status of its external services. Sent with ``version``."""
     log: tuple[LogLine, ...] = ()
-    """What it has logged since the last acknowledgement. Sent only if the agent sets ``Watch.reason_codes``."""
+    """The lines logged since the last acknowledgement. Sent only if the agent sets ``Watch.reason_codes``."""
 
 
 class Watch(Wire, frozen=True, omit_defaults=True):
@@ -375,8 +378,9 @@ class Watch(Wire, frozen=True, omit_defaults=True):
     taps: tuple[Tap, ...] = ()
     """Calls that are reported as they happen."""
     details: bool = False
-    """Whether the agent accepts fields that older releases lack: how calls failed, which instances are ejected, and
-    which line was applied.
+    """Whether the agent accepts fields that older releases lack.
+
+    These fields report how calls failed, which instances are ejected, and which line was applied.
     """
     reason_codes: bool = False
     """Whether the agent accepts reason codes and the other diagnostic fields that agents before 0.4.0 reject."""
@@ -428,8 +432,9 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     changes: tuple[UpstreamChange, ...] | None = None
     """Incremental updates, sent instead of ``upstreams`` to a sidecar that supports them."""
     registered: bool | None = None
-    """False in a stream's last line if the sidecar or its instance was deregistered. Inbound calls are closed, and
-    rejected until a line sets this to True. Outbound calls continue.
+    """False in a stream's last line if the sidecar or its instance was deregistered.
+
+    Open inbound calls are closed, and new ones are rejected until a line sets this to True. Outbound calls continue.
     """
     watch: Watch | None = None
     """The sidecar reports no traffic until this is sent."""
@@ -444,7 +449,7 @@ class SidecarUpdate(Wire, frozen=True, omit_defaults=True):
     token_error: str | None = None
     """With ``registered`` False: the sidecar is still registered, but its ACL token was rejected for this reason."""
     trust: CallerTrust | None = None
-    """Agents before 0.4.0 do not send it."""
+    """Which headers the service can trust, and from whom. Agents before 0.4.0 do not send this."""
 
 
 def settings_of(config: object) -> dict[str, Any]:

@@ -43,26 +43,26 @@ def difference(before: Sequence[T], after: Sequence[T]) -> list[tuple[int, int, 
     """Return (old position, number of items removed, items inserted) for each change."""
     start = _common_prefix(before, after)
     left, right = before[start:], after[start:]
-    same = _common_prefix(left[::-1], right[::-1])
-    left, right = left[: len(left) - same], right[: len(right) - same]
+    suffix_length = _common_prefix(left[::-1], right[::-1])
+    left, right = left[: len(left) - suffix_length], right[: len(right) - suffix_length]
     if not left or not right:
         return [(start, len(left), right)] if left or right else []
     positions = dict(zip(map(id, left), count(), strict=False))
-    found: list[tuple[int, int, Sequence[T]]] = []
+    splices: list[tuple[int, int, Sequence[T]]] = []
     at = 0
-    put: list[T] = []
+    inserted_items: list[T] = []
     for item in right:
         position = positions.get(id(item), -1)
         if position < at:
-            put.append(item)
+            inserted_items.append(item)
             continue
-        if position > at or put:
-            found.append((start + at, position - at, put))
-            put = []
+        if position > at or inserted_items:
+            splices.append((start + at, position - at, inserted_items))
+            inserted_items = []
         at = position + 1
-    if at < len(left) or put:
-        found.append((start + at, len(left) - at, put))
-    return found
+    if at < len(left) or inserted_items:
+        splices.append((start + at, len(left) - at, inserted_items))
+    return splices
 
 
 def _splices(kind: Callable[..., S], before: tuple[T, ...], after: tuple[T, ...]) -> tuple[S, ...]:
@@ -75,16 +75,16 @@ def _spliced(before: tuple[T, ...], splices: Sequence[Any]) -> tuple[T, ...]:
     """Apply splices to a list. Raises ValueError if they do not fit it."""
     if not splices:
         return before
-    found: list[T] = []
+    items: list[T] = []
     at = 0
     for splice in splices:
         if not at <= splice.at <= splice.at + splice.drop <= len(before):
             raise ValueError("the update does not match the list that was last received")
-        found += before[at : splice.at]
-        found += splice.put
+        items += before[at : splice.at]
+        items += splice.put
         at = splice.at + splice.drop
-    found += before[at:]
-    return tuple(found)
+    items += before[at:]
+    return tuple(items)
 
 
 class Accepts(IntEnum):
@@ -111,9 +111,9 @@ class DeltaEncoder:
             if before is not None and (changes := changes_of(before, update.upstreams, accepts)) is not None:
                 update = replace(update, upstreams=None, changes=changes)
         if update.external is not None and accepts >= Accepts.ALL:
-            existing, self._external = self._external, by_name(update.external)
-            if existing is not None:
-                update = replace(update, external=None, external_changes=changed_items(existing, self._external))
+            previous, self._external = self._external, by_name(update.external)
+            if previous is not None:
+                update = replace(update, external=None, external_changes=changed_items(previous, self._external))
         return update
 
 
@@ -144,7 +144,7 @@ def changes_of(
     """Return the changes, or None if the reader needs the whole section."""
     if [item.name for item in before] != [item.name for item in after]:
         return None
-    found = []
+    changes = []
     for old, new in zip(before, after, strict=True):
         if old is new:
             continue
@@ -153,8 +153,8 @@ def changes_of(
         ):
             return None
         if (change := _change_of(old, new)) != UpstreamChange(new.name):
-            found.append(change)
-    return tuple(found)
+            changes.append(change)
+    return tuple(changes)
 
 
 def _change_of(old: SidecarUpstream, new: SidecarUpstream) -> UpstreamChange:

@@ -15,6 +15,6 @@ def parse_time(text: str) -> float:
 
     A time without a zone is UTC, and a date without a time means the end of that day.
     """
-    found = datetime.fromisoformat(text)
-    at = (found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp()
-    return at + 86_400.0 if text == found.date().isoformat() else at
+    moment = datetime.fromisoformat(text)
+    at = (moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)).timestamp()
+    return at + 86_400.0 if text == moment.date().isoformat() else at

@@ -21,10 +21,10 @@ SUITES = {
 
 def openssl_names(suites: Iterable[str]) -> list[str]:
     """Return the OpenSSL names of cipher suites. Raises ValueError for an unsupported one."""
-    found = []
+    names = []
     for suite in suites:
         name = suite.strip()
         if name not in SUITES and name not in SUITES.values():
             raise ValueError(f"{suite!r} is not a supported cipher suite: use one of {', '.join(SUITES)}")
-        found.append(SUITES.get(name, name))
-    return found
+        names.append(SUITES.get(name, name))
+    return names

@@ -35,11 +35,14 @@ class Refusal(Wire, frozen=True):
     """Why a service's calls were last rejected."""
 
     reason: str = ""
-    """``denied``: by an intention or the default policy. ``limited``: by a rate limit. ``unavailable``: the caller's
-    sidecar had no instance to send them to. ``revoked``: the caller's own identity is revoked.
+    """The reason code.
+
+    ``denied``: an intention or the default policy denied the calls. ``limited``: a rate limit rejected them.
+    ``unavailable``: the caller's sidecar had no instance to send them to. ``revoked``: the caller's own identity is
+    revoked.
     """
     intention_id: str = ""
-    """Empty if the default policy denied them."""
+    """Empty if the default policy denied the calls."""
     text: str = ""
     """A human-readable explanation."""
 
@@ -48,9 +51,9 @@ class RefusalCause(Wire, frozen=True):
     """The parts of a :class:`Refusal`'s text that a diagnosis uses. Releases before 0.4.0 send only the text."""
 
     detail: str = ""
-    """``unavailable``: why there was no instance. ``revoked``: the revocation."""
+    """For ``unavailable``, why there was no instance. For ``revoked``, a description of the revocation."""
     entry: tuple[str, ...] = ()
-    """``limited``: the kind and name of the entry that sets the limit."""
+    """For ``limited``, the kind and name of the entry that sets the limit."""
 
 
 NO_CAUSE = RefusalCause()
@@ -61,8 +64,10 @@ class ObservedRequest(Wire, frozen=True):
 
     method: str = ""
     path: str = ""
-    """Normalized and escaped, without the query. Method and path are empty for requests that were not recorded:
-    recording was off, there were too many, or no permission could match them.
+    """Normalized and escaped, without the query.
+
+    Method and path are empty for requests that were not recorded, because recording was off, there were too many
+    distinct requests, or no permission could match them.
     """
     last: float = 0.0
     """Seconds since the epoch."""
@@ -74,14 +79,14 @@ UNRECORDED = ("", "")
 
 def merge_requests(parts: Iterable[Iterable[ObservedRequest]]) -> tuple[ObservedRequest, ...]:
     """Merge the requests that several sidecars or workers recorded for one caller."""
-    found: dict[tuple[str, str], float] = {}
+    last_seen: dict[tuple[str, str], float] = {}
     for part in parts:
         for item in part:
             key = (item.method, item.path)
-            if key not in found and len(found) >= REQUESTS_MAX:
+            if key not in last_seen and len(last_seen) >= REQUESTS_MAX:
                 key = UNRECORDED
-            found[key] = max(found.get(key, 0.0), item.last)
-    return tuple(ObservedRequest(*key, last) for key, last in found.items())
+            last_seen[key] = max(last_seen.get(key, 0.0), item.last)
+    return tuple(ObservedRequest(*key, last) for key, last in last_seen.items())
 
 
 class CallerCounts(Wire, frozen=True, omit_defaults=True):
@@ -112,8 +117,9 @@ class CallerCounts(Wire, frozen=True, omit_defaults=True):
     Empty for calls to the sidecar's own application.
     """
     last_error: float = 0.0
-    """When an admitted call last failed, in seconds since the epoch; 0 if never. This and ``failed_by`` are sent only
-    if the agent sets ``Watch.details``, because older agents reject them.
+    """When an admitted call last failed, in seconds since the epoch; 0 if never.
+
+    This field and ``failed_by`` are sent only if the agent sets ``Watch.details``, because older agents reject them.
     """
     failed_by: str = ""
     """The most common cause among the failures at that time, such as a 500 from ``api-1``."""

@@ -38,7 +38,7 @@ T = TypeVar("T")
 
 
 def from_fields_of(kind: type[T], row: Any, **overrides: Any) -> T:
-    """Build a ``kind`` from the same-named fields of ``row``, overridden by ``own``.
+    """Build a ``kind`` from the same-named fields of ``row``, replacing those that ``overrides`` names.
 
     A field that is in neither gets its default.
     """

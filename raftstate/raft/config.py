@@ -9,9 +9,9 @@ from dataclasses import dataclass
 class RaftConfig:
     """All times are in seconds and all sizes in bytes.
 
-    The lease relies on leader stickiness: no voter helps to elect another leader within `election_timeout_min_s` of
-    hearing from one. A leader that a quorum has heard from since `t` is therefore the only leader until `t +
-    election_timeout_min_s`, minus the possible clock drift.
+    The lease relies on leader stickiness: no voter helps to elect a new leader within `election_timeout_min_s` of
+    hearing from the current leader. A leader that a quorum has heard from since `t` is therefore the only leader
+    until `t + election_timeout_min_s`, minus the possible clock drift.
     """
 
     heartbeat_s: float = 0.06
@@ -31,17 +31,19 @@ class RaftConfig:
     append_entries_max: int = 512
     inflight_messages_max: int = 64
     inflight_entries_max: int = 4096
-    """Limits the entries that a follower receives at once. Each costs it microseconds, all in one loop iteration."""
+    """Limits the entries that a follower receives at once.
+
+    Each entry takes the follower microseconds, and all are handled in one loop iteration.
+    """
     inflight_bytes_max: int = 4 * 1024 * 1024
     snapshot_chunks_inflight: int = 4
     apply_batch: int = 128
     apply_bytes: int = 256 * 1024
-    """The limits on entries and bytes that are applied before yielding to the loop; a larger entry is applied
-    alone."""
+    """How many entries and bytes are applied before yielding to the loop. A larger entry is applied alone."""
     trailing_entries: int = 2048
     """Entries kept after a snapshot is taken, so that a slightly lagging follower needs no snapshot."""
     trailing_bytes: int = 16 * 1024 * 1024
-    """Their maximum total size, since they are held in memory and one entry may be large."""
+    """The maximum total size of the trailing entries, which are held in memory and may each be large."""
     learner_lag_max: int = 64
     """A learner that is this close to the end of the leader's log becomes a voter."""
 

@@ -48,10 +48,11 @@ TransferDone = Callable[[TransferFailed | None], None]
 class RaftCore(SnapshotTransfer):
     """The Raft state of one server.
 
-    `log` is the journal, and `snapshots` the store from whose newest snapshot the state machine has already been
-    restored. `apply(index, data)` is the state machine. `bootstrap` is the first membership of a new cluster; it is
-    ignored once there is a log, and empty for a server that joins an existing cluster. `silent_since` is when, by
-    `clock`, this process locked the data directory; no earlier process can have promised anything after that.
+    `log` is the journal, and `snapshots` is the snapshot store. The state machine must already have been restored
+    from the newest snapshot. `apply(index, data)` is the state machine. `bootstrap` is the first membership of a new
+    cluster; it is ignored once there is a log, and empty for a server that joins an existing cluster. `silent_since`
+    is the time on `clock` at which this process locked the data directory; no earlier process can have promised
+    anything after that.
     """
 
     def __init__(
@@ -201,7 +202,7 @@ class RaftCore(SnapshotTransfer):
         return out
 
     def synced(self, term: int) -> None:
-        """Record that all journal writes that were pending when an Outbox of this `term` was taken are durable."""
+        """Record that the journal is synced up to the point at which an Outbox of this `term` was taken."""
         self.enter()
         if term == self.term and self.voted_for == self.id:
             self._count_vote(self.id)
@@ -270,8 +271,10 @@ class RaftCore(SnapshotTransfer):
         if self._transfer is not None:
             raise TransferFailed("leadership is already being transferred: wait for that to finish")
         if target is None:
-            live = [peer for peer in others if now - self._progress[peer].heard_at < 3 * self.config.heartbeat_s]
-            target = max(live, key=lambda peer: self._progress[peer].match, default=None)
+            live_peers = [
+                peer for peer in others if now - self._progress[peer].heard_at < 3 * self.config.heartbeat_s
+            ]
+            target = max(live_peers, key=lambda peer: self._progress[peer].match, default=None)
         if target is None or target not in others:
             raise TransferFailed(f"no other voter {target or 'is reachable'}: see `lictor operator raft list-peers`")
         self._transfer = (target, now + self.config.election_timeout_min_s * 2, done)
