@@ -86,9 +86,7 @@ class JwtForwarding(Wire, frozen=True):
 
     @property
     def header_names(self) -> set[str]:
-        """The names of the forwarded headers as applications may read them: lower case, with ``-`` for ``_`` and
-        ``.``.
-        """
+        """The forwarded headers' names as applications may read them: lower case, with ``-`` for ``_`` and ``.``."""
         names = (self.header_name, *(header.name for header in self.claim_headers))
         return {folded_name(name) for name in names if name}
 

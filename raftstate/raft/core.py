@@ -299,7 +299,8 @@ class RaftCore(SnapshotTransfer):
         if target not in self._progress:
             self._end_transfer(TransferFailed(f"{target!r} is no longer a member"))
         elif self._progress[target].match == self.last_index == self.applied:
-            # Another leader may be elected from now on, even if this transfer times out: no lease in this term.
+            # Another leader may be elected from now on, even if this transfer times out, so the lease is revoked for
+            # the rest of this term.
             self._lease_revoked = self._timeout_now_sent = True
             self._send_now.append((target, TimeoutNow(self.term)))
 
@@ -336,14 +337,14 @@ class RaftCore(SnapshotTransfer):
     # -- inspection ------------------------------------------------------------------------------------------------
 
     def lag(self) -> dict[str, int]:
-        """How many entries each other member still lacks; empty unless leading."""
+        """How many entries each other member still lacks; empty unless this server is the leader."""
         return {peer: self.last_index - progress.match for peer, progress in self._progress.items()}
 
     def disconnected(self) -> frozenset[str]:
-        """The members whose connection broke and that have not responded since; empty unless leading."""
+        """The members whose connection broke and that have not responded since; empty except on the leader."""
         return frozenset(peer for peer, progress in self._progress.items() if progress.disconnected)
 
     def last_contact_s(self) -> dict[str, float]:
-        """The seconds since each other member last responded; empty unless leading."""
+        """The seconds since each other member last responded; empty unless this server is the leader."""
         now = self._clock()
         return {peer: max(0.0, now - progress.heard_at) for peer, progress in self._progress.items()}

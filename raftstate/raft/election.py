@@ -56,7 +56,7 @@ class Election(SyncObjAdapter):
         for command, index, term in self.entries(base.index + 1, len(deps.log)):
             self._adopt_setting(index, term, command)
         now = self.enter()
-        # Unless it is new, this server may have promised not to vote just before it crashed.
+        # Just before a crash, this server may have promised a leader not to vote, unless the server is new.
         since = now if deps.silent_since is None else min(now, deps.silent_since)
         self._heard_at = since if self.term or self.first_index else NEVER
         # Campaigning is a vote for this server, so it waits until that promise expires: the old leader may still be
@@ -179,24 +179,27 @@ class Election(SyncObjAdapter):
             return
         if message.term > self.term:
             self._step_down(message.term, now)
-        granted = (
+        is_granted = (
             message.term == self.term
             and self.role == FOLLOWER
             and self.leader is None
             and self.voted_for in (None, peer)
             and self._is_up_to_date(message)
         )
-        if granted:
+        if is_granted:
             if self.voted_for is None:
                 self._set_term(self.term, peer)
             self._pre_votes = None
             self._deadline = now + self._election_timeout()
-        self._send_after_sync.append((peer, VoteReply(self.term, granted)))
+        self._send_after_sync.append((peer, VoteReply(self.term, is_granted)))
 
     # -- follower --------------------------------------------------------------------------------------------------
 
     def _follow(self, peer: str, term: int, now: float) -> bool:
-        """Accept `peer` as the leader of `term`. False if the term is stale; the reply then carries the newer one."""
+        """Accept `peer` as the leader of `term`.
+
+        Return False if `term` is stale. The caller's reply then carries this server's newer term.
+        """
         if term < self.term or (self.is_leader and term == self.term):
             return False
         if term > self.term or self.role != FOLLOWER:

@@ -22,14 +22,15 @@ def _no_restore(*_: object) -> NoReturn:
 
 
 class FollowerReplication(Election):
-    """One server's log, as a leader extends it. The leader applies its own entries the same way."""
+    """Appends the leader's entries to this server's log, and applies them. The leader applies entries here too."""
 
     def __init__(self, deps: Dependencies) -> None:
         self._apply = deps.apply
         self.backup = LogRestore(_no_restore, _no_restore)
         """Restores a backup. The driver sets it if its state machine supports restores."""
         self._leader_commit_at_start = UNKNOWN_INDEX
-        """The leader's commit index, once it covers all entries that may have been applied before a restart."""
+        """The first commit index from the leader that covers all entries that may have been applied before a restart.
+        """
         self._installing = False
         """Whether a snapshot is being restored: nothing may be applied meanwhile."""
         super().__init__(deps)
@@ -43,7 +44,7 @@ class FollowerReplication(Election):
         self._send_now.append((peer, HeartbeatReply(self.term, message.round)))
 
     def _follow_commit(self, index: int, leader_commit: int) -> None:
-        """Commit up to `index`, as far as the logs are known to match. `leader_commit`: the leader's commit index."""
+        """Commit up to `index`, where the logs are known to match. `leader_commit` is the leader's commit index."""
         if index > self.commit:
             self._set_commit(index)
         # An index committed in the leader's own term covers all earlier terms, and within a term it only grows.

@@ -23,8 +23,10 @@ log = logging.getLogger(__name__)
 
 @dataclass
 class PendingInstall:
-    """A fully received snapshot. The driver commits the writer, restores the state machine from it, and then calls
-    `installed`. On failure the server stops.
+    """A fully received snapshot.
+
+    The driver commits the writer, restores the state machine from it, and then calls `installed`. On failure the
+    server stops.
     """
 
     writer: Any
@@ -56,7 +58,7 @@ class SnapshotTransfer(Replication):
         self._receiving: _Receiving | None = None
         self._install: PendingInstall | None = None
         self.snapshot_wanted = False
-        """A follower needs a snapshot and none is intact and recent enough, so the driver should take one."""
+        """Whether the driver should take a snapshot, because a follower needs one and none is intact and recent."""
         super().__init__(deps)
 
     # -- leader ----------------------------------------------------------------------------------------------------
@@ -123,7 +125,7 @@ class SnapshotTransfer(Replication):
             self._advance_commit()
             self._send_append(peer)
         elif message.next_chunk < send.acked:
-            self._rewind_snapshot(progress, message.next_chunk)  # it has restarted and lost the chunks it had
+            self._rewind_snapshot(progress, message.next_chunk)  # the follower restarted and lost its chunks
             self._send_snapshot_chunks(peer, progress)
         elif message.next_chunk <= send.next_chunk:
             send.acknowledged(message.next_chunk)
@@ -182,8 +184,8 @@ class SnapshotTransfer(Replication):
         # Buffer a chunk that arrives early: if dropped, it would be resent only after several heartbeats.
         if 0 <= message.chunk - receiving.next_chunk < self.config.snapshot_chunks_inflight:
             receiving.ahead[message.chunk] = message.data, message.last
-        while (ready := receiving.ahead.pop(receiving.next_chunk, None)) is not None:
-            data, last = ready
+        while (next_chunk := receiving.ahead.pop(receiving.next_chunk, None)) is not None:
+            data, last = next_chunk
             receiving.writer.write(data)
             receiving.next_chunk += 1
             if last:
@@ -244,9 +246,9 @@ class SnapshotTransfer(Replication):
         self.snapshot_wanted = False
         if index <= self.first_index:
             return  # a newer snapshot from the leader was installed while this one was being written
-        keep = self._trailing_from(min(index, self.applied))
-        if keep > self.first_index:
-            self.log.compact_to(keep)
+        keep_from = self._trailing_from(min(index, self.applied))
+        if keep_from > self.first_index:
+            self.log.compact_to(keep_from)
         self.memberships.compact(index)
         self.cluster_ids.compact(index)
 

@@ -1,4 +1,4 @@
-"""Interfaces that the core uses: a log and a snapshot store. `journal.py` and `snapshots.py` are the real ones."""
+"""Interfaces that the core uses: a log and a snapshot store. `journal.py` and `snapshots.py` implement them."""
 
 from __future__ import annotations
 
@@ -22,8 +22,10 @@ class Log(Protocol):
         """Greatest index up to which every entry is synced."""
 
     def getRaftCommitIndex(self) -> int:
-        """The highest index that is known to be committed, and whose current entry has been synced. At least 1, as
-        pysyncobj expects."""
+        """The highest index that is known to be committed, and whose current entry has been synced.
+
+        It is at least 1, as pysyncobj expects.
+        """
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
         """Store a hint for the next start. It does not trigger a sync."""
@@ -43,7 +45,7 @@ class Log(Protocol):
     def clear(self) -> None: ...
     def deleteEntriesFrom(self, entryFrom: int) -> None: ...
     def compact_to(self, index: int) -> None:
-        """Forget the entries below `index`; its own record stays as the first."""
+        """Drop the entries below `index`. The record at `index` becomes the first one."""
 
     def reset_to(self, index: int, term: int) -> None:
         """Restart the log after an installed snapshot, with a single record at (index, term)."""
@@ -104,5 +106,7 @@ class Dependencies:
     base: Base
     recovery: Recovery | None = None
     silent_since: float | None = None
-    """The time, by `clock`, after which no earlier process of this server can have promised anything. None means
-    now."""
+    """The time, by `clock`, after which no earlier process of this server can have promised anything.
+
+    None means the time at which the core is created.
+    """

@@ -23,7 +23,7 @@ class LogSetting(Generic[T]):
 
     @property
     def index(self) -> int:
-        """Index of the newest entry that set it."""
+        """Index of the newest entry that set the value."""
         return self._values[-1][0]
 
     @property

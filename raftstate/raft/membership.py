@@ -26,7 +26,7 @@ class Members(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, members: Iterable[Member]) -> Members:
-        """Build from members in any order; a later one of the same id wins."""
+        """Build from members in any order; if two have the same ID, the later one wins."""
         by_id = {member.id: member for member in members}
         return cls(tuple(by_id[key] for key in sorted(by_id)))
 

@@ -1,6 +1,6 @@
 """The raft messages: fixed schemas, MessagePack arrays, no `pickle`.
 
-Every reply carries its sender's term, so that a stale one can be dropped and a stale leader learns that it is stale
+Every reply carries its sender's term, so that a stale reply can be dropped and a stale leader learns that it is stale
 (pysyncobj's `next_node_idx` has no term). `round` is the leader's own counter; a follower only echoes it.
 
 Names and meanings follow the Raft paper (Ongaro, Ousterhout 2014), Ongaro's thesis 6.4 (ReadIndex), 9.6 (PreVote)
@@ -35,13 +35,13 @@ class PreVote(_Message, frozen=True, tag=1):
 
 
 class PreVoteReply(_Message, frozen=True, tag=2):
-    """`term` is the requested term if granted, and the replier's own otherwise."""
+    """The reply to a `PreVote`. `term` is the requested term if it is granted, and otherwise the sender's own."""
 
     granted: bool
 
 
 class RequestVote(_Message, frozen=True, tag=3):
-    """`transfer` is set when the leader itself asked for this election: it overrides leader stickiness."""
+    """Asks for a vote. `transfer` is set if the leader requested this election, and overrides leader stickiness."""
 
     last_index: Count
     last_term: Count
@@ -60,13 +60,13 @@ class Heartbeat(_Message, frozen=True, tag=5):
 
 
 class HeartbeatReply(_Message, frozen=True, tag=6):
-    """Promises nothing about the replier's disk, so it is sent without waiting for a sync."""
+    """The reply to a `Heartbeat`. It promises nothing about the sender's disk, so it does not wait for a sync."""
 
     round: Count
 
 
 class AppendEntries(_Message, frozen=True, tag=7):
-    """Entries follow `prev_index` without gap; each is (term, command)."""
+    """Replicates the entries that directly follow `prev_index`. Each entry is (term, command)."""
 
     prev_index: Count
     prev_term: Count
@@ -90,7 +90,7 @@ class AppendReply(_Message, frozen=True, tag=8):
 
 
 class InstallSnapshot(_Message, frozen=True, tag=9):
-    """One chunk of the snapshot at (`index`, `snapshot_term`). `members` is that index's membership, encoded."""
+    """One chunk of the snapshot at (`index`, `snapshot_term`). `members` is the encoded membership at `index`."""
 
     index: Count
     snapshot_term: Count
@@ -103,7 +103,7 @@ class InstallSnapshot(_Message, frozen=True, tag=9):
 
 
 class SnapshotReply(_Message, frozen=True, tag=10):
-    """`next_chunk` is what the receiver wants next; `done` once the snapshot is durable and restored."""
+    """`next_chunk` is the chunk that the follower needs. `done` is set once the snapshot is durable and restored."""
 
     index: Count
     next_chunk: Count

@@ -30,7 +30,7 @@ class SnapshotSend:
     next_chunk: int = 0
     """Number of the chunk that is sent next."""
     acked: int = 0
-    """Chunks the follower has written."""
+    """The number of chunks that the follower has written."""
     finished: bool = False
     _buffered: deque[bytes] = field(default_factory=deque)
     _first_buffered: int = 0
@@ -46,7 +46,7 @@ class SnapshotSend:
         return (self._buffered[offset] if offset < len(self._buffered) else b""), self.finished
 
     def acknowledged(self, chunks: int) -> None:
-        """Record how many chunks the follower has. The last is kept, in case its reply is lost."""
+        """Record how many chunks the follower has. The last chunk is kept, in case its reply is lost."""
         self.acked = chunks
         while self._first_buffered < chunks - 1 and self._buffered:
             self._buffered.popleft()
@@ -69,7 +69,10 @@ class SnapshotSend:
 
 @dataclass
 class Progress:
-    """Mutated only by the core, while it leads. Always ``0 <= match < next <= last index + 1``."""
+    """What the leader knows about one follower. Only the leader's core mutates it.
+
+    The invariant is ``0 <= match < next <= last index + 1``.
+    """
 
     config: RaftConfig
     next: int
@@ -87,12 +90,12 @@ class Progress:
     snapshot: SnapshotSend | None = None
     """The snapshot being sent, if any. No append is sent meanwhile."""
     heard_at: float = 0.0
-    """When its last reply in our term arrived, by our clock."""
+    """When the follower's last reply in our term arrived, by our clock."""
     disconnected: bool = False
-    """Whether its connection broke after that."""
+    """Whether the connection to the follower broke after that reply."""
     acked_round: int = 0
     stalled_rounds: int = 0
-    """Heartbeat replies since its last reply to an append."""
+    """The number of heartbeat replies since the follower's last reply to an append."""
     commit_sent: int = 0
     _inflight: deque[tuple[int, int]] = field(default_factory=deque)
     """(last index, bytes) of the appends in flight. Indexes increase, and lie between `match` and `next`."""
@@ -123,8 +126,8 @@ class Progress:
     def accepted(self, match: int) -> bool:
         """Record that the follower has everything up to `match`. Return whether that is more than was known."""
         self.stalled_rounds = 0
-        advanced = match > self.match
-        if advanced:
+        has_advanced = match > self.match
+        if has_advanced:
             self.match = match
         self.next = max(self.next, match + 1)
         while self._inflight and self._inflight[0][0] <= match:
@@ -132,10 +135,10 @@ class Progress:
         if self.probing:
             # Discard any optimistic progress: the pipeline starts at the known matching index.
             self.probing, self.probe_sent, self.next = False, False, self.match + 1
-        return advanced
+        return has_advanced
 
     def rejected(self, prev_index: int, candidate: int) -> bool:
-        """Record that it lacks `prev_index` and may match at `candidate`. Return False if the reply is stale."""
+        """Record that the follower lacks `prev_index` and may match at `candidate`. Return False if stale."""
         self.stalled_rounds = 0
         if prev_index <= self.match or prev_index >= self.next:
             return False

@@ -118,8 +118,8 @@ class SyncObjAdapter(SyncObj):  # type: ignore[misc]
         self._SyncObj__raftLastApplied = applied
         # Unlike pysyncobj's, the journal's commit index is recorded along with the entries it covers (like etcd's
         # HardState), so a server that reaches no leader after a restart still recovers its previous state.
-        known = log.getRaftCommitIndex()
-        self._SyncObj__raftCommitIndex = max(applied, min(known, self.last_index) if known > 1 else 0)
+        stored_commit = log.getRaftCommitIndex()
+        self._SyncObj__raftCommitIndex = max(applied, min(stored_commit, self.last_index) if stored_commit > 1 else 0)
 
     def enter(self) -> float:
         """Make this core's clock the one that pysyncobj reads; return the time."""
@@ -173,7 +173,7 @@ class SyncObjAdapter(SyncObj):  # type: ignore[misc]
 
     @property
     def first_index(self) -> int:
-        """Index of the log's first record, which is a position only: its entry may be gone."""
+        """Index of the log's first record, which only marks a position: its command may have been discarded."""
         return self.log.first_index
 
     @property
@@ -188,7 +188,7 @@ class SyncObjAdapter(SyncObj):  # type: ignore[misc]
 
     @property
     def noop_index(self) -> int:
-        """Index of the no-op that this leadership began with."""
+        """Index of the no-op entry that this server appended when it became the leader."""
         return int(self._SyncObj__noopIDx or 0)
 
     # -- log ---------------------------------------------------------------------------------------------------------
@@ -258,14 +258,14 @@ class SyncObjAdapter(SyncObj):  # type: ignore[misc]
         self._SyncObj__commandsWaitingCommit[index].append((self.term, done))
 
     def _take_waiting(self, index: int) -> list[tuple[int, Callable[[Any, Any], None]]]:
-        found: list[tuple[int, Callable[[Any, Any], None]]] = self._SyncObj__commandsWaitingCommit.pop(index, [])
-        return found
+        callbacks: list[tuple[int, Callable[[Any, Any], None]]] = self._SyncObj__commandsWaitingCommit.pop(index, [])
+        return callbacks
 
     def _take_all_waiting(self) -> list[Callable[[Any, Any], None]]:
         waiting = self._SyncObj__commandsWaitingCommit
-        found = [done for index in sorted(waiting) for _, done in waiting[index]]
+        callbacks = [done for index in sorted(waiting) for _, done in waiting[index]]
         waiting.clear()
-        return found
+        return callbacks
 
     # -- pysyncobj's hooks, and its methods that must not run --------------------------------------------------------
 

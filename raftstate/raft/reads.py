@@ -1,7 +1,7 @@
 """Linearizable reads: ReadIndex with quorum rounds, and the leader lease (Raft thesis 6.4).
 
 A *round* is a number that the leader includes in its messages and followers echo. A quorum that echoes round r has
-seen this leader after r began, by the leader's clock. Many reads share one round.
+seen this leader at some time after the leader began round r. Many reads share one round.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Reads:
         """(round, when it began), oldest first; the head is the newest round a quorum has echoed."""
         self._confirmed = False
         self._waiting: deque[tuple[int, int, ReadDone]] = deque()
-        """(round needed, read index, done), in order of both."""
+        """(round needed, read index, done), ascending in both round and index."""
         self._next: list[tuple[int, ReadDone]] = []
         """Reads that wait for the next round to begin."""
 
@@ -34,7 +34,7 @@ class Reads:
 
     @property
     def wants_round(self) -> bool:
-        """Whether a round should begin now: reads are queued, and no earlier one waits for a round in flight."""
+        """Whether a round should begin now: reads are queued, and no earlier read waits for a round in flight."""
         return bool(self._next) and not self._waiting
 
     def begin_round(self, now: float) -> int:
@@ -59,12 +59,12 @@ class Reads:
         return ready
 
     def lease_start(self) -> float | None:
-        """Return when the newest round that a quorum confirmed began; None before the first one."""
+        """Return the start time of the newest round that a quorum has confirmed; None if there is none yet."""
         return self._round_starts[0][1] if self._confirmed else None
 
     def fail(self) -> list[ReadDone]:
         """Return all waiting reads, because leadership was lost."""
-        lost = [done for _, _, done in self._waiting] + [done for _, done in self._next]
+        callbacks = [done for _, _, done in self._waiting] + [done for _, done in self._next]
         self._waiting.clear()
         self._next.clear()
-        return lost
+        return callbacks

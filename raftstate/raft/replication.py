@@ -32,7 +32,7 @@ class Replication(FollowerReplication):
         """Reads that arrived before this term's initial no-op entry was committed."""
         self._heartbeat_at = 0.0
         self._notice_at: float | None = None
-        """When the commit index is sent to followers that have had no append since."""
+        """When to send the commit index to the followers that have not received it in an append by then."""
         self._has_new_entries = False
         """Whether the log has grown since appends were last sent."""
         self._waiting_bytes = 0
@@ -134,18 +134,19 @@ class Replication(FollowerReplication):
         for peer in list(self._progress):
             self._send_append(peer, cache)
         if self._notice_at is not None and not any(map(self._needs_commit_notice, self._progress.values())):
-            self._notice_at = None  # the appends have carried it
+            self._notice_at = None  # the appends have carried the commit index
 
     def _send_append(self, peer: str, cache: dict[int, tuple[AppendEntries, int]] | None = None) -> None:
-        """Send a follower what it lacks, within its limits. `cache` caches this pass's messages and sizes by index.
+        """Send a follower the entries that it lacks, within the flow control limits.
 
-        Followers at the same index get the same message object, so it is encoded only once.
+        `cache` holds this pass's messages and their sizes by index. Followers at the same index get the same message
+        object, so it is encoded only once.
         """
         progress = self._progress[peer]
         last = self.last_index
         while progress.can_send() and (progress.probing or progress.next <= last):
             previous = progress.next - 1
-            if cache is None or (ready := cache.get(previous)) is None:
+            if cache is None or (cache_entry := cache.get(previous)) is None:
                 previous_term = self.term_at(previous)
                 if previous_term is None:
                     self._begin_snapshot(peer, progress)
@@ -156,7 +157,7 @@ class Replication(FollowerReplication):
                 if cache is not None:
                     cache[previous] = message, size
             else:
-                message, size = ready
+                message, size = cache_entry
             end = previous + len(message.entries)
             self._send_now.append((peer, message))
             progress.commit_sent = max(progress.commit_sent, min(self.commit, end))
@@ -224,7 +225,8 @@ class Replication(FollowerReplication):
             progress.stalled_rounds, progress.probe_sent = 0, False
             self._send_append(peer)
         elif progress.match < progress.next - 1:
-            # It replies to heartbeats but not to appends: they were lost, or its disk is slow. A probe tells which.
+            # The follower replies to heartbeats but not to appends. Either the appends were lost, or its disk is
+            # slow. A probe shows which.
             progress.stalled_rounds += 1
             if progress.stalled_rounds >= 3:
                 progress.restart_after_loss()
@@ -241,7 +243,7 @@ class Replication(FollowerReplication):
         return progress.match if progress else 0
 
     def _advance_commit(self) -> None:
-        """Commit what a majority holds durably, if it is of this term (paper 5.4.2)."""
+        """Commit the highest entry that is durable on a majority, if it is from this term (Raft paper 5.4.2)."""
         if self.commit >= self.last_index:
             return
         index = int(self.members.quorum_value(self._durable_index_of))
@@ -250,8 +252,8 @@ class Replication(FollowerReplication):
             if self._notice_at is None and self._progress:
                 self._notice_at = self._clock() + self.config.commit_notice_s
             if self.commit >= self.noop_index and self._early_reads:
-                early, self._early_reads = self._early_reads, []
-                for done in early:
+                early_reads, self._early_reads = self._early_reads, []
+                for done in early_reads:
                     self.read_index(done)
 
     def _needs_commit_notice(self, progress: Progress) -> bool:
@@ -327,7 +329,7 @@ class Replication(FollowerReplication):
         """Track the progress of exactly the other current members."""
         now = self._clock()
         others = {member.id for member in self.members.all if member.id != self.id}
-        for removed in set(self._progress) - others:
-            del self._progress[removed]
-        for added in sorted(others - set(self._progress)):
-            self._progress[added] = Progress(self.config, next=self.last_index + 1, heard_at=now)
+        for peer in set(self._progress) - others:
+            del self._progress[peer]
+        for new_peer in sorted(others - set(self._progress)):
+            self._progress[new_peer] = Progress(self.config, next=self.last_index + 1, heard_at=now)

@@ -55,7 +55,7 @@ class LogRestore:
             self.reset()
             self._term, self._restorer = term, self._begin()
         elif self._restorer is None or term != self._term:
-            return False  # it began under another leader or before a snapshot, so all servers ignore it
+            return False  # the restore began under another leader or before a snapshot, so all servers ignore it
         elif kind == ABORT:
             self.reset()
         elif kind == PART:

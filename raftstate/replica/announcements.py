@@ -21,7 +21,7 @@ _ELECTIONS = counter(
 
 
 class Announcements:
-    """The members, leader, role and cluster ID last announced. `announce` announces any changes to them."""
+    """Remembers the last announced members, leader, role and cluster ID, so that `announce` reports only changes."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers

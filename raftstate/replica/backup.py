@@ -15,23 +15,24 @@ from raftstate.storage.snapshot_format import SnapshotDecoder, SnapshotEncoder, 
 
 READ_BYTES = 256 * 1024
 SPOOL_BYTES = 4 * 1024 * 1024
-"""A backup up to this size is kept in memory while it is restored, a larger one in an unnamed temporary file."""
+"""A backup up to this size is kept in memory while it is restored. A larger one goes to an unnamed temporary file."""
 PARTS_IN_FLIGHT = 8
-"""Parts proposed at a time: enough to keep the disks busy without crowding out other writes."""
+"""The number of parts that are proposed at a time: enough to keep the disks busy without crowding out other writes.
+"""
 
 
 async def save(machine: StateMachine, header: SnapshotHeader) -> AsyncIterator[bytes]:
     """Yield the current state in the snapshot file format, yielding to the event loop between chunks."""
     encoder = SnapshotEncoder(header)
-    frozen = machine.snapshot()
+    snapshot = machine.snapshot()
     try:
         yield encoder.start()
-        for chunk in frozen:
+        for chunk in snapshot:
             yield encoder.chunk(chunk)
             await asyncio.sleep(0)
         yield encoder.finish()
     finally:
-        frozen.close()
+        snapshot.close()
 
 
 class RestoreGuard:
@@ -44,7 +45,7 @@ class RestoreGuard:
 
     @contextmanager
     def exclusive(self) -> Iterator[None]:
-        """Raises TooBusy while another restore is in the log."""
+        """Guard a restore, and abort it if the block raises. Raises TooBusy while another restore is in the log."""
         if self._in_progress:
             raise TooBusy(
                 "another backup is being restored, so this restore was not started: wait for that one to finish, "
@@ -54,7 +55,7 @@ class RestoreGuard:
         try:
             yield
         except BaseException:
-            self._abandon(ABORT)  # otherwise the servers would keep waiting for its end, and take no snapshots
+            self._abandon(ABORT)  # otherwise the servers would wait for END forever, and take no snapshots
             raise
         finally:
             self._in_progress = False
@@ -81,11 +82,11 @@ async def restore(
                 pass
             _spool(spool, data)
         decoder.finish()
-        verified = await asyncio.to_thread(_verify, spool, scratch)
+        scratch_state = await asyncio.to_thread(_verify, spool, scratch)
         try:
-            admit(verified)
+            admit(scratch_state)
         finally:
-            await asyncio.to_thread(verified.discard)
+            await asyncio.to_thread(scratch_state.discard)
         with exclusive():
             await _propose_all(spool, propose)
 
@@ -123,7 +124,7 @@ async def _propose_batch(propose: Callable[[bytes], Awaitable[object]], batch: l
 
 
 def _verify(spool: IO[bytes], scratch: Callable[[], StateRestorer]) -> StateRestorer:
-    """Read the whole backup as the servers will, because one that they cannot read would stop them all."""
+    """Read the whole backup as the servers will, because an unreadable backup would stop them all."""
     restorer = scratch()
     for chunk in _chunks(spool):
         restorer.feed(chunk)

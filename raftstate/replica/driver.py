@@ -30,9 +30,10 @@ APPLY_LATER_S = 0.002
 
 
 class RunSync(Protocol):
-    """Makes a group durable off the loop, then calls `done(error or None)` on the loop.
+    """Makes a group of journal writes durable off the loop, then calls `done(error or None)` on the loop.
 
-    With `inline` it may instead sync inline. It then returns True or raises JournalFailed, and `done` is not called.
+    If `inline` is set, it may sync on the loop instead. It then returns True or raises JournalFailed, and `done` is
+    not called.
     """
 
     def __call__(self, group: Group, done: SyncDone, /, *, inline: bool) -> bool: ...
@@ -50,7 +51,11 @@ class Loop(Protocol):
 
 
 class Driver:
-    """`send` must not block; `after` runs in each pump; `on_failure` gets the reason once if the driver stops."""
+    """Connects one core to its journal, the transport and the event loop.
+
+    `send` must not block. `after` runs in each pump. `on_failure` is called once, with the error, if the driver
+    fails.
+    """
 
     def __init__(
         self,
@@ -93,7 +98,7 @@ class Driver:
             self.wake()
 
     def pump_if_woken(self) -> None:
-        """Pump now if there is new input: no more will arrive in this turn of the loop."""
+        """Pump now if there is new input. Call it when no more input will arrive in this loop iteration."""
         if self._woken:
             self._pump()
 
@@ -107,9 +112,9 @@ class Driver:
             return
         try:
             core = self._core
-            # Send and sync first, since others wait for that; apply while the disks are working.
+            # Send and sync first, since other servers wait for that; apply while the disks are working.
             sync_started = self._send_and_sync()
-            more = False
+            has_more = False
             if sync_started and not apply_now and not core.is_leader:
                 self._apply_later()
             else:
@@ -118,14 +123,14 @@ class Driver:
                     self._apply_timer = None
                 has_unapplied = core.applied < core.commit
                 if has_unapplied:
-                    more = core.apply_committed()
+                    has_more = core.apply_committed()
                 self._after()
                 if has_unapplied and not core.outbox_empty:
                     self._send_and_sync()
         except BaseException as error:  # noqa: BLE001 - a core in an unknown state must stop, whatever the error
             self.fail(error)
             return
-        if more:
+        if has_more:
             self.wake()
         self._set_timer()
 
@@ -139,7 +144,7 @@ class Driver:
         self._pump(apply_now=True)
 
     def _send_and_sync(self) -> bool:
-        """Send what may be sent; return whether a sync was begun."""
+        """Send the messages that are ready, and sync the journal. Return whether a background sync was started."""
         core = self._core
         if not core.outbox_empty:
             out = core.take_outbox()
@@ -170,13 +175,13 @@ class Driver:
             if self._idle and not self.syncing:
                 self._journal.on_idle()
             self._idle = True
-            due = self._core.next_deadline() <= self._clock()
-            if due:
+            is_due = self._core.next_deadline() <= self._clock()
+            if is_due:
                 self._core.tick()
         except BaseException as error:  # noqa: BLE001 - as in `_pump`
             self.fail(error)
             return
-        if due:
+        if is_due:
             self._pump()
         else:
             self._set_timer()

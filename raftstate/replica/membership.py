@@ -80,14 +80,14 @@ class Membership:
         except RaftError as error:
             raise MembershipRefused(f"{server!r} cannot be added: {error}") from None
         await self._wait_committed(core, timeout_s)
-        present = core.members.get(server)
-        if present is None or not present.voter or present.address != address:
-            member = Member(server, address, bool(present and present.voter))
+        existing_member = core.members.get(server)
+        if existing_member is None or not existing_member.voter or existing_member.address != address:
+            member = Member(server, address, bool(existing_member and existing_member.voter))
             await self._propose(lambda core, done: core.change_members(lambda all: all.put(member), done), timeout_s)
 
         def is_voter() -> bool:
-            found = core.members.get(server)
-            return found is None or (found.voter and core.membership_index <= core.commit) or not core.is_leader
+            current = core.members.get(server)
+            return current is None or (current.voter and core.membership_index <= core.commit) or not core.is_leader
 
         try:
             await self._conditions.until(is_voter, timeout_s)

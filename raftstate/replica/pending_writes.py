@@ -28,7 +28,7 @@ class PendingWrites:
     def __init__(self, clock: Callable[[], float]) -> None:
         self._clock = clock
         self._deadlines: dict[Write, tuple[float, float]] = {}
-        """(deadline, seconds allowed)"""
+        """The deadline and the timeout of each write, in seconds."""
         self._timer: asyncio.TimerHandle | None = None
         self.submissions = Submissions(self.remove)
 
@@ -43,9 +43,9 @@ class PendingWrites:
 
     def remove(self, write: Write) -> None:
         """Record that a write has its outcome."""
-        found = self._deadlines.pop(write, None)
-        if found is not None:
-            deadline, timeout_s = found
+        entry = self._deadlines.pop(write, None)
+        if entry is not None:
+            deadline, timeout_s = entry
             _COMMIT.labels().observe(self._clock() - (deadline - timeout_s))
             _PROPOSALS.labels().add()
 

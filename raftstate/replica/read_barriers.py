@@ -50,7 +50,7 @@ class ReadBarriers:
         self._start_until = self._clock() + START_WAIT_S
 
     async def barrier(self, mode: ReadMode = "default", timeout_s: float = 5.0) -> ReadStamp:
-        """Return once the state may be read in this mode. Read it without awaiting in between.
+        """Return once the state may be read in this mode. The caller must then read it without awaiting first.
 
         - `stale`: on any server, immediately, except in the first seconds after startup.
         - `default`: on the leader under its lease; otherwise like `consistent`.

@@ -108,7 +108,7 @@ class Replica:
         self._restore_guard = backup.RestoreGuard(self._abandon_restore)
         self.announcements = Announcements(peers)
         self.wait_reason = ""
-        """Why this server has not started yet, for errors."""
+        """Why this server has not started yet, for use in error messages."""
 
     # -- lifecycle -------------------------------------------------------------------------------------------------
 
@@ -279,7 +279,7 @@ class Replica:
         return self._running_core().members.all
 
     def status(self) -> RaftStatus:
-        """This server's view of the cluster, for operators; also after a failure."""
+        """This server's view of the cluster, for operators. It is also available after a failure."""
         core = self._core
         if core is None:
             raise Stopped("this server has not started yet")
@@ -320,12 +320,12 @@ class Replica:
         self._driver.on_message()
 
     def delivered(self) -> None:
-        """Reply to the messages delivered in this loop iteration, now that the connection has no more."""
+        """Reply to the messages delivered in this loop iteration, once the connection has no more to deliver."""
         if self._driver is not None:
             self._driver.pump_if_woken()
 
     def peer_lost(self, peer: str) -> None:
-        """The connection to `peer` broke."""
+        """Record that the connection to `peer` broke."""
         if self._core is not None and self._driver is not None:
             self._core.peer_lost(peer)
 
@@ -401,7 +401,7 @@ class Replica:
         try:
             self._running_core().propose_restore(step, lambda _value, _error: None)
         except RaftError:
-            return  # losing leadership has already cancelled it
+            return  # losing leadership has already cancelled the restore
         self._wake_driver()
 
     def _replaced_by_backup(self, replaced: Any) -> None:

@@ -39,7 +39,7 @@ class SnapshotTask:
     def __init__(self, core: RaftCore, machine: StateMachine, store: Snapshots) -> None:
         self.index = core.applied
         self.bytes = 0
-        """State written so far."""
+        """The number of bytes of state written so far."""
         term = core.term_at(self.index)
         assert term is not None, "the log keeps applied entries until a snapshot covers them"
         self._core = core
@@ -93,19 +93,20 @@ class SnapshotManager:
         self.index = 0
         """The index of the newest snapshot."""
         self.logged_bytes = 0
-        """Bytes of commands applied since then; the replica counts them."""
+        """The size of the commands applied since the newest snapshot. The replica updates it."""
         self._machine, self._store, self._clock = machine, store, clock
         self._entries, self._bytes = entries, bytes_
         self._on_written, self._on_replaced = on_written, on_replaced
         self._size = 0
         self._restored = False
-        """Whether a backup was restored since the newest snapshot, so that the log contains all of it."""
+        """Whether a backup was restored since the newest snapshot, in which case the log contains the whole backup.
+        """
         self._writing = self._installing = False
 
     async def load(self, first_entry: int) -> None:
         """Load the newest snapshot at startup. ``first_entry`` is the index of the journal's first entry, or 0.
 
-        Raises JournalDamaged if no snapshot covers the entries before that one.
+        Raises JournalDamaged if no snapshot covers the earlier entries.
         """
         meta = await asyncio.to_thread(self._store.latest, first_entry)
         if meta is not None:
@@ -135,13 +136,13 @@ class SnapshotManager:
 
     def _needs_snapshot(self, core: RaftCore) -> bool:
         """Whether the log has grown enough for a snapshot. The threshold rises with the size of the state."""
-        new = core.applied - self.index
-        grown = new >= self._entries or self.logged_bytes >= self._bytes
-        if not core.snapshot_wanted and not (grown and self.logged_bytes >= self._size // 4):
+        new_entries = core.applied - self.index
+        has_grown = new_entries >= self._entries or self.logged_bytes >= self._bytes
+        if not core.snapshot_wanted and not (has_grown and self.logged_bytes >= self._size // 4):
             return False
         term = core.term_at(core.applied)
         # A follower may need a new snapshot even without new entries, if the last one is damaged.
-        return (new > 0 or core.snapshot_wanted) and term is not None and not core.backup.in_progress(term)
+        return (new_entries > 0 or core.snapshot_wanted) and term is not None and not core.backup.in_progress(term)
 
     async def _take_snapshot(self, core: RaftCore) -> None:
         with _SNAPSHOTS.labels("write").measure():
@@ -179,10 +180,10 @@ class SnapshotManager:
         finally:
             self._installing = False
         # Stale reads have seen the old state until now. There must be no await from here on.
-        replaced = restorer.finish()
+        old_state = restorer.finish()
         core.installed()
         self.index = install.index
-        self._on_replaced(replaced)
+        self._on_replaced(old_state)
 
 
 def _feed(restorer: StateRestorer, chunks: Iterable[bytes]) -> None:

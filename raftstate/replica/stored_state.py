@@ -53,10 +53,10 @@ def read_stored_state(disk: Disk, directory: str) -> StoredState:
     """
     journal_directory = os.path.join(directory, "journal")
     try:
-        found = recover(disk, journal_directory)
+        journal = recover(disk, journal_directory)
     except FileNotFoundError:
         raise StateMissing(f"there is no raft data in {directory}: specify the data directory of a server") from None
-    entries = found.state.entries
+    entries = journal.state.entries
     store = SnapshotStore(disk, os.path.join(directory, "snapshots"))
     newest = store.latest(entries[0][1] if entries else 0)
     machine, base = StateMachine(), Base()
@@ -87,5 +87,5 @@ def read_stored_state(disk: Disk, directory: str) -> StoredState:
             cluster_id = payload.decode()
         last_term = term
     last_index = max(base.index, entries[-1][1] if entries else 0)
-    committed_index = max(base.index, found.commit_index)
-    return StoredState(machine, last_index, last_term, found.state.term, committed_index, members, cluster_id)
+    committed_index = max(base.index, journal.commit_index)
+    return StoredState(machine, last_index, last_term, journal.state.term, committed_index, members, cluster_id)

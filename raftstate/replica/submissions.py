@@ -43,7 +43,8 @@ class Submissions:
     """A queue of outcomes whose callbacks have not run yet.
 
     The core settles writes while it applies entries. Callbacks write to sockets and propose further writes, so they
-    must not run during that: `deliver` runs them afterwards. The event loop delivers outcomes from other sources.
+    must not run at that time. `deliver` runs them afterwards. Outcomes from other sources, such as timeouts, are
+    delivered in the next loop iteration.
     """
 
     def __init__(self, on_settled: Callable[[Submission], object]) -> None:

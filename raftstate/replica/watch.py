@@ -18,7 +18,7 @@ Waiter = asyncio.Future[bool]
 
 
 class Watches:
-    """Parked watchers by watch key. ``("kv", key)`` wakes those on the key and on every prefix of it."""
+    """Waiting watchers by watch key. ``("kv", key)`` wakes the watchers of that key and of all its prefixes."""
 
     def __init__(self) -> None:
         self._listeners: dict[WatchKey, set[Callable[[], None]]] = {}
@@ -26,7 +26,7 @@ class Watches:
         """How many distinct prefixes of each length are watched."""
 
     def __len__(self) -> int:
-        """How many keys someone waits on."""
+        """The number of watched keys."""
         return len(self._listeners)
 
     def notify(self, touched: Iterable[WatchKey]) -> None:
@@ -44,7 +44,7 @@ class Watches:
                         self._wake(("kv-prefix", name[:length]))
 
     def notify_all(self) -> None:
-        """Wake everyone; call it after the state was replaced by a snapshot."""
+        """Wake all watchers; call it after the state was replaced by a snapshot."""
         for key in tuple(self._listeners):
             self._wake(key)
 
@@ -55,8 +55,8 @@ class Watches:
     def listen(self, keys: Iterable[WatchKey], callback: Callable[[], None]) -> Callable[[], None]:
         """Call `callback` synchronously whenever any of ``keys`` is touched; return a function that unsubscribes.
 
-        For long-lived watchers, as it needs no task or future. The callback must only record the event, and must not
-        call back into this object.
+        It suits long-lived watchers, because it needs no task or future. The callback must only record the event, and
+        must not call back into this object.
         """
         keys = tuple(keys)
         for key in keys:
@@ -75,7 +75,7 @@ class Watches:
                     self._count_prefix(key, -1)
 
     async def changed(self, keys: Iterable[WatchKey], timeout_s: float | None = None) -> bool:
-        """Wait until any of ``keys`` is touched; False when ``timeout_s`` passed first. Safe to cancel."""
+        """Wait until any of ``keys`` is touched; return False if ``timeout_s`` passes first. Safe to cancel."""
         if timeout_s is not None and timeout_s <= 0:
             return False
         loop = asyncio.get_running_loop()

@@ -44,7 +44,7 @@ DESCRIPTION_MAX = 4096
 RULES_BYTES_MAX = 64 * 1024
 SEALED_BYTES_MAX = 4096
 LINKS_MAX = 256
-"""The maximum number each of policies, roles and identities in one token or role."""
+"""The maximum length of each list of policies, roles or identities in a token or role."""
 
 BUILTIN_POLICIES = {
     id: Policy(id, name, f"Builtin policy that grants {what}", rules, create_index=1, modify_index=1)
@@ -55,8 +55,10 @@ BUILTIN_POLICIES = {
 }
 ANONYMOUS = Token(ANONYMOUS_ID, "", description="Anonymous Token", create_index=1, modify_index=1)
 ACL = ("acl",)
-"""The watch key that every ACL change triggers. A watcher of one token watches only that token's rows
-(`_linked_watch_keys`), so that an agent with many cached tokens does not refetch them all whenever one is created.
+"""The watch key that every ACL change triggers.
+
+A watcher of one token watches only that token's rows (`_linked_watch_keys`), so that an agent with many cached tokens
+does not refetch them all whenever one is created.
 """
 
 
@@ -242,13 +244,13 @@ def _policy_by_name(store: Store, name: str) -> Policy | None:
 
 
 def token(store: Store, accessor_id: str = "", secret_hash: str = "") -> ReadResult:
-    """A token by accessor id, in any case, or by the hash of its secret; or None."""
+    """A token by its accessor ID (case-insensitive) or by the hash of its secret; None if there is no such token."""
     if accessor_id:
         default = ANONYMOUS if accessor_id == ANONYMOUS_ID else None
         row = store.tokens.rows.get(accessor_id, default)
         if row is None:
-            lowered = accessor_id.lower()
-            row = next((row for id, row in store.tokens.rows.items() if id.lower() == lowered), None)
+            lower_id = accessor_id.lower()
+            row = next((row for id, row in store.tokens.rows.items() if id.lower() == lower_id), None)
         return store.result(row, ("token", row.accessor_id if row is not None else accessor_id))
     return store.result(store.tokens.by_secret_hash.get(secret_hash), ("token-secret", secret_hash))
 
@@ -261,8 +263,8 @@ def tokens(store: Store) -> ReadResult:
 def list_redacted(store: Store) -> ReadResult:
     """All tokens, including the anonymous one, without the hashes of their secrets."""
     rows = in_order({ANONYMOUS_ID: ANONYMOUS} | store.tokens.rows)
-    redacted = [msgspec.structs.replace(row, secret_hash="") for row in rows]
-    return store.result(redacted, ("tokens",))
+    redacted_rows = [msgspec.structs.replace(row, secret_hash="") for row in rows]
+    return store.result(redacted_rows, ("tokens",))
 
 
 def policy(store: Store, id: str = "", name: str = "") -> ReadResult:

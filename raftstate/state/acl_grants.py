@@ -12,23 +12,23 @@ from raftstate.state.store import Store
 
 
 def resolve(store: Store, secret_hash: str = "", datacenter: str = "") -> ReadResult:
-    """The grants of a token in a datacenter, or None. Without a secret, those of the anonymous token."""
-    changed = store.index_of((ACL,))
+    """The grants of a token in a datacenter, or None. An empty ``secret_hash`` selects the anonymous token."""
+    acl_index = store.index_of((ACL,))
     key = f"{datacenter}/{secret_hash}"
     cached = store.tokens.resolved.get(key)
-    if cached is not None and cached[0] == changed:
+    if cached is not None and cached[0] == acl_index:
         return cached[1]
     if secret_hash:
         row, watch = store.tokens.by_secret_hash.get(secret_hash), ("token-secret", secret_hash)
     else:
         row, watch = store.tokens.rows.get(ANONYMOUS_ID, ANONYMOUS), ("token", ANONYMOUS_ID)
-    found = store.result(None, watch)
+    result = store.result(None, watch)
     if row is not None:
-        found = store.result(grants_of(store, row, datacenter), watch, *_linked_watch_keys(store, row))
-    if cached is not None and cached[1].index == found.index:
-        found = cached[1]  # none of its rows changed: return the same object, so that callers can tell
-    store.tokens.cache(key, changed, found)
-    return found
+        result = store.result(grants_of(store, row, datacenter), watch, *_linked_watch_keys(store, row))
+    if cached is not None and cached[1].index == result.index:
+        result = cached[1]  # none of its rows changed: return the same object, so that callers can tell
+    store.tokens.cache(key, acl_index, result)
+    return result
 
 
 def _linked_watch_keys(store: Store, row: Token) -> list[WatchKey]:
@@ -36,9 +36,9 @@ def _linked_watch_keys(store: Store, row: Token) -> list[WatchKey]:
     keys = [("acl-policy", policy_id) for policy_id in row.policies]
     for role_id in row.roles:
         keys.append(("acl-role", role_id))
-        found = store.acl_roles.rows.get(role_id)
-        if found is not None:
-            keys.extend(("acl-policy", policy_id) for policy_id in found.policies)
+        role = store.acl_roles.rows.get(role_id)
+        if role is not None:
+            keys.extend(("acl-policy", policy_id) for policy_id in role.policies)
     return list(dict.fromkeys(keys))
 
 
@@ -46,17 +46,19 @@ def grants_of(store: Store, row: Token, datacenter: str) -> Grants:
     """Expand a token's roles and policies, omitting those scoped to other datacenters."""
     ids = dict.fromkeys(row.policies)
     services, nodes = list(row.service_identities), list(row.node_identities)
-    templated = list(row.templated_policies)
+    templated_policies = list(row.templated_policies)
     for role_id in row.roles:
-        found = store.acl_roles.rows.get(role_id)
-        if found is not None:
-            ids |= dict.fromkeys(found.policies)
-            services += found.service_identities
-            nodes += found.node_identities
-            templated += found.templated_policies
-    existing = (policy_of(store, policy_id) for policy_id in sorted(ids))
-    rules = [item.rules for item in existing if item is not None and _applies_in(item.datacenters, datacenter)]
-    rules += dict.fromkeys(template_rules(item) for item in templated if _applies_in(item.datacenters, datacenter))
+        role = store.acl_roles.rows.get(role_id)
+        if role is not None:
+            ids |= dict.fromkeys(role.policies)
+            services += role.service_identities
+            nodes += role.node_identities
+            templated_policies += role.templated_policies
+    policies = (policy_of(store, policy_id) for policy_id in sorted(ids))
+    rules = [item.rules for item in policies if item is not None and _applies_in(item.datacenters, datacenter)]
+    rules += dict.fromkeys(
+        template_rules(item) for item in templated_policies if _applies_in(item.datacenters, datacenter)
+    )
     return Grants(
         row.accessor_id,
         row.expiration_time,

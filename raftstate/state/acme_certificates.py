@@ -66,5 +66,5 @@ def list_all(store: Store) -> ReadResult:
 def challenges(store: Store) -> ReadResult:
     """The pending challenges that gateways must serve, ordered by host."""
     rows = store.of(AcmeCertificates).rows.values()
-    found = [challenge for row in rows for challenge in row.challenges]
-    return store.result(sorted(found, key=lambda item: (item.host, item.token)), CERTIFICATES)
+    all_challenges = [challenge for row in rows for challenge in row.challenges]
+    return store.result(sorted(all_challenges, key=lambda item: (item.host, item.token)), CERTIFICATES)

@@ -17,23 +17,23 @@ from raftstate.state.store import Store
 def batch(step: Step, command: c.Batch) -> bool:
     """Apply the changes in order. If any change is rejected, the whole batch is rejected."""
     before = config_entries.all_entries(step.store)
-    changed: set[tuple[str, str]] = set()
+    changed_keys: set[tuple[str, str]] = set()
     for change in command.changes:
         item = change.command
         try:
             if change.index is not None and change.index != _modify_index(step.store, item):
                 raise Refused(CONFLICT, "it has changed since it was read, so nothing was written")
             if isinstance(item, c.SetConfigEntry | c.DeleteConfigEntry):
-                changed.add((item.kind, item.name))
+                changed_keys.add((item.kind, item.name))
             if _HANDLERS[type(item)](step, item) is False and not isinstance(item, _DELETIONS):
                 raise Refused(CONFLICT, "its own condition does not hold, so nothing was written")
         except Refused as refused:
             raise Refused(refused.refusal.code, f"{name_of(item)}: {refused.refusal.message}") from None
     entry_jwt.remove_unused(step)
-    if changed:
+    if changed_keys:
         after = config_entries.all_entries(step.store)
         require_unused(step.store, before.keys() - after.keys())
-        config_entries.require_valid_chains(step, {key: after.get(key) for key in changed}, before)
+        config_entries.require_valid_chains(step, {key: after.get(key) for key in changed_keys}, before)
     return True
 
 
