@@ -50,7 +50,9 @@ Params = Mapping[str, str] | Sequence[tuple[str, str]]
 """Query parameters; a sequence of pairs if a name can repeat."""
 FILTERED_HEADER = "X-Consul-Results-Filtered-By-ACLs"
 RESTRICTED_HEADER = "X-Lictor-Results-Restricted"
-"""Sent instead if the request has no token: whether ACLs would hide ``all`` or ``some`` of the results."""
+"""Replaces `FILTERED_HEADER` if the request has no token. Its value, ``all`` or ``some``, is how many of the results
+ACLs would hide.
+"""
 
 API_FLAGS = (
     *CONNECTION_FLAGS,
@@ -163,17 +165,17 @@ class Api:
 
         Raises :class:`CliError` if nothing is left, because an empty table would suggest that nothing exists.
         """
-        restricted = response.headers.get(RESTRICTED_HEADER, "")
-        if response.headers.get(FILTERED_HEADER, "").lower() != "true" and not restricted:
+        restriction = response.headers.get(RESTRICTED_HEADER, "")
+        if response.headers.get(FILTERED_HEADER, "").lower() != "true" and not restriction:
             return
-        hidden = "the token is not allowed to read" if self.token else "no token was given, so ACLs hide"
+        reason = "the token is not allowed to read" if self.token else "no token was given, so ACLs hide"
         advice = "Pass a token with read access: -token-file FILE, or LICTOR_HTTP_TOKEN"
-        if restricted == "some":
+        if restriction == "some":
             note(f"Note: no token was given, so ACLs may hide some of the results. {advice}")
             return
         if is_empty and not self.prints_json:
-            raise CliError(f"{hidden} the requested data. {advice}")
-        note(f"Note: {hidden} some of the results. {advice}")
+            raise CliError(f"{reason} the requested data. {advice}")
+        note(f"Note: {reason} some of the results. {advice}")
 
     def get(
         self,
@@ -216,7 +218,7 @@ class Api:
         )
 
     def read_stream(self, path: str, params: Params = (), *, idle_timeout_s: float | None = 60.0) -> Iterator[bytes]:
-        """Stream the body of a GET, such as a snapshot. ``idle_timeout_s`` is the idle timeout."""
+        """Stream the body of a GET, such as a snapshot. ``idle_timeout_s=None`` disables the idle timeout."""
         try:
             with self._exchange(Request("GET", path, params), timeout_s=60.0) as (connection, response):
                 if idle_timeout_s is None and connection.sock is not None:
@@ -244,7 +246,7 @@ class Api:
     ) -> Response:
         is_write = request.method != "GET"
         deadline = time.monotonic() + self.wait_s
-        backoff_s, sent, warned = 0.05, False, False
+        backoff_s, maybe_applied, has_warned = 0.05, False, False
         while True:
             remaining_s = max(deadline - time.monotonic(), 0.5)
             problem: CliError
@@ -252,11 +254,11 @@ class Api:
                 with self._exchange(request, timeout_s=remaining_s + blocking_wait_s + GRACE_S) as (_, response):
                     content = response.read()
             except NoAgent as error:
-                if not sent:
+                if not maybe_applied:
                     raise
                 problem = OutcomeUnknown(f"{error}; an earlier attempt of this write may have been applied")
             except _ConnectionLost as error:
-                sent = sent or is_write
+                maybe_applied = maybe_applied or is_write
                 problem = self._connection_lost_error(request.method, str(error))
             else:
                 if response.status in accepted:
@@ -266,12 +268,12 @@ class Api:
                     problem = OutcomeUnknown(f"{problem}; the write may or may not have been applied")
                 if not isinstance(problem, NoLeader | OutcomeUnknown | _Busy):
                     raise problem
-                if not warned and SERVERS_DOWN in str(problem):
-                    warned = True
+                if not has_warned and SERVERS_DOWN in str(problem):
+                    has_warned = True
                     note(f"{problem}. Retrying until -wait expires")
-                sent = sent or isinstance(problem, OutcomeUnknown)
-            if time.monotonic() + backoff_s >= deadline or (once and sent):
-                if sent and not isinstance(problem, OutcomeUnknown):
+                maybe_applied = maybe_applied or isinstance(problem, OutcomeUnknown)
+            if time.monotonic() + backoff_s >= deadline or (once and maybe_applied):
+                if maybe_applied and not isinstance(problem, OutcomeUnknown):
                     problem = OutcomeUnknown(f"{problem} (an earlier attempt may have been applied)")
                 raise problem
             time.sleep(backoff_s * random.uniform(0.5, 1.0))
@@ -394,26 +396,25 @@ def _describe(error: BaseException) -> str:
 def _error_for(status: int, body: bytes, reason: str | None = None) -> CliError:
     """Convert an error response. Consul's API uses status 500 for many errors, so the text has to identify them."""
     text = body.decode("utf-8", "replace").strip() or http.client.responses.get(status, str(status))
-    lowered = text.lower()
-    if SERVERS_DOWN in lowered:
+    lower_text = text.lower()
+    if SERVERS_DOWN in lower_text:
         return NoLeader(f"{text}. Start one of them; if their disks are lost: docs/tasks/operations.md, Lost quorum")
-    if "no cluster leader" in lowered:
+    if "no cluster leader" in lower_text:
         return NoLeader(f"{text}: the election did not finish in time. See: lictor members; lictor cluster status")
-    if "outcome" in lowered and "unknown" in lowered:
-        summary, _, _ = text.partition(
-            ": read the state back"
-        )  # the rest is advice for programs that manage request ids
+    if "outcome" in lower_text and "unknown" in lower_text:
+        # The rest of the text is advice for programs that manage request ids.
+        summary, _, _ = text.partition(": read the state back")
         return OutcomeUnknown(
             f"{summary}, because a quorum of servers did not confirm it. Check whether it was applied, then run the "
             "command again. To check for a leader: lictor status"
         )
-    if status == 503 and "no server" in lowered:
+    if status == 503 and "no server" in lower_text:
         return NoLeader(text)
-    if status == 504 or "no answer within the deadline" in lowered:
+    if status == 504 or "no answer within the deadline" in lower_text:
         return _TimedOut(text)
     if status in (429, 503):
         return _Busy(text)
-    if "acl support disabled" in lowered:
+    if "acl support disabled" in lower_text:
         text += (
             ". To enable ACLs, set acl_enabled = true in cluster.toml, then restart each agent (docs/tasks/acl.md)"
         )

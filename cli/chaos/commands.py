@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 DEFAULT_FAULTS = "kill,pause,partition,one-way,kill-all,disk-full"
 RECOVERY_S = 20.0
-"""How long services and gateways have to be healthy again after the last fault."""
+"""How much time services and gateways are given to become healthy again after the last fault."""
 
 commands = Commands()
 
@@ -136,9 +136,9 @@ def _adopt_file(layout: Layout, file: Path, options: Options) -> None:
     from cli.cluster.own_file import adopt
 
     config = load(file)
-    if existing := [node.data_dir for node in config.nodes.values() if node.data_dir.exists()]:
+    if data_dirs := [node.data_dir for node in config.nodes.values() if node.data_dir.exists()]:
         raise CliError(
-            f"{existing[0]} already has data of this cluster, and a run writes test data. Delete it with lictor "
+            f"{data_dirs[0]} already has data of this cluster, and a run writes test data. Delete it with lictor "
             "cluster down -remove, or test the running cluster with -dir"
         )
     if config.acl_enabled:
@@ -174,8 +174,8 @@ def _run_and_check(supervisor: Supervisor, options: Options, out: Path) -> int:
     (out / "history.json").write_bytes(msgspec.json.format(msgspec.json.encode(report.history)))
     echo("\n".join(lines))
     echo(f"Timeline: {out / 'timeline.svg'}   history: {out / 'history.json'}")
-    acknowledged = sum(1 for op in report.history.operations if op.kind != READ and op.completed)
-    if not acknowledged:
+    acknowledged_writes = sum(1 for op in report.history.operations if op.kind != READ and op.completed)
+    if not acknowledged_writes:
         echo("FAILED: no write was acknowledged, so the run proves nothing.")
         return 1
     return 0 if report.passed and not failing else 1

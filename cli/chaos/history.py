@@ -23,18 +23,18 @@ class Operation(msgspec.Struct, frozen=True):
     invoked_s: float
     """Monotonic seconds since the run began."""
     returned_s: float = FOREVER
-    """:data:`FOREVER` when the outcome was never known: it may take effect at any later time."""
+    """:data:`FOREVER` if the outcome is unknown: the operation may take effect at any later time."""
     value: str | None = None
     """For a read, the returned value (None if the key is absent). For a write or cas, the new value."""
     expected: str | None = None
-    """Cas only: the expected current value."""
+    """For a cas, the expected current value."""
     succeeded: bool = True
-    """Cas only: the result; meaningless if the outcome is unknown."""
+    """For a cas, the result; meaningless if the outcome is unknown."""
     mode: str = ""
-    """Read only: ``default``, ``consistent`` or ``stale``."""
+    """For a read, the consistency mode: ``default``, ``consistent`` or ``stale``."""
     node: str = ""
     index: int = 0
-    """Read only: the response's X-Consul-Index."""
+    """For a read, the response's X-Consul-Index."""
 
     @property
     def completed(self) -> bool:

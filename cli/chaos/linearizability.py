@@ -76,8 +76,8 @@ def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
         if done.bit_count() > max_depth:
             max_depth, stuck = done.bit_count(), tuple(ops[number] for number in candidates)
         for number in reversed(candidates):
-            possible, after = _step(ops[number], value)
-            state = (done | 1 << number, after)
+            possible, next_value = _step(ops[number], value)
+            state = (done | 1 << number, next_value)
             if possible and state not in visited:
                 visited.add(state)
                 stack.append(state)
@@ -85,8 +85,9 @@ def check_key(key: str, operations: Iterable[Operation]) -> Verdict:
 
 
 def check(operations: Iterable[Operation]) -> list[Verdict]:
-    """Check every key on its own; stale reads have weaker guarantees and are excluded (see
-    :func:`session_violations`).
+    """Check each key separately.
+
+    Stale reads have weaker guarantees, so they are excluded; see :func:`session_violations`.
     """
     by_key: dict[str, list[Operation]] = defaultdict(list)
     for op in operations:
@@ -96,22 +97,24 @@ def check(operations: Iterable[Operation]) -> list[Verdict]:
 
 
 def session_violations(operations: Iterable[Operation]) -> list[str]:
-    """Return violations of the guarantees of every read mode: values come from real writes, and a client never sees
-    an older index for a key than it saw before through the same node.
+    """Return violations of the guarantees that hold in every read mode.
+
+    Every value must come from a real write, and a key's index must never decrease for a client that reads through the
+    same node.
     """
     ops = sorted(operations, key=lambda op: op.invoked_s)
-    written: dict[str, dict[str | None, float]] = defaultdict(dict)
+    write_times: dict[str, dict[str | None, float]] = defaultdict(dict)
     for op in ops:
         if op.kind in (WRITE, CAS):
-            written[op.key][op.value] = op.invoked_s
+            write_times[op.key][op.value] = op.invoked_s
     violations = []
-    newest: dict[tuple[str, str, str], tuple[float, int]] = {}
+    last_reads: dict[tuple[str, str, str], tuple[float, int]] = {}
     for op in sorted((op for op in ops if op.kind == READ and op.completed), key=lambda op: op.returned_s):
-        if op.value is not None and written[op.key].get(op.value, FOREVER) > op.returned_s:
+        if op.value is not None and write_times[op.key].get(op.value, FOREVER) > op.returned_s:
             violations.append(f"{op.client} read {op.value!r} from {op.key}, which no client had written")
         reader = (op.client, op.node, op.key)
-        _, index = newest.get(reader, (0.0, 0))
+        _, index = last_reads.get(reader, (0.0, 0))
         if op.index < index:
             violations.append(f"{op.client} at {op.node} saw index {index} of {op.key}, then {op.index}")
-        newest[reader] = (op.returned_s, max(index, op.index))
+        last_reads[reader] = (op.returned_s, max(index, op.index))
     return violations

@@ -30,16 +30,18 @@ class WriteGap:
     @property
     def fault_free_s(self) -> float:
         """Return the longest part of the gap in which no fault was active."""
-        free, position_s = 0.0, self.begin_s
+        longest_s, position_s = 0.0, self.begin_s
         for fault in sorted(self.faults, key=lambda item: item.begin_s):
-            free = max(free, fault.begin_s - position_s)
+            longest_s = max(longest_s, fault.begin_s - position_s)
             position_s = max(position_s, fault.end_s)
-        return max(free, self.end_s - position_s)
+        return max(longest_s, self.end_s - position_s)
 
 
 def write_gaps(history: History) -> list[WriteGap]:
-    """Return the gaps between acknowledged writes, longest first. The first starts with the run, and the last ends
-    when the clients stopped, since their last attempts may have had no response.
+    """Return the gaps between acknowledged writes, longest first.
+
+    The earliest gap starts with the run. The latest ends when the clients stopped, since their last attempts may have
+    had no response.
     """
     ack_times = sorted(op.returned_s for op in history.operations if op.kind != READ and op.completed)
     stopped_s = history.clients_stopped_s or max(
@@ -76,7 +78,7 @@ def lines(report: Report) -> list[str]:
     kinds = Counter(fault.kind for fault in history.faults)
     reads = Counter(op.mode for op in history.operations if op.kind == READ)
     writes = [op for op in history.operations if op.kind != READ]
-    unknown = sum(1 for op in writes if not op.completed)
+    unknown_count = sum(1 for op in writes if not op.completed)
     gaps = write_gaps(history)
     terms = {span.term for span in history.leaders if span.leader}
     out = [
@@ -85,7 +87,7 @@ def lines(report: Report) -> list[str]:
         "  faults     " + (", ".join(f"{count} {kind}" for kind, count in sorted(kinds.items())) or "none"),
         f"  leaders    {len(terms)} terms seen with a leader",
         "  reads      " + ", ".join(f"{count} {mode}" for mode, count in sorted(reads.items())),
-        f"  writes     {len(writes) - unknown} acknowledged, {unknown} of unknown outcome, longest gap "
+        f"  writes     {len(writes) - unknown_count} acknowledged, {unknown_count} of unknown outcome, longest gap "
         f"{gaps[0].length_s:.2f} s",
     ]
     out += [f"  gap        {describe(gap)}" for gap in gaps[:REPORTED_GAPS_MAX] if gap.length_s >= REPORTED_GAP_MIN_S]

@@ -21,7 +21,7 @@ FAULT_KINDS = ("kill", "pause", "partition", "one-way", "kill-all", "disk-full",
 FAULT_INTERVAL_S, FAULT_DURATION_S = (0.8, 2.5), (0.5, 3.5)
 """Bounds of the pause between faults, and of a fault's length."""
 SKEWS_S = (-120.0, -5.0, 5.0, 120.0)
-"""Node certificates tolerate five minutes."""
+"""The clock skews to inject. Node certificates tolerate a skew of five minutes."""
 
 
 class Options(msgspec.Struct, frozen=True):
@@ -41,9 +41,12 @@ class Report(msgspec.Struct, frozen=True):
     history: History
     verdicts: list[Verdict]
     sessions: list[str]
+    """The violations that `session_violations` found."""
     lost: list[str]
+    """Acknowledged registrations and intentions that were missing after the run."""
     errors: dict[str, int]
     acknowledged: int
+    """The number of acknowledged registrations and intentions."""
 
     @property
     def passed(self) -> bool:
@@ -84,12 +87,12 @@ class Faults:
         if kind == "kill-all":
             return servers
         minority = (len(servers) - 1) // 2
-        chosen = self.rng.sample(servers, self.rng.randint(1, max(1, minority)))
+        targets = self.rng.sample(servers, self.rng.randint(1, max(1, minority)))
         if self.rng.random() < 0.5:
             leader, _ = await asyncio.to_thread(_leader, self.cluster)
-            if leader and leader not in chosen:
-                chosen[0] = leader
-        return sorted(chosen)
+            if leader and leader not in targets:
+                targets[0] = leader
+        return sorted(targets)
 
     async def _inject(self, kind: str, nodes: list[str]) -> None:
         if kind in ("partition", "one-way"):
@@ -134,8 +137,8 @@ async def _on_each(nodes: list[str], action: NodeAction) -> None:
 
 def _leader(cluster: Supervisor) -> tuple[str, int]:
     """Return (node, term) of the leader according to the reachable nodes, or ``("", 0)``."""
-    leading = [(item.term, item.name) for item in cluster.status() if item.raft == "leader"]
-    term, name = max(leading, default=(0, ""))
+    leaders = [(item.term, item.name) for item in cluster.status() if item.raft == "leader"]
+    term, name = max(leaders, default=(0, ""))
     return name, term
 
 

@@ -20,7 +20,7 @@ from cli.errors import CliError
 DISK_BYTES = 256 << 20
 _FILLER_FILE = "fills-the-disk"
 _LOG_HEADROOM_BYTES = 64 << 10
-"""How much a limited process may still log, to report why it stops."""
+"""How much a process under the file size limit may still log, to report why it stops."""
 _LIBRARIES = "/usr/lib/*/faketime/libfaketime.so.1"
 
 

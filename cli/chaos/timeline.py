@@ -59,8 +59,10 @@ class _Canvas:
 
 
 def draw(history: History, nodes: list[str]) -> str:
-    """Return an SVG document: one lane per node with its faults and, below them, its terms as leader; then the
-    completed operations per interval and those of unknown outcome, and the slowest response of each interval.
+    """Return the timeline as an SVG document.
+
+    Each node has a lane with its faults and, below them, its terms as leader. Two charts follow: the operations per
+    interval (completed, or with an unknown outcome), and the slowest response of each interval.
     """
     canvas = _Canvas(history.duration_s)
     top = 46.0
@@ -95,10 +97,10 @@ def draw(history: History, nodes: list[str]) -> str:
 
 def _draw_legend(canvas: _Canvas, history: History) -> None:
     """Draw the legend for leadership and for the faults that occurred."""
-    occurred = {fault.kind for fault in history.faults}
-    entries = [FAULTS[kind] for kind in FAULTS if kind in occurred]
+    fault_kinds = {fault.kind for fault in history.faults}
+    entries = [FAULTS[kind] for kind in FAULTS if kind in fault_kinds]
     entries.append((TERM_COLOURS[0], "leader (one colour per term)"))
-    if occurred - FAULTS.keys():
+    if fault_kinds - FAULTS.keys():
         entries.append(UNKNOWN_FAULT)
     x = float(LEFT)
     for colour, meaning in entries:
@@ -120,25 +122,25 @@ def _draw_operations(canvas: _Canvas, history: History, top: float) -> float:
             slowest[bucket] = max(slowest.get(bucket, 0.0), op.returned_s - op.invoked_s)
         else:
             unknown[int(op.invoked_s / bucket_s)] += 1
-    limit = max([*completed.values(), *unknown.values(), 1])
+    max_count = max([*completed.values(), *unknown.values(), 1])
     base = top + CHART_H
-    canvas.text(LEFT - 8, top + 12, f"{limit / bucket_s:.0f}/s", anchor="end", size=11)
+    canvas.text(LEFT - 8, top + 12, f"{max_count / bucket_s:.0f}/s", anchor="end", size=11)
     canvas.text(LEFT - 8, base, "operations", anchor="end", size=11)
     for counts, colour, what in ((completed, "#5d9c59", "completed"), (unknown, "#c0392b", "outcome unknown")):
         for bucket, count in sorted(counts.items()):
-            height = count / limit * CHART_H
+            height = count / max_count * CHART_H
             begin = bucket * bucket_s
             canvas.box(begin, begin + bucket_s * 0.9, base - height, height, colour, f"{count} {what}, {begin:.1f} s")
-    base2 = base + 20 + CHART_H / 2
-    worst = max([*slowest.values(), 0.001])
-    canvas.text(LEFT - 8, base + 32, f"{worst * 1000:.0f} ms", anchor="end", size=11)
-    canvas.text(LEFT - 8, base2, "slowest", anchor="end", size=11)
+    latency_base = base + 20 + CHART_H / 2
+    max_latency_s = max([*slowest.values(), 0.001])
+    canvas.text(LEFT - 8, base + 32, f"{max_latency_s * 1000:.0f} ms", anchor="end", size=11)
+    canvas.text(LEFT - 8, latency_base, "slowest", anchor="end", size=11)
     for bucket, latency_s in sorted(slowest.items()):
-        height = latency_s / worst * CHART_H / 2
+        height = latency_s / max_latency_s * CHART_H / 2
         begin = bucket * bucket_s
         tip = f"slowest {latency_s * 1000:.1f} ms, {begin:.1f} s"
-        canvas.box(begin, begin + bucket_s * 0.9, base2 - height, height, "#2874a6", tip)
-    return base2
+        canvas.box(begin, begin + bucket_s * 0.9, latency_base - height, height, "#2874a6", tip)
+    return latency_base
 
 
 def _draw_axis(canvas: _Canvas, duration_s: float, top: float, bottom: float) -> None:

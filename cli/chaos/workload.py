@@ -112,8 +112,9 @@ class Client:
     async def _request(
         self, http: aiohttp.ClientSession, method: str, url: str, **kwargs: Any
     ) -> tuple[aiohttp.ClientResponse, str] | None:
-        """Return a response and its body if the status is 200, or 404 for a read. Anything else is counted as an
-        error.
+        """Return the response and its body if the status is 200 (or 404, for a read).
+
+        Anything else is counted as an error, and returns None.
         """
         try:
             async with http.request(method, url, **kwargs) as response:
@@ -184,7 +185,7 @@ class Client:
 async def lost_registrations(address: str, recorder: Recorder, *, timeout_s: float) -> list[str]:
     """Return the acknowledged registrations and intentions that a consistent read at ``address`` does not show.
 
-    Retries until ``timeout_s`` while there is no leader; raises :class:`TimeoutError` then.
+    Retries until ``timeout_s`` while there is no leader, then raises :class:`TimeoutError`.
     """
     deadline = time.monotonic() + timeout_s
     async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as http:

@@ -139,17 +139,17 @@ def sidecars(traffic: Mapping[str, Any], now: datetime.datetime) -> Iterator[Fin
 
 def incoming(rows: Rows) -> Iterator[Finding]:
     """Evaluate ``/v1/mesh/ports``: whether other hosts can reach the sidecars of the agent's host."""
-    closed: dict[tuple[str, str], list[str]] = {}
+    closed_ports: dict[tuple[str, str], list[str]] = {}
     for row in rows:
         if row["Cause"]:
-            closed.setdefault((row["Address"], row["Text"]), []).append(row["From"])
-    for (address, text), nodes in closed.items():
+            closed_ports.setdefault((row["Address"], row["Text"]), []).append(row["From"])
+    for (address, text), nodes in closed_ports.items():
         hint = (
             f"open TCP port {address.rpartition(':')[2]} on this host to the other hosts; sidecars use 20000 and up"
         )
         yield Finding(
             "sidecar ports", FAILED, f"{name_list(sorted(set(nodes)))} cannot reach {address}: {text}", hint
         )
-    if rows and not closed:
+    if rows and not closed_ports:
         nodes = sorted({row["From"] for row in rows})
         yield Finding("sidecar ports", OK, f"{name_list(nodes)} can reach the sidecars of this host")

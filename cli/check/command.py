@@ -68,7 +68,7 @@ NO_AGENT = "no agent"
 
 
 def _load_config(args: Args) -> tuple[ClusterConfig | None, NodeConfig | None]:
-    """Return the configuration and this host's node in it, as far as they are given."""
+    """Return the configuration and this host's node in it, or (None, None) without ``-config``."""
     if not args.given("config"):
         if args.given("node"):
             raise UsageError("lictor check: -node requires -config")

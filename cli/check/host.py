@@ -41,15 +41,15 @@ _TIME_ERROR = 5
 
 
 def open_files(agent_limit: int | None) -> Finding:
-    """Check the agent's open file limit; with None, the limit of a process started from here."""
-    who = "a process started here" if agent_limit is None else "the agent"
+    """Check the agent's open file limit. If ``agent_limit`` is None, check this process's hard limit instead."""
+    subject = "a process started here" if agent_limit is None else "the agent"
     limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1] if agent_limit is None else agent_limit
     if limit == resource.RLIM_INFINITY or limit >= OPEN_FILES_MIN:
-        return Finding("files", OK, f"{who} may open enough files and connections")
+        return Finding("files", OK, f"{subject} may open enough files and connections")
     return Finding(
         "files",
         WARNING,
-        f"{who} may open {limit} files and connections; {OPEN_FILES_MIN} is recommended",
+        f"{subject} may open {limit} files and connections; {OPEN_FILES_MIN} is recommended",
         f"raise the limit: LimitNOFILE={OPEN_FILES_MIN} in the systemd unit, or ulimit -Hn {OPEN_FILES_MIN} as root",
     )
 
@@ -79,21 +79,21 @@ def clock_finding(state: int) -> Finding:
 
 def disk(directory: Path, *, is_server: bool) -> Finding:
     """Check a node's data disk: free space and, on a server, fsync latency."""
-    existing = next(item for item in (directory, *directory.absolute().parents) if item.exists())
-    free = shutil.disk_usage(existing).free
-    if free < FREE_BYTES_RECOMMENDED:
-        status = FAILED if free < FREE_BYTES_MIN else WARNING
-        text = f"{free >> 20} MiB are free for {directory}; a server stops when its disk is full"
+    existing_dir = next(item for item in (directory, *directory.absolute().parents) if item.exists())
+    free_bytes = shutil.disk_usage(existing_dir).free
+    if free_bytes < FREE_BYTES_RECOMMENDED:
+        status = FAILED if free_bytes < FREE_BYTES_MIN else WARNING
+        text = f"{free_bytes >> 20} MiB are free for {directory}; a server stops when its disk is full"
         return Finding("disk", status, text, "free up disk space, or set another data_dir")
-    summary = f"{free >> 30} GiB are free for {directory}"
+    summary = f"{free_bytes >> 30} GiB are free for {directory}"
     if not is_server:
         return Finding("disk", OK, summary)
     try:
-        latency_ms = _sync_ms(existing)
+        latency_ms = _sync_ms(existing_dir)
     except OSError as error:
         return Finding("disk", OK, f"{summary}; this user cannot write to it: {error.strerror}")
     if latency_ms > FSYNC_WARNING_MS:
-        text = f"an fsync in {existing} takes {latency_ms:.0f} ms, and every Raft write waits for one"
+        text = f"an fsync in {existing_dir} takes {latency_ms:.0f} ms, and every Raft write waits for one"
         return Finding("disk", WARNING, text, "put data_dir on a local SSD")
     return Finding("disk", OK, f"{summary}, and an fsync takes {latency_ms:.1f} ms")
 
@@ -103,18 +103,18 @@ def _sync_ms(directory: Path) -> float:
     latencies = []
     with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
         for _ in range(FSYNC_SAMPLES):
-            started = time.perf_counter()
+            started_at = time.perf_counter()
             file.write(bytes(4096))
             os.fdatasync(file.fileno())
-            latencies.append((time.perf_counter() - started) * 1000)
+            latencies.append((time.perf_counter() - started_at) * 1000)
     return statistics.median(latencies)
 
 
 def ports(node: NodeConfig) -> Iterator[Finding]:
     """Check that the ports of a stopped node are free."""
-    required = list(node_ports(node))
+    required_ports = list(node_ports(node))
     problems = 0
-    for address, port, udp in required:
+    for address, port, udp in required_ports:
         for kind in socket_types(udp=udp):
             if (code := bind_error(address, port, kind)) == 0:
                 continue
@@ -123,7 +123,7 @@ def ports(node: NodeConfig) -> Iterator[Finding]:
             yield _ports_in_use(where, port, node.name, code)
     if not problems:
         yield Finding(
-            "ports", OK, f"the ports of {node.name} are free: {', '.join(str(port) for _, port, _ in required)}"
+            "ports", OK, f"the ports of {node.name} are free: {', '.join(str(port) for _, port, _ in required_ports)}"
         )
 
 
@@ -147,23 +147,23 @@ def servers(
     """
     with ThreadPoolExecutor(max(1, min(16, len(endpoints)))) as pool:
         outcomes = list(pool.map(lambda item: _dial(item[1], item[2], timeout_s), endpoints))
-    reached = []
+    reachable_servers = []
     for (name, address, port), problem in zip(endpoints, outcomes, strict=True):
         where = f"{name} at {host_port(address, port)}"
         if not problem or (may_be_down and problem == errno.ECONNREFUSED):
-            reached.append(name + (" (not running yet)" if problem else ""))
+            reachable_servers.append(name + (" (not running yet)" if problem else ""))
             continue
-        refused = problem == errno.ECONNREFUSED
+        is_refused = problem == errno.ECONNREFUSED
         yield Finding(
             "servers",
             FAILED,
             f"this host cannot reach {where}: {os.strerror(problem)}",
             f"start the agent of {name}, or see its log"
-            if refused
+            if is_refused
             else f"open TCP port {port} from this host to {name}",
         )
-    if reached:
-        yield Finding("servers", OK, f"this host can reach {', '.join(reached)}")
+    if reachable_servers:
+        yield Finding("servers", OK, f"this host can reach {', '.join(reachable_servers)}")
 
 
 def _dial(address: str, port: int, timeout_s: float) -> int:
@@ -235,8 +235,11 @@ def _validity(certificate: Certificate, name: str, what: str, renew: str, now: d
         return Finding(name, FAILED, f"{what} is not valid yet", "set this host's clock")
     if remaining < datetime.timedelta(0):
         return Finding(name, FAILED, f"{what} has expired", renew)
-    text, soon = f"{what} is valid until {certificate.not_valid_after_utc:%Y-%m-%d}", remaining < EXPIRY_WARNING
-    return Finding(name, WARNING if soon else OK, text, renew if soon else "")
+    text, expires_soon = (
+        f"{what} is valid until {certificate.not_valid_after_utc:%Y-%m-%d}",
+        remaining < EXPIRY_WARNING,
+    )
+    return Finding(name, WARNING if expires_soon else OK, text, renew if expires_soon else "")
 
 
 def cluster_file(config: ClusterConfig) -> Iterable[Finding]:

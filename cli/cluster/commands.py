@@ -62,11 +62,11 @@ def up(args: Args) -> None:
     supervisor = _from_file(args) if args.given("config") else _from_flags(args)
     layout, mesh = supervisor.layout, _mesh(supervisor)
     try:
-        started = supervisor.start(supervisor.names)
-        if not started:
+        started_nodes = supervisor.start(supervisor.names)
+        if not started_nodes:
             echo(f"The cluster in {layout.directory} is already running: {', '.join(supervisor.names)}.")
         else:
-            _wait(supervisor, started)
+            _wait(supervisor, started_nodes)
         if args.given("config"):
             mesh.reconcile()
         else:
@@ -78,14 +78,14 @@ def up(args: Args) -> None:
         note(f"To start its services and gateways: lictor cluster up -config {layout.config}{_dir_argument(layout)}")
     _note_stopped(supervisor.layout, {name: supervisor.state(name) for name in supervisor.names})
     clients = [name for name in supervisor.names if name not in supervisor.servers]
-    first = supervisor.http_addr((clients or supervisor.names)[0])
-    echo(f"Leader: {supervisor.leader() or '(none yet)'}.  Agent: {first}")
-    if first != "127.0.0.1:8500":
-        echo(f"  export LICTOR_HTTP_ADDR={first}")
+    agent_address = supervisor.http_addr((clients or supervisor.names)[0])
+    echo(f"Leader: {supervisor.leader() or '(none yet)'}.  Agent: {agent_address}")
+    if agent_address != "127.0.0.1:8500":
+        echo(f"  export LICTOR_HTTP_ADDR={agent_address}")
     if token_file := supervisor.config.acl_token_file:
         echo(f"  export LICTOR_HTTP_TOKEN_FILE={shlex.quote(token_file)}")
-    where = _dir_argument(layout)
-    echo(f"Next: lictor members; lictor cluster status{where}; lictor cluster down{where}")
+    dir_argument = _dir_argument(layout)
+    echo(f"Next: lictor members; lictor cluster status{dir_argument}; lictor cluster down{dir_argument}")
 
 
 def _from_file(args: Args) -> Supervisor:
@@ -111,8 +111,8 @@ def _from_flags(args: Args) -> Supervisor:
         require_free_ports(supervisor.config.nodes.values())
     except PortsInUse as error:
         remove(layout)  # the next attempt may choose other ports
-        free = free_offset(plan.servers, plan.clients)
-        raise PortsInUse(f"{error}. For free ports, use -port-offset {free}") from None
+        offset = free_offset(plan.servers, plan.clients)
+        raise PortsInUse(f"{error}. For free ports, use -port-offset {offset}") from None
     except CliError:
         remove(layout)
         raise
@@ -185,9 +185,9 @@ def _conflicts(args: Args, supervisor: Supervisor) -> Iterator[str]:
     if args.on("ipv6") and not any(":" in node.http_address for node in supervisor.config.nodes.values()):
         yield "describes a cluster on IPv4"
     offset = args.value("port-offset") if args.given("port-offset") else None
-    current = {name: node.http_port for name, node in supervisor.config.nodes.items()}
-    wanted = {} if offset is None else Plan(servers, clients, offset).ports()
-    if wanted and current != {name: ports["http_port"] for name, ports in wanted.items()}:
+    current_ports = {name: node.http_port for name, node in supervisor.config.nodes.items()}
+    requested_ports = {} if offset is None else Plan(servers, clients, offset).ports()
+    if requested_ports and current_ports != {name: ports["http_port"] for name, ports in requested_ports.items()}:
         yield "has other ports, so -port-offset would be ignored"
 
 
@@ -197,8 +197,8 @@ def _wait(supervisor: Supervisor, names: list[str]) -> None:
     _note_partition(supervisor.layout, partitioned)
     if missing and not supervisor.leader():
         verb = "start" if any(supervisor.state(name) == DEAD for name in missing) else "resume"
-        next_ = f"lictor cluster {verb} {' '.join(missing)}{_dir_argument(supervisor.layout)}"
-        echo(f"No leader yet: a majority of the servers must be running. Next: {next_}")
+        next_command = f"lictor cluster {verb} {' '.join(missing)}{_dir_argument(supervisor.layout)}"
+        echo(f"No leader yet: a majority of the servers must be running. Next: {next_command}")
 
 
 def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) -> None:
@@ -219,20 +219,20 @@ def _show_progress(supervisor: Supervisor, names: list[str], *, leader: bool) ->
 def status(args: Args) -> int:
     """Show the status of every node, service and gateway (exit code 1 if one is not running)."""
     supervisor = _supervisor(args)
-    found, workloads = supervisor.status(), _mesh(supervisor).status()
-    states = {node.name: node.state for node in found} | {workload.name: workload.state for workload in workloads}
+    nodes, workloads = supervisor.status(), _mesh(supervisor).status()
+    states = {node.name: node.state for node in nodes} | {workload.name: workload.state for workload in workloads}
     if args.on("json"):
-        print_json([*map(asdict, found), *map(asdict, workloads)])
+        print_json([*map(asdict, nodes), *map(asdict, workloads)])
     else:
         rows = [
-            (o.name, o.role, o.pid or "-", o.state, o.raft, o.term or "-", o.applied or "-", o.http) for o in found
+            (o.name, o.role, o.pid or "-", o.state, o.raft, o.term or "-", o.applied or "-", o.http) for o in nodes
         ]
         print_table(("Node", "Role", "Pid", "State", "Raft", "Term", "Applied", "HTTP"), rows)
         _print_workloads(workloads)
         _note_stopped(supervisor.layout, states)
         _note_partition(supervisor.layout, supervisor.partitioned_nodes())
-        if refused := next((node for node in found if node.denied), None):
-            note(f"Note: term and applied index are hidden: {refused.error} Give a token: -token-file FILE")
+        if denied_node := next((node for node in nodes if node.denied), None):
+            note(f"Note: term and applied index are hidden: {denied_node.error} Give a token: -token-file FILE")
     return int(DEAD in states.values())
 
 
@@ -251,20 +251,20 @@ def start(args: Args) -> None:
     supervisor, wait = _supervisor(args), not args.on("no-wait")
     names = supervisor.find_all(args.positional)
     try:
-        started = supervisor.start(name for name in names if name in supervisor.names)
-        if started and wait:
-            _wait(supervisor, started)
+        started_names = supervisor.start(name for name in names if name in supervisor.names)
+        if started_names and wait:
+            _wait(supervisor, started_names)
         workloads = [workload for workload in supervisor.layout.workloads if workload.name in names]
-        started += _mesh(supervisor).start(workloads, wait=wait)
+        started_names += _mesh(supervisor).start(workloads, wait=wait)
     finally:
         forget_children()
     for name in names:
-        if name not in started:
+        if name not in started_names:
             echo(f"{name} is already running.")
 
 
 def _for_each_process(args: Args, do: Callable[[Supervisor, str], None], done: str) -> None:
-    """Apply an action to each process that is named."""
+    """Call ``do`` for each process named in the arguments, and print ``done`` followed by its name."""
     supervisor = _supervisor(args)
     for name in supervisor.find_all(args.positional):
         do(supervisor, name)
@@ -327,9 +327,9 @@ def logs(args: Args) -> None:
         if path.exists() and path.stat().st_size > position:
             with path.open("rb") as file:
                 file.seek(position)
-                added = file.read()
-            position += len(added)
-            echo(escape_controls(added.decode("utf-8", "replace")), end="")
+                data = file.read()
+            position += len(data)
+            echo(escape_controls(data.decode("utf-8", "replace")), end="")
         time.sleep(_FOLLOW_POLL_S)
 
 
@@ -338,18 +338,18 @@ def logs(args: Args) -> None:
 )
 def down(args: Args) -> None:
     """Stop every node, service and gateway."""
-    layout, forced = _layout(args), []
+    layout, killed_names = _layout(args), []
     for names in _stop_order(layout):
-        forced += stop_all({name: layout.pid(name) for name in names}, STOP_TIMEOUT_S)
-    if forced:
-        echo(f"Killed after a timeout: {', '.join(forced)}")
+        killed_names += stop_all({name: layout.pid(name) for name in names}, STOP_TIMEOUT_S)
+    if killed_names:
+        echo(f"Killed after a timeout: {', '.join(killed_names)}")
     if args.on("remove"):
         remove(layout)
     echo(f"The cluster in {layout.directory} is down" + (", its data removed." if args.on("remove") else "."))
 
 
 def _stop_order(layout: Layout) -> list[list[str]]:
-    """Return the workloads, the client agents and the servers: each group deregisters through the next."""
+    """Return the groups to stop, in order: workloads, client agents, servers. Each deregisters through the next."""
     try:
         servers = Supervisor(layout).servers
     except CliError:

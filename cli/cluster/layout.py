@@ -33,7 +33,7 @@ class Layout:
 
     @property
     def record(self) -> Record | None:
-        """Set if the cluster was started from the user's own file."""
+        """The cluster's record if it was started from the user's own file; otherwise None."""
         return read_record(self.record_file)
 
     @property

@@ -58,27 +58,27 @@ class Mesh:
 
     def reconcile(self) -> None:
         """Make the mesh match the cluster's file: stop what was changed or removed, and start what is missing."""
-        record, declared = self._layout.record, workloads_of(self._cluster.config)
+        record, workloads = self._layout.record, workloads_of(self._cluster.config)
         assert record is not None
-        outdated = [workload for workload in record.workloads if workload not in declared]
-        self.stop(outdated)
-        for workload in outdated:
+        stale_workloads = [workload for workload in record.workloads if workload not in workloads]
+        self.stop(stale_workloads)
+        for workload in stale_workloads:
             self._deregister(workload)
-        write_record(self._layout.record_file, replace(record, workloads=tuple(declared)))
-        for workload in declared:  # before the mesh files, whose intentions may name instances
+        write_record(self._layout.record_file, replace(record, workloads=tuple(workloads)))
+        for workload in workloads:  # before the mesh files, whose intentions may name instances
             self._register(workload)
         self._apply(self._cluster.config.workloads.mesh_files)
-        self.start(declared)
+        self.start(workloads)
 
     def start(self, workloads: Sequence[Workload], *, wait: bool = True) -> list[str]:
         """Start the workloads that are not running, one service at a time, and return their names."""
-        stopped = [workload for workload in workloads if self._cluster.state(workload.name) == DEAD]
-        for _, group in groupby(stopped, key=lambda workload: workload.service):
+        dead_workloads = [workload for workload in workloads if self._cluster.state(workload.name) == DEAD]
+        for _, group in groupby(dead_workloads, key=lambda workload: workload.service):
             started_at = time.monotonic()
             for workload, log_offset in [(workload, self._spawn(workload)) for workload in group]:
                 if wait:
                     self._wait_ready(workload, log_offset, started_at)
-        return [workload.name for workload in stopped]
+        return [workload.name for workload in dead_workloads]
 
     def stop(self, workloads: Sequence[Workload]) -> list[str]:
         """Stop workloads gracefully. Return the names of those that had to be killed."""
@@ -120,8 +120,8 @@ class Mesh:
 
     def _health(self, workload: Workload, wait_s: float) -> str:
         checks = self._api(workload, wait_s).get("/v1/agent/checks").json().values()
-        own = (workload.name, f"{workload.name}-sidecar-proxy")
-        statuses = {check["Status"] for check in checks if check["ServiceID"] in own}
+        service_ids = (workload.name, f"{workload.name}-sidecar-proxy")
+        statuses = {check["Status"] for check in checks if check["ServiceID"] in service_ids}
         return next((status for status in ("critical", "warning", "passing") if status in statuses), "-")
 
     def _upstreams(self, workload: Workload) -> dict[str, str]:
@@ -162,7 +162,7 @@ class Mesh:
         if not files:
             return
         address = self._cluster.http_addr(self._cluster.names[0])
-        applied = subprocess.run(
+        result = subprocess.run(
             [*self._cluster.program, "apply", "-http-addr", address, *(f"-f={path}" for path in files)],
             env=_environment({"LICTOR_HTTP_TOKEN": self._cluster.token}),
             stdin=subprocess.DEVNULL,
@@ -170,9 +170,9 @@ class Mesh:
             text=True,
             check=False,
         )
-        if applied.returncode:
-            raise CliError(f"cannot apply the mesh files, so no service was started:\n{applied.stderr.strip()}")
-        for line in applied.stderr.splitlines():
+        if result.returncode:
+            raise CliError(f"cannot apply the mesh files, so no service was started:\n{result.stderr.strip()}")
+        for line in result.stderr.splitlines():
             self._report(line)
         self._report(f"applied {', '.join(os.path.relpath(path) for path in files)}")
 
@@ -199,8 +199,9 @@ class Mesh:
         return offset
 
     def _token_file(self, workload: Workload) -> Path:
-        """Return the file with a workload's ACL token. A service gets a token with only its own identity. A gateway
-        runs no app, and uses the cluster's token.
+        """Return the file with a workload's ACL token.
+
+        A service gets a token with only its own identity. A gateway runs no app, and uses the cluster's token.
         """
         path = self._layout.token(workload.name)
         if workload.role != SERVICE:

@@ -22,8 +22,10 @@ if TYPE_CHECKING:
 
 
 def adopt(layout: Layout, file: Path, *, has_token: bool = False) -> None:
-    """Make ``file`` the configuration of the cluster in ``layout``, and create its management token if that is
-    missing. Raises :class:`CliError`, before anything is written, if the cluster cannot run on this machine.
+    """Make ``file`` the configuration of the cluster in ``layout``.
+
+    This also creates the management token if it is missing. Raises :class:`CliError`, before anything is written, if
+    the cluster cannot run on this machine.
     """
     config = load(file)
     if layout.exists and layout.config.resolve() != file.resolve():
@@ -34,10 +36,10 @@ def adopt(layout: Layout, file: Path, *, has_token: bool = False) -> None:
     if problems := list(_problems(config, has_token=has_token)):
         raise CliError("\n  ".join([f"{file} cannot be started on this machine:", *problems]))
     workloads_of(config)  # validates the upstreams
-    before = layout.record or Record("")
-    missing = (str(path) for path in data_paths(config) if not path.exists())
-    created = tuple(dict.fromkeys((*before.created, *missing)))
-    write_record(layout.record_file, Record(str(file.absolute()), created, before.workloads))
+    old_record = layout.record or Record("")
+    missing_paths = (str(path) for path in data_paths(config) if not path.exists())
+    created_paths = tuple(dict.fromkeys((*old_record.created, *missing_paths)))
+    write_record(layout.record_file, Record(str(file.absolute()), created_paths, old_record.workloads))
     if config.acl_token_file and not (token_file := Path(config.acl_token_file)).exists():
         token_file.parent.mkdir(parents=True, exist_ok=True)
         write_private(token_file, f"{uuid.uuid4()}\n".encode())

@@ -1,4 +1,4 @@
-"""Ports of local clusters: finding free ones, identifying the owners of others, and reserving ranges."""
+"""Ports of local clusters: finding and reserving free ports, and identifying the process that holds a port."""
 
 from __future__ import annotations
 
@@ -47,15 +47,15 @@ def owner_of(port: int) -> str:
 
 def require_free_ports(nodes: Iterable[NodeConfig]) -> None:
     """Raise a :class:`CliError` that lists these nodes' ports that are in use, one line per owner."""
-    taken: dict[tuple[str, str], list[str]] = {}
+    ports_in_use: dict[tuple[str, str], list[str]] = {}
     for node in nodes:
         for address, port, udp in node_ports(node):
             if not is_free(address, port, udp=udp):
-                taken.setdefault((node.name, owner_of(port)), []).append(host_port(address, port))
-    if taken:
+                ports_in_use.setdefault((node.name, owner_of(port)), []).append(host_port(address, port))
+    if ports_in_use:
         lines = [
             f"{', '.join(ports)} of {name} {'is' if len(ports) == 1 else 'are'} in use{owner}"
-            for (name, owner), ports in taken.items()
+            for (name, owner), ports in ports_in_use.items()
         ]
         raise PortsInUse("\n".join([*lines, "Stop the processes that use them, or choose other ports"]))
 
@@ -91,7 +91,7 @@ def free_offset(servers: int, clients: int, *, standard: bool = True) -> int:
 def _reserve(what: str) -> bool:
     """Reserve ports under a name in Linux's abstract socket namespace; the reservation ends with this process."""
     name = f"\0lictor-{what}"
-    if any(stored.getsockname() == name.encode() for stored in _reserved):
+    if any(reservation.getsockname() == name.encode() for reservation in _reserved):
         return True  # this process reserved them earlier, and they are free again
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
     try:
@@ -106,8 +106,8 @@ def _reserve(what: str) -> bool:
 
 def free_ports(first: int, count: int) -> list[int]:
     """Return free TCP ports from ``first`` up, and reserve them."""
-    upwards = (p for p in range(first, min(first + 500, 65536)) if is_free(HOST, p) and _reserve(f"port-{p}"))
-    found = list(itertools.islice(upwards, count))
-    if len(found) < count:
+    candidates = (p for p in range(first, min(first + 500, 65536)) if is_free(HOST, p) and _reserve(f"port-{p}"))
+    ports = list(itertools.islice(candidates, count))
+    if len(ports) < count:
         raise CliError(f"cannot find {count} free ports from {first} up")
-    return found
+    return ports

@@ -1,7 +1,7 @@
 """Supervised processes: started in a session of their own, and found again by their pid files.
 
-The system reuses pids, so the file also has the process's start time by the kernel's clock: a process with another
-start time is not ours.
+The system reuses pids, so the file also records the process's start time, as the kernel reports it. A process with
+the same pid but a different start time is not ours.
 """
 
 from __future__ import annotations
@@ -48,6 +48,7 @@ class Process:
 
     pid: int
     started: int
+    """The start time, in clock ticks since boot."""
 
     @classmethod
     def read(cls, path: Path) -> Process | None:
@@ -72,12 +73,12 @@ class Process:
         if stat is None or stat[1] != self.started:
             return DEAD
         if stat[0] in "ZX":
-            # The main thread exits before the others, which keep the files open, so its ports are not free yet.
+            # The main thread has exited, but other threads may still hold the process's files and ports open.
             return RUNNING if child is not None or _threads(self.pid) > 1 else DEAD
         return PAUSED if stat[0] in "Tt" else RUNNING
 
     def send(self, number: signal.Signals) -> bool:
-        """Send a signal if the process still runs; return whether it did."""
+        """Send a signal if the process still runs; return whether the signal was sent."""
         if self.state() == DEAD:
             return False
         try:
@@ -138,15 +139,15 @@ def descendants(pid_file: Path) -> list[Process]:
     leader = Process.read(pid_file)
     if leader is None:
         return []
-    marker, found = os.fsencode(f"{_MARKER}={pid_file.resolve()}"), []
+    marker, processes = os.fsencode(f"{_MARKER}={pid_file.resolve()}"), []
     for pid in (int(name) for name in os.listdir("/proc") if name.isdigit()):
         with suppress(OSError):  # it has exited, or belongs to another user
             if pid == leader.pid or os.getsid(pid) != leader.pid or (stat := _stat(pid)) is None:
                 continue
             # A dead session leader's pid may have been reused. Some programs overwrite their environment.
             if leader.state() != DEAD or marker in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0"):
-                found.append(Process(pid, stat[1]))
-    return found
+                processes.append(Process(pid, stat[1]))
+    return processes
 
 
 def kill_all(processes: Sequence[Process]) -> None:
@@ -158,23 +159,26 @@ def kill_all(processes: Sequence[Process]) -> None:
 
 
 def stop_all(pid_files: Mapping[str, Path], timeout_s: float) -> list[str]:
-    """Stop processes gracefully, then kill what is left of their sessions. Return the names of those that did not
-    stop in time.
+    """Stop processes gracefully, then kill what is left of their sessions.
+
+    Return the names of the processes that did not stop in time.
     """
-    started = {name: process for name, path in pid_files.items() if (process := Process.read(path))}
+    processes = {name: process for name, path in pid_files.items() if (process := Process.read(path))}
     children = [child for path in pid_files.values() for child in descendants(path)]
-    for process in started.values():
+    for process in processes.values():
         process.send(signal.SIGTERM)
-    for process in (*started.values(), *children):
+    for process in (*processes.values(), *children):
         process.send(signal.SIGCONT)
     deadline = time.monotonic() + timeout_s
-    forced = [
-        name for name, process in started.items() if not process.wait_for(DEAD, max(deadline - time.monotonic(), 0.0))
+    killed_names = [
+        name
+        for name, process in processes.items()
+        if not process.wait_for(DEAD, max(deadline - time.monotonic(), 0.0))
     ]
-    kill_all([*(started[name] for name in forced), *children])
+    kill_all([*(processes[name] for name in killed_names), *children])
     for path in pid_files.values():
         path.unlink(missing_ok=True)
-    return forced
+    return killed_names
 
 
 def reap() -> None:

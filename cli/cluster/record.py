@@ -16,9 +16,9 @@ class Record(msgspec.Struct, frozen=True):
     config: str
     """The file's absolute path."""
     created: tuple[str, ...] = ()
-    """The paths that did not exist before. ``down -remove`` deletes only these."""
+    """The paths that did not exist before the cluster was started. ``down -remove`` deletes only these."""
     workloads: tuple[Workload, ...] = ()
-    """The workloads as of the last ``up -config``. Other commands never run any that were added to the file since."""
+    """The workloads as of the last ``up -config``. Other commands ignore workloads added to the file later."""
 
 
 def read_record(path: Path) -> Record | None:

@@ -44,12 +44,14 @@ class NodeStatus:
     """``leader``, ``follower``, ``candidate``; ``-`` for a client or when it does not respond."""
     term: int = 0
     applied: int = 0
+    """The index of the last log entry that the node applied."""
     http: str = ""
     leader: str = ""
     """The RPC address of the leader, according to this node."""
     error: str = ""
     """Why the node did not report its Raft state, such as an ACL denial."""
     denied: bool = False
+    """Whether ``error`` is an ACL denial."""
 
 
 class Supervisor:
@@ -104,8 +106,10 @@ class Supervisor:
         matches = [name for name in names if name.startswith(query)]
         if len(matches) == 1:
             return matches[0]
-        known = ", ".join(matches or names)
-        raise UsageError(f"{query!r} {'could be' if matches else 'is not a node of this cluster, which has'} {known}")
+        candidates = ", ".join(matches or names)
+        raise UsageError(
+            f"{query!r} {'could be' if matches else 'is not a node of this cluster, which has'} {candidates}"
+        )
 
     def find_all(self, words: Iterable[str]) -> list[str]:
         """Like :meth:`find`, but the name of a service stands for all its instances."""
@@ -124,15 +128,15 @@ class Supervisor:
         """
         from node.tls.certificates import ensure_local_pki
 
-        starting = [name for name in names if self.state(name) == DEAD]
+        dead_nodes = [name for name in names if self.state(name) == DEAD]
         if all(self.state(name) == DEAD for name in self.names):
             self.layout.partition.unlink(missing_ok=True)  # the partition ended when the processes exited
-        require_free_ports(self.config.nodes[name] for name in starting)
+        require_free_ports(self.config.nodes[name] for name in dead_nodes)
         ensure_local_pki(self.config)
-        for name in starting:
+        for name in dead_nodes:
             arguments = ["agent", "-config", str(self.layout.config.absolute()), "-node", name]
             spawn(arguments, self.layout.log(name), self.layout.pid(name), (*prefix, *self.program))
-        return starting
+        return dead_nodes
 
     def missing_servers(self) -> list[str]:
         """If there is no quorum, return the servers that are not running; otherwise return an empty list."""
@@ -147,21 +151,21 @@ class Supervisor:
         Raises :class:`CliError` with the end of the node's log.
         """
         started_at = time.monotonic()
-        waiting = list(names)
+        pending = list(names)
         while True:
-            for name in list(waiting):
+            for name in list(pending):
                 if self.state(name) == DEAD:
                     raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_end(name)}")
                 if self._has_leader(name) if leader else self._api(name, 0.0).is_reachable():
-                    waiting.remove(name)
+                    pending.remove(name)
                     report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
-            if not waiting:
+            if not pending:
                 return
             if time.monotonic() - started_at > timeout_s:
                 raise CliError(
-                    f"{', '.join(waiting)} not ready after {timeout_s:.0f} s. Startup continues in the background; "
-                    f"see lictor cluster status. The end of {waiting[0]}'s log:\n"
-                    f"{self.log_end(waiting[0])}"
+                    f"{', '.join(pending)} not ready after {timeout_s:.0f} s. Startup continues in the background; "
+                    f"see lictor cluster status. The end of {pending[0]}'s log:\n"
+                    f"{self.log_end(pending[0])}"
                 )
             time.sleep(_POLL_S)
 
@@ -170,7 +174,7 @@ class Supervisor:
         return stop_all({name: self.layout.pid(name) for name in names}, timeout_s)
 
     def kill(self, *names: str) -> None:
-        """Kill processes and their children immediately, as a power failure would. Raises when one is not running."""
+        """Kill processes and their children immediately, like a power failure. Raises if any is not running."""
         kill_all([process for name in names for process in self._process_tree(name)])
 
     def pause(self, name: str) -> None:
@@ -226,7 +230,7 @@ class Supervisor:
         self.layout.partition.unlink(missing_ok=True)
 
     def _block(self, name: str, peers: Sequence[str], *, one_way: bool = False) -> None:
-        """Set the peers that one node must ignore; a process that was just started may not listen yet."""
+        """Set the peers that a node must ignore. This retries, because a new process may not be listening yet."""
         deadline = time.monotonic() + LISTEN_TIMEOUT_S
         while True:
             try:
@@ -242,10 +246,10 @@ class Supervisor:
 
     def leader(self) -> str:
         """Return the leader's name, or "". If several nodes claim to lead, the latest term wins."""
-        found = self.status()
-        known = Counter(item.leader for item in found if item.leader)
-        leading = [item for item in found if item.raft == "leader"]
-        return max(leading, key=lambda item: (item.term, known[item.leader])).name if leading else ""
+        statuses = self.status()
+        votes = Counter(item.leader for item in statuses if item.leader)
+        leaders = [item for item in statuses if item.raft == "leader"]
+        return max(leaders, key=lambda item: (item.term, votes[item.leader])).name if leaders else ""
 
     def status(self) -> list[NodeStatus]:
         """Return the status of every node, querying them concurrently."""
@@ -318,16 +322,16 @@ def log_end(path: Path, lines: int) -> str:
 def remove(layout: Layout) -> None:
     """Delete everything a local cluster wrote, and nothing else."""
     record = layout.record
-    created = (
+    data_paths = (
         [Path(path) for path in record.created] if record else [layout.directory / "data", layout.directory / "tls"]
     )
-    for path in (*created, layout.directory / "logs", layout.directory / "run"):
+    for path in (*data_paths, layout.directory / "logs", layout.directory / "run"):
         if path.is_dir():
             shutil.rmtree(path, ignore_errors=True)
         else:
             path.unlink(missing_ok=True)
     (layout.record_file if record else layout.config).unlink(missing_ok=True)
-    for directory in (*(path.parent for path in created if path.parent != Path.cwd()), layout.directory):
+    for directory in (*(path.parent for path in data_paths if path.parent != Path.cwd()), layout.directory):
         with suppress(OSError):  # the user keeps other files there
             directory.rmdir()
 

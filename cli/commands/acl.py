@@ -78,10 +78,10 @@ def read(args: Args) -> None:
     row = rows.get(args.text("name"))
     if row is None:
         raise CliError(f"no templated policy {args.text('name')!r}; see: lictor acl templated-policy list")
-    rendered = row if args.on("json") else {"Name": row["TemplateName"], **row, "Rules": row["Template"]}
+    fields = row if args.on("json") else {"Name": row["TemplateName"], **row, "Rules": row["Template"]}
     for name in () if args.on("json") else ("TemplateName", "Template", "Schema"):
-        del rendered[name]
-    print_row(rendered, args)
+        del fields[name]
+    print_row(fields, args)
 
 
 @commands.add(

@@ -73,7 +73,7 @@ def format_object(row: dict[str, Any]) -> str | None:
 
 
 def format_objects(rows: list[dict[str, Any]], *, policies: bool) -> str | None:
-    """Format a list. Listed policies have no rules, so ``policies`` distinguishes them from roles."""
+    """Format a list. The list API omits a policy's rules, so ``policies`` is needed to tell policies from roles."""
     lines: list[str] = []
     for row in rows:
         layout = _POLICY if policies else _format_of(row)

@@ -114,11 +114,9 @@ class ObjectType:
         row = self._lookup_by_id_or_name(api, args)
         api.write("DELETE", self._path(row))
         id, name = row.get("ID"), row.get("Name")
-        rendered = f"{name} ({id})" if id and name else id or name
+        label = f"{name} ({id})" if id and name else id or name
         suffix = f", with its {self.dependents}" if self.dependents else ""
-        print_deleted(
-            self.noun.capitalize(), str(id or name), f"{self.noun.capitalize()} deleted{suffix}: {rendered}"
-        )
+        print_deleted(self.noun.capitalize(), str(id or name), f"{self.noun.capitalize()} deleted{suffix}: {label}")
 
     def commands(self, create: CommandSpec, update: CommandSpec, *filter_flags: Flag) -> dict[str, Command]:
         """Return the commands by name. ``filter_flags`` holds the filter flags of the list command."""
@@ -162,11 +160,10 @@ def _policy(args: Args, old: dict[str, Any]) -> dict[str, Any]:
 
 
 def _role(args: Args, old: dict[str, Any]) -> dict[str, Any]:
-    linked = {
-        name: rows for name, rows in changed_links(args, old).items() if name != "Roles"
-    }  # only tokens have roles
+    # Only tokens can link to roles.
+    role_links = {name: rows for name, rows in changed_links(args, old).items() if name != "Roles"}
     texts = {name: args.text(name.lower(), old.get(name, "")) for name in ("Name", "Description")}
-    return linked | texts
+    return role_links | texts
 
 
 def _fields_from_flags(args: Args, fields: dict[str, str]) -> dict[str, Any]:

@@ -73,7 +73,7 @@ def identities(row: dict[str, Any]) -> str:
 
 
 def resolve_id_prefix(ids: list[str], what: str, prefix: str) -> str:
-    """Return the only id with this prefix. Raises :class:`CliError` for none or several.
+    """Return the only id with this prefix. Raises :class:`CliError` if no id or several ids match.
 
     ``what`` is ``token``, ``policy`` or ``role``.
     """
@@ -104,13 +104,13 @@ def links(args: Args, prefix: str = "") -> dict[str, list[Any]]:
 def changed_links(args: Args, old: dict[str, Any]) -> dict[str, list[Any]]:
     """Return the updated links. A plain flag replaces the links of its kind, and ``-append-…`` adds to them.
 
-    Consul's ``-merge-policies`` and similar flags also make the plain flags add.
+    With Consul's ``-merge-policies`` and similar flags, a plain flag also adds instead of replacing.
     """
-    replacements, added = links(args), links(args, "append-")
+    replacements, additions = links(args), links(args, "append-")
     for name, flag in MERGES.items():
         if args.on(flag):
-            added[name], replacements[name] = replacements[name] + added[name], []
-    return {name: _append_missing(replacements[name] or old.get(name, []), added[name]) for name in replacements}
+            additions[name], replacements[name] = replacements[name] + additions[name], []
+    return {name: _append_missing(replacements[name] or old.get(name, []), additions[name]) for name in replacements}
 
 
 def _append_missing(present: list[Any], added: list[Any]) -> list[Any]:

@@ -82,9 +82,8 @@ def _is_cluster(path: str) -> bool:
         return True
     if not os.path.exists(path):
         raise UsageError(f"cannot read {path}: {os.strerror(errno.ENOENT)}")
-    return (
-        not os.path.isfile(path) or _CLUSTER_KEY.search(read_text(path)) is not None
-    )  # a pipe can be read only once
+    # A pipe can be read only once, so it is assumed to be a cluster.toml.
+    return not os.path.isfile(path) or _CLUSTER_KEY.search(read_text(path)) is not None
 
 
 def _joins_with_token(args: Args) -> bool:

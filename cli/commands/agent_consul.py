@@ -82,8 +82,8 @@ def run_consul(args: Args) -> int:
         return replace(agent, warnings=tuple(dict.fromkeys((*agent.warnings, *warnings))))
 
     agent = read()
-    if ignored := ignored_files(args):
-        note(f"Skipped files that do not end in .json or .hcl: {', '.join(map(str, ignored))}")
+    if skipped_paths := ignored_files(args):
+        note(f"Skipped files that do not end in .json or .hcl: {', '.join(map(str, skipped_paths))}")
     with (
         _output(),
         _directory(agent) as directory,
@@ -126,13 +126,13 @@ def _run(agent: ConsulAgent, directory: Path, read: Any) -> int:
 
     def reread() -> ConsulAgent:
         try:
-            reloaded: ConsulAgent = read()
-            new_watches = parse_watches(reloaded)
+            new_agent: ConsulAgent = read()
+            new_watches = parse_watches(new_agent)
         except CliError as error:
             raise NodeError(str(error)) from None
-        start.write(reloaded)
+        start.write(new_agent)
         watchers.replace(new_watches)
-        return reloaded
+        return new_agent
 
     config = start.prepare()
     watchers = Watchers(local_api_address(config.node(agent.node)))

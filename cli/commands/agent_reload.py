@@ -16,7 +16,7 @@ Fingerprint = frozenset[tuple[str, int, int, int]]
 
 
 def fingerprint(files: Iterable[Path]) -> Fingerprint:
-    """Return a fingerprint of the files; empty if one is missing."""
+    """Return a fingerprint of the files; empty if any file is missing."""
     try:
         stats = [(str(file), file.stat()) for file in files]
     except (OSError, UsageError):
@@ -33,7 +33,7 @@ def signal_reload() -> bool:
 
 
 class ChangeDetector:
-    """Decides when to reload: once per change, when the files have been stable for one period."""
+    """Decides when to reload: once per change, when the files have been stable for one poll interval."""
 
     def __init__(self, state: Fingerprint) -> None:
         self._reloaded = self._last = state
@@ -53,17 +53,17 @@ def auto_reload(files: Callable[[], Iterable[Path]], *, enabled: bool) -> Iterat
     if not enabled:
         yield
         return
-    stopped, changes = threading.Event(), ChangeDetector(fingerprint(files()))
+    stop_event, detector = threading.Event(), ChangeDetector(fingerprint(files()))
 
     def watch() -> None:
-        while not stopped.wait(POLL_INTERVAL_S):
-            if changes.due(fingerprint(files())) and signal_reload():
-                changes.done()
+        while not stop_event.wait(POLL_INTERVAL_S):
+            if detector.due(fingerprint(files())) and signal_reload():
+                detector.done()
 
     thread = threading.Thread(target=watch, name="auto_reload_config", daemon=True)
     thread.start()
     try:
         yield
     finally:
-        stopped.set()
+        stop_event.set()
         thread.join()

@@ -28,10 +28,11 @@ _OPTION_FIELDS = ("args", "handler", "handler_type", "http_handler_config", "tok
 
 @dataclass(frozen=True)
 class Watch:
-    """One watch. ``command`` gets the state as JSON on its stdin, ``http`` as a request's body."""
+    """One watch. The state is passed as JSON, on the stdin of ``command`` or in the request body of ``http``."""
 
     query: Query
     single: bool
+    """Whether the watch is for a single key."""
     command: tuple[str, ...]
     token: str = ""
     datacenter: str = ""

@@ -75,14 +75,14 @@ def read_desired_state(paths: Iterable[str], api: Api, *, prune: bool) -> Desire
 
 
 def _read_files(files: list[str], is_stored: IsStored) -> Iterator[tuple[str, DesiredState]]:
-    """Yield the rows of each document. Empty files are an error only if there are no others."""
-    empty = 0
+    """Yield the rows of each document. Empty files are an error only if all files are empty."""
+    empty_count = 0
     for file in files:
         try:
             yield from ((file, parse_rows(document, file, is_stored)) for document in read_documents(file))
         except EmptyFile:
-            empty += 1
-            if empty == len(files):
+            empty_count += 1
+            if empty_count == len(files):
                 raise
             yield file, DesiredState(empty_files=[file])
 
@@ -93,21 +93,21 @@ def write(api: Api, changes: list[Change]) -> None:
     if len(batches) > 1:
         note(f"Writing {len(changes)} changes in {len(batches)} parts, each atomically. If this is interrupted, run")
         note("the command again to resume.")
-    written = 0
+    written_count = 0
     for number, batch in enumerate(batches, 1):
         try:
             api.put("/v1/batch", batch_body(batch))
         except CliError as error:
-            if written:
-                note(f"{written} of {len(changes)} changes were written.")
+            if written_count:
+                note(f"{written_count} of {len(changes)} changes were written.")
             raise _with_hint(error) if isinstance(error, Rejected) else error from None
-        written += len(batch)
+        written_count += len(batch)
         if len(batches) > 1:
-            note(f"Part {number} of {len(batches)}: {written} of {len(changes)} changes")
+            note(f"Part {number} of {len(batches)}: {written_count} of {len(changes)} changes")
 
 
 def _check(api: Api, changes: list[Change]) -> None:
-    """Have the agent validate the changes. Raises the error that a write would; warns if it cannot validate."""
+    """Have the agent validate the changes. Raises the same error as a write, or warns if the agent cannot check."""
     try:
         api.put("/v1/batch/check", batch_body(changes))
     except Rejected as error:
@@ -124,11 +124,11 @@ def _check(api: Api, changes: list[Change]) -> None:
 
 def _warn(api: Api, desired: DesiredState, changes: list[Change]) -> None:
     """Print the warnings about the files. If the agent cannot check all rows, only the changed ones are checked."""
-    changed = {(change.row.kind, change.row.name) for change in changes}
-    unchanged = [Change(row, row) for row in desired.rows if (row.kind, row.name) not in changed]
+    changed_keys = {(change.row.kind, change.row.name) for change in changes}
+    unchanged = [Change(row, row) for row in desired.rows if (row.kind, row.name) not in changed_keys]
     for candidates in ([*changes, *unchanged], changes if unchanged else []):
-        checked = [change for change in candidates if change.row.kind not in (KEY, POLICY, ROLE)]
-        if not checked or print_warnings(api, batch_body(checked)):
+        changes_to_check = [change for change in candidates if change.row.kind not in (KEY, POLICY, ROLE)]
+        if not changes_to_check or print_warnings(api, batch_body(changes_to_check)):
             return
 
 

@@ -21,8 +21,8 @@ _PLAUSIBLE_NS_MIN = 1_000_000
 
 def with_units(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
     """Return a stored entry in which every duration is a string with a unit."""
-    converted: dict[str, Any] = _replace_numbers(entry, shape_of(KINDS[kind].form), _with_unit)
-    return converted
+    result: dict[str, Any] = _replace_numbers(entry, shape_of(KINDS[kind].form), _with_unit)
+    return result
 
 
 def warn_missing_units(kind: str, entry: Mapping[str, Any]) -> None:

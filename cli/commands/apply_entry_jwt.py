@@ -34,14 +34,14 @@ def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, 
         return plan(_with_inherited_jwts(desired, [], {}, desired.entry_jwts), stored, prune=prune)
     after = _resulting_jwts(desired, before, prune=prune and not desired.empty_files)
     changes = plan(_with_inherited_jwts(desired, [] if prune else stored, before, after), stored, prune=prune)
-    deleted = {change.row.name for change in changes if change.after is None and change.row.kind == INTENTION}
-    remaining = _by_destination(row for row in (*stored, *desired.rows) if row.name not in deleted)
+    deleted_names = {change.row.name for change in changes if change.after is None and change.row.kind == INTENTION}
+    remaining_sources = _by_destination(row for row in (*stored, *desired.rows) if row.name not in deleted_names)
     jwt_changes = [
         Change(entry_jwt_row(name, before[name]) if name in before else None, entry_jwt_row(name, after[name]))
         for name in services
-        if name in remaining and before.get(name) != after[name]
+        if name in remaining_sources and before.get(name) != after[name]
     ]
-    # Remove an entry's JWT first, or new intentions would inherit it. Set one last, because it needs its sources.
+    # JWT removals go first, or new intentions would inherit the JWT. Setting a JWT goes last: its sources must exist.
     return [
         *(item for item in jwt_changes if not item.row.fields),
         *changes,
@@ -51,11 +51,11 @@ def plan_with_entry_jwts(api: Api, desired: DesiredState, stored: list[Row], *, 
 
 def shared_jwt_changes(api: Api, changes: Iterable[Change]) -> list[Change]:
     """If all imported sources of a service share a JWT, return the change that sets it on the entry."""
-    written = _by_destination(change.after for change in changes if change.after is not None)
-    shared = {name: jwt for name, rows in written.items() if ":" not in name and (jwt := _shared_jwt(rows))}
-    if not shared or not _can_store(api, min(shared)):
+    sources = _by_destination(change.after for change in changes if change.after is not None)
+    shared_jwts = {name: jwt for name, rows in sources.items() if ":" not in name and (jwt := _shared_jwt(rows))}
+    if not shared_jwts or not _can_store(api, min(shared_jwts)):
         return []
-    return [Change(None, entry_jwt_row(name, jwt)) for name, jwt in shared.items()]
+    return [Change(None, entry_jwt_row(name, jwt)) for name, jwt in shared_jwts.items()]
 
 
 def _can_store(api: Api, service: str) -> bool:
@@ -70,24 +70,28 @@ def _can_store(api: Api, service: str) -> bool:
 def _resulting_jwts(desired: DesiredState, before: Jwts, *, prune: bool) -> Jwts:
     """Return the resulting top-level JWTs. Pruning keeps a JWT that every source in the files requires."""
     sources = _by_destination(desired.rows)
-    retained = {
+    retained_jwts = {
         name: jwt if not prune or _shared_jwt(sources.get(name, ())) == jwt else None for name, jwt in before.items()
     }
-    return retained | desired.entry_jwts
+    return retained_jwts | desired.entry_jwts
 
 
 def _with_inherited_jwts(desired: DesiredState, stored: list[Row], before: Jwts, after: Jwts) -> DesiredState:
-    """Return the files' rows with the entry's JWT on each source that has none. If the entry's JWT changes,
-    stored sources that inherit it are included too."""
-    listed = {row.name for row in desired.rows if row.kind == INTENTION}
+    """Return the files' rows with the entry's JWT on each source that has none.
+
+    If the entry's JWT changes, stored sources that inherit it are included too.
+    """
+    listed_names = {row.name for row in desired.rows if row.kind == INTENTION}
     rows = [
         _with_jwt(row, after.get(_destination(row))) if _allows(row) and "JWT" not in row.fields else row
         for row in desired.rows
     ]
     for name, sources in _by_destination(stored).items():
         if name in after and name not in desired.fully_listed and before.get(name) != after[name]:
-            unlisted = (row for row in sources if row.name not in listed and _allows(row))
-            rows += (_with_jwt(row, after[name]) for row in unlisted if row.fields.get("JWT") == before.get(name))
+            unlisted_rows = (row for row in sources if row.name not in listed_names and _allows(row))
+            rows += (
+                _with_jwt(row, after[name]) for row in unlisted_rows if row.fields.get("JWT") == before.get(name)
+            )
     return dataclasses.replace(desired, rows=rows)
 
 

@@ -34,14 +34,14 @@ class EmptyFile(UsageError):
 
 def parse_documents(text: str, path: str) -> list[dict[str, Any]]:
     """Return the documents in the text of a file; see `read_documents`."""
-    name, detected = source_name(path), _detect_format(text)
+    name, detected_format = source_name(path), _detect_format(text)
     if not text.replace("---", "").strip():
         raise EmptyFile(f"{name} is empty: it must contain {', '.join(SECTIONS)}")
-    kind = SUFFIXES.get(Path(path).suffix) or detected
+    kind = SUFFIXES.get(Path(path).suffix) or detected_format
     documents: list[Any] = []
-    if detected != kind:
+    if detected_format != kind:
         with contextlib.suppress(UsageError):  # the content may not match the file extension
-            documents = _parse(text, detected, name)
+            documents = _parse(text, detected_format, name)
     if not documents or not all(isinstance(document, dict) for document in documents):
         documents = _parse(text, kind, name)
     if not all(isinstance(document, dict) for document in documents):
@@ -69,7 +69,7 @@ def _yaml_documents(text: str, name: str) -> list[Any]:
 
 @cache
 def _loader() -> Any:
-    """Return a YAML 1.2 core schema loader, in which ``no`` and ``12:30`` are strings. Duplicate keys fail."""
+    """Return a YAML 1.2 core schema loader, in which ``no`` and ``12:30`` are strings. It rejects duplicate keys."""
     import yaml
 
     class Loader(yaml.SafeLoader):  # type: ignore[misc]  # the package has no types
@@ -135,7 +135,7 @@ def _serialize(document: Mapping[str, Any], kind: str) -> str:
 
 
 def _decimal(number: float) -> str:
-    """Return a number without an exponent, which neither the HCL nor the YAML reader accepts."""
+    """Format a number without an exponent, because neither the HCL nor the YAML reader accepts exponents."""
     text = format(Decimal(repr(number)), "f")
     return text if "." in text else f"{text}.0"
 

@@ -23,7 +23,7 @@ DIFF_CHARS_MAX = 160
 
 @dataclass(frozen=True)
 class Change:
-    """A row that differs from the files. ``before`` is None for an addition, and ``after`` for a deletion."""
+    """A row that differs from the files. ``before`` is None for an addition; ``after`` is None for a deletion."""
 
     before: Row | None
     after: Row | None
@@ -32,7 +32,7 @@ class Change:
 
     @property
     def row(self) -> Row:
-        """The row, as it will be or was."""
+        """The new row or, for a deletion, the old one."""
         row = self.after or self.before
         assert row is not None
         return row
@@ -49,8 +49,8 @@ def merge_states(parts: Iterable[tuple[str, DesiredState]]) -> DesiredState:
     source_of: dict[tuple[str, str], str] = {}
     for source, desired in parts:
         for row in desired.rows:
-            if (earlier := source_of.get((row.kind, row.name))) is not None:
-                raise UsageError(f"{row.kind} {row.name} is given twice: in {earlier} and in {source}")
+            if (first_source := source_of.get((row.kind, row.name))) is not None:
+                raise UsageError(f"{row.kind} {row.name} is given twice: in {first_source} and in {source}")
             source_of[row.kind, row.name] = source
         merged.rows += desired.rows
         merged.kinds |= desired.kinds
@@ -64,7 +64,7 @@ def plan(desired: DesiredState, stored: Iterable[Row], *, prune: bool = False) -
     """Return the changes that make the cluster match the files, in dependency order."""
     prune = prune and not desired.empty_files
     existing = {(row.kind, row.name): row for row in stored}
-    listed = {(row.kind, row.name) for row in desired.rows}
+    listed_keys = {(row.kind, row.name) for row in desired.rows}
     folders = {folder_of(row.name) for row in desired.rows if row.kind == KEY}
     changes = [
         Change(before, row, desired.changed_secrets.get((row.kind, row.name), ()))
@@ -74,11 +74,11 @@ def plan(desired: DesiredState, stored: Iterable[Row], *, prune: bool = False) -
         or (row.kind, row.name) in desired.changed_secrets
     ]
     for key, row in existing.items():
-        if key in listed:
+        if key in listed_keys:
             continue
-        fully_listed = row.kind == INTENTION and row.name.partition(" => ")[2] in desired.fully_listed
-        pruned = prune and row.kind in desired.kinds and (row.kind != KEY or folder_of(row.name) in folders)
-        if fully_listed or pruned:
+        is_fully_listed = row.kind == INTENTION and row.name.partition(" => ")[2] in desired.fully_listed
+        is_pruned = prune and row.kind in desired.kinds and (row.kind != KEY or folder_of(row.name) in folders)
+        if is_fully_listed or is_pruned:
             changes.append(Change(row, None))
     return sorted(changes, key=_order)
 
@@ -121,13 +121,14 @@ def _size(change: Change) -> int:
 
 
 def _safe_order(change: Change) -> tuple[int, tuple[bool, int, str, str]]:
-    row, deleted = change.row, change.after is None
+    """Return the sort key that gives the order described in `split_batches`."""
+    row, is_deletion = change.row, change.after is None
     if row.kind == INTENTION:
         denies = row.fields.get("Action") == "deny"
-        rank = (6 if denies else 5) if deleted else (2 if denies else 3)
+        rank = (6 if denies else 5) if is_deletion else (2 if denies else 3)
     elif row.kind == INTENTIONS:  # its top-level JWT
         rank = 4 if row.fields else 1
-    elif deleted:
+    elif is_deletion:
         rank = 7
     else:
         rank = {POLICY: 0, ROLE: 0, KEY: 4}.get(row.kind, 1)

@@ -42,9 +42,9 @@ class Row:
 
     kind: str
     name: str
-    """For an intention, such as ``web => api``."""
+    """The row's name. An intention's name has the form ``web => api``."""
     fields: dict[str, Any]
-    """The row's fields, without those that have their default value."""
+    """The row's fields, except those that have their default value."""
     id: str = field(default="", compare=False)
     index: int = field(default=0, compare=False)
 
@@ -65,9 +65,9 @@ class DesiredState:
     empty_files: list[str] = field(default_factory=list)
     """Files without content. Their rows may have been lost, so nothing is pruned."""
     entry_jwts: dict[str, Any] = field(default_factory=dict)
-    """By service, the top-level ``JWT`` of each ``service-intentions`` entry; None where it has none."""
+    """The top-level ``JWT`` of each ``service-intentions`` entry, by service; None if the entry has none."""
     changed_secrets: Mapping[tuple[str, str], tuple[str, ...]] = field(default_factory=dict)
-    """By an entry's kind and name, the paths of its secrets that differ from the stored ones."""
+    """The paths of the secrets that differ from the stored ones, by the kind and name of their entry."""
 
 
 IsStored = Callable[[Row], bool]
@@ -149,15 +149,17 @@ def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStor
         (POLICY, document.policies, written.get("Policies"), _policy, _policy),
         (ROLE, document.roles, written.get("Roles"), _role, _role),
     )
-    for kind, parts, items, checked, unchecked in sections:
+    for kind, parts, items, to_checked_row, to_unchecked_row in sections:
         if parts is not None:
             desired.kinds.add(kind)
         for number, part in enumerate(parts or ()):
             try:
-                literal = unchecked(msgspec.convert(items[number] if isinstance(items, list) else items, type(part)))
+                literal_row = to_unchecked_row(
+                    msgspec.convert(items[number] if isinstance(items, list) else items, type(part))
+                )
             except ValueError:
-                literal = None  # not written the way an export is
-            desired.rows.append(_checked_unless_stored(partial(checked, part), literal, is_stored))
+                literal_row = None  # not written the way an export is
+            desired.rows.append(_checked_unless_stored(partial(to_checked_row, part), literal_row, is_stored))
     if document.kv is not None:
         desired.kinds.add(KEY)
         desired.rows += [_key(name, value) for name, value in document.kv.items()]
@@ -165,7 +167,11 @@ def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStor
 
 
 def _checked_unless_stored(checked: Callable[[], Row], literal: Row | None, is_stored: IsStored) -> Row:
-    """Return the validated row. A row that the cluster already stores in this exact form is not validated."""
+    """Return the row that ``checked`` validates and normalizes.
+
+    ``literal`` is the row exactly as written. If the cluster already stores it, it is returned instead, even if it is
+    invalid.
+    """
     try:
         row = checked()
     except ValueError as error:
@@ -182,21 +188,20 @@ def _entries(raw_entries: Any, is_stored: IsStored) -> DesiredState:
         raise _InvalidRow("ConfigEntries must be objects with Kind and Name")
     desired = DesiredState(kinds=set() if entries else set(stored_kinds()))
     for entry in entries:
-        lowercased = {str(key).lower(): value for key, value in entry.items()}
-        if "apiversion" in lowercased:
+        lower_fields = {str(key).lower(): value for key, value in entry.items()}
+        if "apiversion" in lower_fields:
             raise _InvalidRow(
                 "apiVersion: this is a Kubernetes resource; move the fields of its spec next to Kind and Name"
             )
-        if not lowercased.get("kind") or not lowercased.get("name"):
-            item = lowercased.get("kind") or lowercased.get("name") or ""
+        if not lower_fields.get("kind") or not lower_fields.get("name"):
+            item = lower_fields.get("kind") or lower_fields.get("name") or ""
             raise _InvalidRow(f"the configuration entry {item!r} needs a Kind and a Name")
-        if str(lowercased["kind"]).strip() != INTENTIONS:
+        if str(lower_fields["kind"]).strip() != INTENTIONS:
             row = _checked_unless_stored(partial(_entry, entry), _literal_entry(entry), is_stored)
             desired.kinds.add(row.kind)
             desired.rows.append(row)
-        elif (
-            lowercased.get("jwt") and "sources" not in lowercased
-        ):  # the sources are given elsewhere, as in an export
+        elif lower_fields.get("jwt") and "sources" not in lower_fields:
+            # The sources are given elsewhere, as in an export.
             row = _checked_unless_stored(partial(_entry_jwt, entry), _literal_entry_jwt(entry), is_stored)
             desired.kinds.add(INTENTION)
             desired.entry_jwts[row.name] = row.fields.get("JWT")
@@ -247,11 +252,11 @@ def _literal_entry(entry: Mapping[str, Any]) -> Row | None:
 
 
 def _entry_fields(kind: str, entry: Mapping[str, Any]) -> dict[str, Any]:
-    shown_empty = KINDS[kind].always_included
+    always_included = KINDS[kind].always_included
     return {
         name: value
         for name, value in entry.items()
-        if name not in _METADATA and value is not None and (value or name not in shown_empty)
+        if name not in _METADATA and value is not None and (value or name not in always_included)
     }
 
 
@@ -354,7 +359,7 @@ def imported_intention(row: Mapping[str, Any]) -> Row:
 
 def _intention_part(row: Mapping[str, Any]) -> Any:
     sides = {side: _reference(row, side) for side in ("Source", "Destination")}
-    jwt = None if row.get("Action") == DENY else row.get("JWT")  # the entry's, which has no effect on a denial
+    jwt = None if row.get("Action") == DENY else row.get("JWT")  # the entry's JWT has no effect on a denial
     return _to_struct({**row, **sides, "JWT": jwt}, _Intention)
 
 
@@ -403,15 +408,15 @@ def is_builtin(policy: Mapping[str, Any]) -> bool:
 
 
 def to_document(rows: Iterable[Row]) -> dict[str, Any]:
-    """Return the document that has these rows, its sections in order and without empty ones."""
+    """Return a document with these rows. Its sections are in order, and empty sections are omitted."""
     document: dict[str, Any] = {section: {} if section == "KV" else [] for section in SECTIONS}
     for row in rows:
         if row.kind == INTENTION:
             source, _, destination = row.name.partition(" => ")
             document["Intentions"].append({"Source": source, "Destination": destination, **row.fields})
         elif row.kind == KEY:
-            plain = row.fields.keys() <= {"Value"}
-            document["KV"][row.name] = row.fields.get("Value", "") if plain else row.fields
+            is_plain = row.fields.keys() <= {"Value"}
+            document["KV"][row.name] = row.fields.get("Value", "") if is_plain else row.fields
         elif row.kind in (POLICY, ROLE):
             document["Policies" if row.kind == POLICY else "Roles"].append({"Name": row.name, **row.fields})
         else:

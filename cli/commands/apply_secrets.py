@@ -18,10 +18,10 @@ def changed_secrets(
 
     Raises Rejected for a key that does not match its certificate.
     """
-    stored = {(row.kind, row.name) for row in existing}
-    changed: dict[tuple[str, str], tuple[str, ...]] = {}
+    stored_keys = {(row.kind, row.name) for row in existing}
+    changed_paths: dict[tuple[str, str], tuple[str, ...]] = {}
     for row in desired.rows:
-        if (row.kind, row.name) not in stored or not _has_secret(row):
+        if (row.kind, row.name) not in stored_keys or not _has_secret(row):
             continue
         try:  # one entry per request, because all of them together may exceed the size limit of a batch
             [paths] = api.put("/v1/batch/secrets", [batch_operation(row)]).json()
@@ -32,8 +32,8 @@ def changed_secrets(
             note(f"Warning: certificate secrets were not compared with the stored ones, because {reason}")
             break
         if paths:
-            changed[row.kind, row.name] = tuple(paths)
-    return changed
+            changed_paths[row.kind, row.name] = tuple(paths)
+    return changed_paths
 
 
 def _has_secret(row: Row) -> bool:

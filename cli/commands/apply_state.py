@@ -83,12 +83,12 @@ def entries(api: Api) -> Iterator[Row]:
 def _entries_of_kind(api: Api, kind: str) -> Iterator[Row]:
     """Yield the entries of one kind; none if the agent runs an older release that does not know the kind."""
     try:
-        stored = api.rows(f"/v1/config/{kind}")
+        stored_entries = api.rows(f"/v1/config/{kind}")
     except Rejected as error:
         if error.status == 400 and "invalid config entry kind" in str(error):
             return
         raise
-    for entry in stored:
+    for entry in stored_entries:
         warn_missing_units(kind, entry)
         yield entry_from_api(entry)
 
@@ -118,8 +118,8 @@ def _names_in(api: Api, folder: str) -> list[str]:
     """Return the names of the keys directly in a folder."""
     prefix = _addressable_prefix(folder)
     params = {"keys": "", "separator": "/"} if prefix == folder else {"keys": ""}
-    listed = api.get(f"/v1/kv/{quote(prefix)}", params, allow_404=True)
-    return [name for name in (listed.json() if listed.body else ()) if folder_of(name) == folder]
+    response = api.get(f"/v1/kv/{quote(prefix)}", params, allow_404=True)
+    return [name for name in (response.json() if response.body else ()) if folder_of(name) == folder]
 
 
 def _addressable_prefix(key: str) -> str:

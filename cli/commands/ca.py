@@ -33,9 +33,9 @@ def roots(args: Args) -> None:
 @commands.add("ca rotate", *API_FLAGS)
 def rotate(args: Args) -> None:
     """Rotate to a new root certificate without interrupting traffic."""
-    new = Api.of(args).put("/v1/connect/ca/rotate").json()
+    new_root = Api.of(args).put("/v1/connect/ca/rotate").json()
     echo(
-        f"Rotated: the active root is {new.get('ID', '?')}. Certificates are renewed under it; the old root"
+        f"Rotated: the active root is {new_root.get('ID', '?')}. Certificates are renewed under it; the old root"
         " stays trusted until the last certificate that it has signed expires."
     )
 

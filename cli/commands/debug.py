@@ -29,7 +29,7 @@ STATIC = {
     "raft": "/v1/operator/raft/configuration?stale",
     "autopilot": "/v1/operator/autopilot/health",
 }
-"""Endpoints that are captured once, by file name."""
+"""The endpoints that are captured once, keyed by the name of their file in the archive."""
 CAPTURES = (*STATIC, "metrics", "logs")
 REDACTED = "<hidden>"
 _SECRET_NAME = re.compile(r"token|secret|passw|private_?key|encrypt|credential|authorization|cookie", re.IGNORECASE)
@@ -161,8 +161,8 @@ def debug(args: Args) -> int:
     Values that look like secrets are redacted, and only you can read the file. Review it before you share it.
     The exit code is 1 if any part could not be collected.
     """
-    chosen = args.many("capture") or list(CAPTURES)
-    if unknown := [name for name in chosen if name not in CAPTURES]:
+    capture_names = args.many("capture") or list(CAPTURES)
+    if unknown := [name for name in capture_names if name not in CAPTURES]:
         raise UsageError(f"lictor debug: -capture must be one of {', '.join(CAPTURES)}, not {unknown[0]!r}")
     duration_s, interval_s = args.seconds("duration", DURATION_S), args.seconds("interval", INTERVAL_S)
     if interval_s < 1:
@@ -174,17 +174,23 @@ def debug(args: Args) -> int:
     archive = Archive(Path(output if output.endswith(".tar.gz") else f"{output}.tar.gz"))
     capture, log = _Capture(api, archive), _LogReader(api, "debug")
     try:
-        if "logs" in chosen:
+        if "logs" in capture_names:
             log.start()
-        for name in chosen:
+        for name in capture_names:
             if name in STATIC:
                 capture.json(name, STATIC[name])
-        if {"metrics", "logs"} & set(chosen):
-            _collect(capture, duration_s, interval_s, metrics="metrics" in chosen)
-        if "logs" in chosen:
+        if {"metrics", "logs"} & set(capture_names):
+            _collect(capture, duration_s, interval_s, metrics="metrics" in capture_names)
+        if "logs" in capture_names:
             text = "".join(f"{redacted_text(line, capture.secrets)}\n" for line in list(log.lines))
             archive.add("agent.log", text)
-        index = {"Version": 1, "Agent": version, "Taken": stamp, "Captured": chosen, "Missing": capture.missing}
+        index = {
+            "Version": 1,
+            "Agent": version,
+            "Taken": stamp,
+            "Captured": capture_names,
+            "Missing": capture.missing,
+        }
         archive.add("index.json", _json(index, capture.secrets))
     finally:
         archive.close()
@@ -199,13 +205,13 @@ def _json(value: Any, secrets: tuple[str, ...]) -> str:
 def _collect(capture: _Capture, duration_s: float, interval_s: float, *, metrics: bool) -> None:
     """Sample the metrics now and after each interval until the time is up. Another thread reads the log."""
     echo(f"Collecting for {duration_s:g} s. Ctrl-C stops early and keeps the data collected so far.")
-    started, number = time.monotonic(), 0
+    started_at, number = time.monotonic(), 0
     try:
         while True:
             if metrics:
                 capture.metrics(number)
             number += 1
-            remaining_s = started + duration_s - time.monotonic()
+            remaining_s = started_at + duration_s - time.monotonic()
             if remaining_s <= 0:
                 return
             time.sleep(min(remaining_s, interval_s))

@@ -13,7 +13,7 @@ WAIT_S = 3.0
 
 
 def print_warnings(api: Api, changes: list[dict[str, Any]]) -> bool:
-    """Print the warnings about changes in the format of ``/v1/batch``. Returns whether the agent checked them.
+    """Print the warnings about ``changes``, a ``/v1/batch`` request body. Return whether the agent checked them.
 
     A failure is not an error: warnings never change a command's outcome, and older agents have none.
     """

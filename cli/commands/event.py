@@ -33,5 +33,5 @@ def event(args: Args) -> None:
     if "tag" in params and "service" not in params:
         raise UsageError("lictor event: -tag needs -service")
     payload = args.positional[0].encode(errors="surrogateescape") if args.positional else None
-    sent = Api.of(args).put(f"/v1/event/fire/{quote(args.text('name'))}", payload, params).json()
-    echo(f"Event ID: {sent['ID']}")
+    response = Api.of(args).put(f"/v1/event/fire/{quote(args.text('name'))}", payload, params).json()
+    echo(f"Event ID: {response['ID']}")

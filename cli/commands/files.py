@@ -83,7 +83,7 @@ def read_text(source: str, bytes_max: int = BYTES_MAX) -> str:
 def resolve_text_argument(argument: str, *, if_empty: str = "") -> str:
     """Return the argument itself, a file's content for ``@FILE``, or stdin for ``-``.
 
-    An empty file raises :class:`UsageError`. If ``if_empty`` describes its effect, a warning is printed instead.
+    An empty file raises :class:`UsageError`. If ``if_empty`` is given, a warning with that text is printed instead.
     """
     if argument != "-" and not argument.startswith("@"):
         return argument

@@ -30,8 +30,8 @@ def _object(entries: list[Any], parent: str) -> dict[str, Any]:
             if isinstance(value, list):
                 blocks.add(name)
         elif isinstance(value, list) and name in blocks:
-            earlier = result[name] if isinstance(result[name], list) else [result[name]]
-            result[name] = [*earlier, _object(value, path)]
+            previous_blocks = result[name] if isinstance(result[name], list) else [result[name]]
+            result[name] = [*previous_blocks, _object(value, path)]
         else:
             raise BadSyntax(f"{path} is given twice")
     return result

@@ -52,10 +52,10 @@ INSTANCE_COLUMNS = ("ID", "Node", "Address", "Status", "Reason")
 def instance_rows(
     api: Api, name: str, entries: list[dict[str, Any]], *, passing: bool = False
 ) -> list[tuple[object, ...]]:
-    """Return a table row (see :data:`INSTANCE_COLUMNS`) for each instance. An instance's health includes its
-    sidecar's.
+    """Return a table row (see :data:`INSTANCE_COLUMNS`) for each instance.
 
-    With ``passing``, only instances whose checks all pass are included.
+    An instance's health includes the health of its sidecar. With ``passing``, only instances whose checks all pass
+    are included.
     """
     sidecars = {
         (row["Node"]["Node"], (row["Service"].get("Proxy") or {}).get("DestinationServiceID")): row["Checks"]
@@ -75,9 +75,13 @@ def instance_rows(
 def _reason(checks: list[dict[str, Any]]) -> str:
     """Return the output of the worst check, which may belong to the instance's sidecar."""
     status = _worst(checks)
-    failing = [check for check in checks if check["Status"] == status != "passing"]
-    direct = [check for check in failing if "Connect Sidecar Aliasing" not in check["Name"]] or failing
-    return f"{direct[0]['Name']}: {_first_line(direct[0]['Output'])}".rstrip(": ") if direct else ""
+    failing_checks = [check for check in checks if check["Status"] == status != "passing"]
+    direct_checks = [
+        check for check in failing_checks if "Connect Sidecar Aliasing" not in check["Name"]
+    ] or failing_checks
+    return (
+        f"{direct_checks[0]['Name']}: {_first_line(direct_checks[0]['Output'])}".rstrip(": ") if direct_checks else ""
+    )
 
 
 def _worst(checks: list[dict[str, Any]]) -> str:

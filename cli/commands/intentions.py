@@ -38,7 +38,7 @@ commands = Commands()
 
 
 def _source_and_destination(args: Args, command: str) -> tuple[str, str]:
-    """Return (source, destination) from ``-from``/``-to`` or from two words."""
+    """Return (source, destination) from ``-from``/``-to`` or from two positional arguments."""
     from_flags = args.text("from").strip(), args.text("to").strip()
     if args.positional and any(from_flags):
         raise UsageError(f"lictor intentions {command}: give either -from and -to, or SOURCE DESTINATION, not both")
@@ -207,7 +207,7 @@ def list_intentions(args: Args) -> int:
         echo("There are no intentions.")
         return 0
     rows.sort(key=lambda row: -row.get("Precedence", 0))
-    rendered = [
+    table_rows = [
         (
             format_side(r, "Source"),
             format_action(r),
@@ -219,10 +219,10 @@ def list_intentions(args: Args) -> int:
     ]
     if called_as_consul():  # scripts select Consul's columns by position
         print_table(
-            ("ID", "Source", "Action", "Destination", "Precedence"), [(row[-1], *row[:-1]) for row in rendered]
+            ("ID", "Source", "Action", "Destination", "Precedence"), [(row[-1], *row[:-1]) for row in table_rows]
         )
     else:
-        print_table(("Source", "Action", "Destination", "Precedence", "ID"), rendered)
+        print_table(("Source", "Action", "Destination", "Precedence", "ID"), table_rows)
     return 0
 
 

@@ -11,7 +11,7 @@ from cli.errors import UsageError
 from cli.flags import Args, Commands, Flag, duration
 from cli.output import Styled, echo, name_list, note, print_json, print_table
 
-if TYPE_CHECKING:  # a slow import that the family's other commands do not need
+if TYPE_CHECKING:  # a slow import that the other intentions commands do not need
     from cli.commands.apply_rows import Row
 
 DEFAULT_SINCE_S = 3600.0
@@ -27,10 +27,8 @@ def _request_fresh_reports(api: Api) -> None:
     """Have the sidecars report what they have counted since their last report."""
     index = api.get("/v1/mesh/traffic").headers.get("X-Consul-Index", "0")
     for _ in range(2):  # from the sidecars to their agents, and from the agents to the servers
-        blocking = {"index": index, "wait": f"{REPORT_WAIT_S:.0f}s"}
-        index = api.get("/v1/mesh/traffic", blocking, blocking_wait_s=REPORT_WAIT_S).headers.get(
-            "X-Consul-Index", "0"
-        )
+        params = {"index": index, "wait": f"{REPORT_WAIT_S:.0f}s"}
+        index = api.get("/v1/mesh/traffic", params, blocking_wait_s=REPORT_WAIT_S).headers.get("X-Consul-Index", "0")
 
 
 @commands.add(
@@ -68,16 +66,16 @@ def learn(args: Args) -> None:
         raise UsageError("lictor intentions learn: -prune requires -apply")
     api = Api.of(args)
     _request_fresh_reports(api)
-    observed, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", DEFAULT_SINCE_S)
-    stored = api.rows("/v1/connect/intentions")
-    learned = learned_intentions(observed, msgspec.convert(stored, list[Intention]), since)
-    rows = [intention_from_api(msgspec.to_builtins(item)) for item in learned]
-    existing = [intention_from_api(row) for row in stored]
+    traffic, since = api.get("/v1/mesh/seen").json(), time.time() - args.seconds("since", DEFAULT_SINCE_S)
+    stored_intentions = api.rows("/v1/connect/intentions")
+    new_intentions = learned_intentions(traffic, msgspec.convert(stored_intentions, list[Intention]), since)
+    rows = [intention_from_api(msgspec.to_builtins(item)) for item in new_intentions]
+    existing = [intention_from_api(row) for row in stored_intentions]
     if kind:
         echo(write_document(to_document(rows) or {"Intentions": []}, kind), end="")
     elif not args.on("apply"):
-        _print_learned(rows, existing, observed)
-    for text in _notes(observed, since, rows, existing, pruned=args.on("prune")):
+        _print_learned(rows, existing, traffic)
+    for text in _notes(traffic, since, rows, existing, pruned=args.on("prune")):
         note(f"Note: {text}")
     if args.on("apply"):
         changes = plan(DesiredState(rows, {INTENTION}), existing, prune=args.on("prune"))
@@ -122,28 +120,28 @@ def _notes(
     since_text = time_text(since)
     if since < time.time() - KEEP_S - 1:
         yield f"a pair of services is forgotten {KEEP_S / 86400:.0f} days after its last call."
-    if started_late := [
+    if late_agents := [
         f"{node} since {started_at}"
         for node, started_at in sorted(observed["Since"].items())
         if started_at > since_text
     ]:
-        nodes = name_list(started_late)
+        nodes = name_list(late_agents)
         yield f"agents remember traffic only while they run: {nodes}. Earlier calls are not included."
     if observed["Silent"]:
         yield f"no report from the agents of {name_list(observed['Silent'])}: calls to their services may be missing."
-    if uncounted := observed.get("Uncounted"):
+    if services := observed.get("Uncounted"):
         yield (
-            f"the sidecars of {name_list(uncounted)} have not reported which calls they allowed (Envoy never does), "
+            f"the sidecars of {name_list(services)} have not reported which calls they allowed (Envoy never does), "
             "so the intentions for these services are unchanged."
         )
     names = {row.name for row in rows}
-    denied = [
+    denied_pairs = [
         name
         for pair in observed["Pairs"]
         if pair["LastRefusal"] >= since_text and (name := f"{pair['Source']} => {pair['Destination']}") not in names
     ]
-    if denied:
-        yield f"denied calls are excluded: {name_list(denied)}."
+    if denied_pairs:
+        yield f"denied calls are excluded: {name_list(denied_pairs)}."
     too_broad = [row.name for row in stored_rows if row.name not in names]
     if too_broad and not pruned:
         yield f"these intentions allow more than was observed: {name_list(too_broad)}. -apply -prune deletes them."

@@ -22,12 +22,12 @@ def create(args: Args) -> None:
     """Create a token that lets hosts join until it expires."""
     body = {"Role": args.text("role", "client"), "TTL": args.text("ttl", "1h")}
     api = Api.of(args)
-    issued = api.put("/v1/operator/join-token", body).json()
-    if print_if_json(args, issued):
+    join_token = api.put("/v1/operator/join-token", body).json()
+    if print_if_json(args, join_token):
         return
-    echo(issued["Token"])
+    echo(join_token["Token"])
     note(
-        f"Valid for new {issued['Role']}s until {issued['ExpirationTime']}. "
+        f"Valid for new {join_token['Role']}s until {join_token['ExpirationTime']}. "
         "Save it to a file on the new host, then run:"
     )
     servers = api.get("/v1/status/peers").json() or ["SERVER:8300"]

@@ -191,9 +191,9 @@ def import_(args: Args) -> None:
 def _warn_duplicates(entries: list[tuple[str, int, bytes]]) -> None:
     seen: dict[str, tuple[int, int, bytes]] = {}
     for position, (key, flags, value) in enumerate(entries):
-        earlier, *first_value = seen.setdefault(key, (position, flags, value))
+        first_position, *first_value = seen.setdefault(key, (position, flags, value))
         if first_value != [flags, value]:
-            warn(f"entries {earlier + 1} and {position + 1} give {key} different values; the last one is kept")
+            warn(f"entries {first_position + 1} and {position + 1} give {key} different values; the last one is kept")
 
 
 def _entries(text: str) -> list[Any]:

@@ -37,7 +37,10 @@ class _Interrupted(CliError):
 
 @contextmanager
 def _forward_signals(child: list[subprocess.Popen[bytes]]) -> Iterator[None]:
-    """Forward signals to the program, or abort the wait if it has not started. Ctrl-C reaches it directly."""
+    """Forward signals to the program, or abort the wait for the lock if the program has not started.
+
+    SIGINT is not forwarded, because Ctrl-C reaches the program directly.
+    """
 
     def handle(number: int, _: FrameType | None) -> None:
         if not child:
@@ -72,21 +75,22 @@ def _run(session_lock: SessionLock, command: list[str], child: list[subprocess.P
     except OSError as error:
         raise CliError(f"cannot run {command[0]!r}: {error.strerror}") from None
     child.append(process)
-    finished, lost = threading.Event(), []
+    exit_event, loss_reasons = threading.Event(), []
 
     def watch() -> None:
-        if reason := session_lock.keep_alive(finished):
-            lost.append(reason)
+        if reason := session_lock.keep_alive(exit_event):
+            loss_reasons.append(reason)
             _terminate(process)
 
     watcher = threading.Thread(target=watch, daemon=True)
     watcher.start()
     code = process.wait()
-    finished.set()
-    # Do not join the watcher: it may block on the agent for a quarter of the TTL, and its result no longer matters.
-    if lost:
+    exit_event.set()
+    # Join the watcher only if the lock was lost. Otherwise it may block on the agent for a quarter of the TTL, and
+    # its result no longer matters.
+    if loss_reasons:
         watcher.join()
-        raise CliError(f"the lock {session_lock.key} was lost, and {command[0]} was terminated: {lost[0]}")
+        raise CliError(f"the lock {session_lock.key} was lost, and {command[0]} was terminated: {loss_reasons[0]}")
     return 128 - code if code < 0 else code
 
 

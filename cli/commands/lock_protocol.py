@@ -82,8 +82,8 @@ class SessionLock(ABC):
         while True:
             try:
                 self.renew()
-                held, index = self._try_acquire(index, min(self.ttl_s / 4, max(deadline - time.monotonic(), 0.0)))
-                if held:
+                is_held, index = self._try_acquire(index, min(self.ttl_s / 4, max(deadline - time.monotonic(), 0.0)))
+                if is_held:
                     return
             except RETRYABLE as error:
                 if time.monotonic() > self.valid_until:
@@ -110,8 +110,8 @@ class SessionLock(ABC):
         while not stop.is_set():
             try:
                 self.renew()
-                held, index = self._still_held(index, self.ttl_s / 4)
-                if not held:
+                is_held, index = self._still_held(index, self.ttl_s / 4)
+                if not is_held:
                     return "its key was released or deleted"
             except RETRYABLE as error:
                 if time.monotonic() + RETRY_S > self.valid_until:
@@ -134,7 +134,7 @@ class SessionLock(ABC):
         return bool(self._long_timeout_api.put(key_path(key), value, {**params, "flags": str(flags)}).json())
 
     def _read(self, path: str, index: int, wait_s: float, **params: str) -> tuple[list[dict[str, Any]], int]:
-        """Return the rows and their index, once it differs from ``index`` or the time has passed."""
+        """Return the rows and their index, as soon as that index differs from ``index`` or ``wait_s`` has passed."""
         params = {"consistent": "", **params}
         if index:
             params |= {"index": str(index), "wait": f"{wait_s * 1000:.0f}ms"}
@@ -208,13 +208,13 @@ class Semaphore(SessionLock):
             return set(), 0, index
         try:
             state = json.loads(base64.b64decode(row["Value"] or ""))
-            limit, listed = int(state["Limit"]), set(state["Holders"] or ())
+            limit, listed_holders = int(state["Limit"]), set(state["Holders"] or ())
         except (ValueError, KeyError, TypeError):
             raise LockConflict(f"the key {self.key} is not a semaphore; choose another PREFIX") from None
         if limit != self.limit:
             raise LockConflict(f"the semaphore {self.key} has a limit of {limit} holders, but -n is {self.limit}")
-        alive = {row["Session"] for row in rows if row.get("Session")}
-        return listed & alive, row["ModifyIndex"], index
+        live_sessions = {row["Session"] for row in rows if row.get("Session")}
+        return listed_holders & live_sessions, row["ModifyIndex"], index
 
     def _write_holders(self, holders: set[str], row_index: int) -> bool:
         state = {"Limit": self.limit, "Holders": dict.fromkeys(sorted(holders), True)}

@@ -28,8 +28,8 @@ def split_lines(chunks: Iterable[bytes]) -> Iterator[str]:
     decoder = codecs.getincrementaldecoder("utf-8")("replace")
     partial_line = ""
     for chunk in chunks:
-        *complete, partial_line = (partial_line + decoder.decode(chunk)).split("\n")
-        yield from complete
+        *lines, partial_line = (partial_line + decoder.decode(chunk)).split("\n")
+        yield from lines
     if partial_line:
         yield partial_line
 

@@ -120,8 +120,8 @@ def _force_members(config: ClusterConfig, node: NodeConfig, peers: str) -> None:
     from node.server.forced_recovery import force_members, parse_peers
     from node.state_ownership import certified_name
 
-    recovered = force_members(config, node, parse_peers(peers, config))
-    state, recovery = recovered.state, recovered.recovery
+    result = force_members(config, node, parse_peers(peers, config))
+    state, recovery = result.state, result.recovery
     echo(f"{node.name} keeps its own state, up to log index {state.index} (term {state.last_term}).")
     echo(f"Members: {', '.join(recovery.members.voters)}. New cluster id: {recovery.cluster_id}")
     own_name = certified_name(node.data_dir) or node.name

@@ -25,7 +25,7 @@ def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
 
 
 def is_healthy(status: dict[str, Any]) -> bool:
-    """Whether nothing is failing or unknown. Agents of older releases list only problems."""
+    """Whether nothing is failing or unknown. Older agents omit ``Healthy``, so their list of problems is used."""
     return bool(
         status["Healthy"] if "Healthy" in status else all(problem["Level"] >= INFO for problem in status["Troubles"])
     )

@@ -13,7 +13,7 @@ Columns = Mapping[str, str | Callable[[dict[str, Any]], object]]
 
 
 def print_if_json(args: Args, value: Any) -> bool:
-    """Print a value as JSON if ``-json`` was given; return whether it was."""
+    """Print a value as JSON if ``-json`` was given; return whether it was printed."""
     if args.on("json"):
         print_json(value)
     return args.on("json")

@@ -115,14 +115,14 @@ def deregister_check(step: Step, command: DeregisterCheck) -> bool:
 
 
 def _release_node_id(step: Step, node: Node) -> None:
-    """Remove an external node that has this ID under another name, which in effect renames it."""
+    """If an external node has this ID under another name, remove it. The registration then acts as a rename."""
     owner = step.store.nodes.name_by_id.get(node.id) if node.id else None
     if owner is not None and owner != node.node and (owner, SERF_HEALTH) not in step.store.checks.rows:
         remove_node(step, owner)
 
 
 def put_node(step: Step, node: Node, *, needs_address: bool = True) -> None:
-    """Store a node; its name and its id must not belong to another."""
+    """Store a node; its name and its ID must not belong to another node."""
     nodes = step.store.nodes
     old = nodes.rows.get(node.node)
     if old is not None and equal_except_indexes(node, old):
@@ -229,7 +229,7 @@ def _validated_service(service: ServiceInstance) -> ServiceInstance:
 
 
 def _listed_tags(step: Step, names: Iterable[str]) -> list[frozenset[str] | None]:
-    """Return what `catalog.services` lists for these services: their tags, or None for one without instances."""
+    """Return the tags that `catalog.services` lists for each service, or None if the service has no instances."""
     services = step.store.services
     return [frozenset(services.tags.get(name, ())) if name in services.by_name else None for name in names]
 
@@ -296,6 +296,7 @@ def put_check(step: Step, check: Check) -> None:
 
 
 def touch_check(step: Step, row: Check) -> None:
+    """Touch the watch keys of a check and of the instances whose health it affects."""
     store = step.store
     step.touch("checks")
     step.touch("check-state", row.status)

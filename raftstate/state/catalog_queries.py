@@ -31,7 +31,7 @@ def datacenters(store: Store) -> ReadResult:
 
 
 def nodes(store: Store, node_meta: Mapping[str, str] | None = None) -> ReadResult:
-    """Nodes by name, with all of ``node_meta`` in their metadata."""
+    """The nodes whose metadata includes all of ``node_meta``, sorted by name."""
     rows = store.nodes.rows
     return store.result([rows[name] for name in sorted(rows) if _has_meta(rows[name], node_meta)], ("nodes",))
 
@@ -51,12 +51,12 @@ def services(store: Store, node_meta: Mapping[str, str] | None = None) -> ReadRe
             # Cached: listing thousands of names takes milliseconds, and most writes do not affect the list.
             store.services.listing = changed_at, listing
         return ReadResult(max(changed_at, 1), listing, (("services",),))
-    found: dict[str, set[str]] = {}
+    tags_by_service: dict[str, set[str]] = {}
     for name, node in store.nodes.rows.items():
         if _has_meta(node, node_meta):
             for row in store.services.by_node.get(name, {}).values():
-                found.setdefault(row.service, set()).update(row.tags)
-    value = {name: sorted(found[name]) for name in sorted(found)}
+                tags_by_service.setdefault(row.service, set()).update(row.tags)
+    value = {name: sorted(tags_by_service[name]) for name in sorted(tags_by_service)}
     return store.result(value, ("service-places",), ("nodes",))
 
 
@@ -79,18 +79,18 @@ def connect(store: Store, service: str) -> ReadResult:
 
 
 def node(store: Store, node: str) -> ReadResult:
-    """A node with its instances by id, or None."""
+    """A node and its instances, keyed by ID; None if the node does not exist."""
     node = _node_name(store, node)
     row = store.nodes.rows.get(node)
     value = None
     if row is not None:
-        found = _in_order(store.services.by_node.get(node))
-        value = CatalogNode(row, {instance.id: instance for instance in found})
+        instances = _in_order(store.services.by_node.get(node))
+        value = CatalogNode(row, {instance.id: instance for instance in instances})
     return store.result(value, ("node", node))
 
 
 def node_name(store: Store, id: str) -> ReadResult:
-    """The name of the node with an id; empty if there is none."""
+    """The name of the node with this ID; empty if there is none."""
     return store.result(store.nodes.name_by_id.get(id, ""), ("nodes",))
 
 
@@ -102,12 +102,12 @@ def node_rows(store: Store, node: str) -> ReadResult:
 
 
 def services_by_port(store: Store, port: int) -> ReadResult:
-    """Typical instances registered on a port."""
+    """The instances registered on a port, excluding proxies and gateways."""
     return store.result(_in_order(store.services.by_port.get(port)), ("port", str(port)))
 
 
 def services_by_address(store: Store, address: str) -> ReadResult:
-    """Instances registered with an address of their own."""
+    """The instances whose service address (not their node's address) is ``address``."""
     return store.result(_in_order(store.services.by_address.get(address)), ("service-places",))
 
 
@@ -145,7 +145,7 @@ class ChangedInstances:
     index: int
     watch: tuple[WatchKey, ...]
     rows: Mapping[InstanceKey, InstanceHealth | None]
-    """Instances that may have changed. None means that it is not in the result, and may never have been."""
+    """Instances that may have changed. None means that the instance is not in the result; it may never have been."""
 
 
 def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: Mark) -> ChangedInstances | None:
@@ -167,35 +167,35 @@ def changed_instances(store: Store, name: str, params: Mapping[str, Any], mark: 
             return None
     else:
         return None
-    touched = store.recent.since(mark)
-    if touched is None:
+    changed_keys = store.recent.since(mark)
+    if changed_keys is None:
         return None
-    for node, id in tuple(touched):
+    for node, id in tuple(changed_keys):
         if not id:
-            touched.discard((node, id))
-            touched.update(services.by_node.get(node, ()))
-    rows: dict[InstanceKey, InstanceHealth | None] = dict.fromkeys(touched)
+            changed_keys.discard((node, id))
+            changed_keys.update(services.by_node.get(node, ()))
+    rows: dict[InstanceKey, InstanceHealth | None] = dict.fromkeys(changed_keys)
     for group in (groups[name] for name in names if name in groups):
-        keys = touched & group.keys()
+        keys = changed_keys & group.keys()
         rows.update(zip(keys, _with_health(store, [group[key] for key in keys]), strict=True))
     watch = (*_keys(families, names), *extra_watch)
     return ChangedInstances(store.index_of(watch), watch, rows)
 
 
 def _health(store: Store, rows: list[ServiceInstance], passing: bool, *watch: WatchKey) -> ReadResult:
-    found = _with_health(store, rows)
+    instances = _with_health(store, rows)
     if passing:
-        found = [item for item in found if all(check.status == PASSING for check in item.checks)]
-    return store.result(found, *watch)
+        instances = [item for item in instances if all(check.status == PASSING for check in item.checks)]
+    return store.result(instances, *watch)
 
 
 def _with_health(store: Store, rows: list[ServiceInstance]) -> list[InstanceHealth]:
     nodes, node_level, by_instance = store.nodes.rows, store.checks.node_level, store.checks.by_instance
-    found = []
+    instances = []
     for row in rows:
         checks = _without_warnings(_checks(node_level.get(row.node))) + _checks(by_instance.get((row.node, row.id)))
-        found.append(InstanceHealth(nodes[row.node], row, checks))
-    return found
+        instances.append(InstanceHealth(nodes[row.node], row, checks))
+    return instances
 
 
 def _without_warnings(checks: tuple[Check, ...]) -> tuple[Check, ...]:
@@ -227,7 +227,7 @@ def health_checks(store: Store, service: str) -> ReadResult:
 
 
 def health_state(store: Store, state: str = "any") -> ReadResult:
-    """All checks in a state, or in ``any``."""
+    """All checks in the given state; ``any`` matches every state."""
     if state == "any":
         return store.result(list(_checks(store.checks.rows)), ("checks",))
     return store.result(list(_checks(store.checks.by_status.get(state))), ("check-state", state))
@@ -254,8 +254,8 @@ def _instances_named(
 def health_agents(store: Store) -> ReadResult:
     """The ``serfHealth`` check of each node that runs an agent. Other nodes have none."""
     rows = store.checks.rows
-    found = [rows[key] for node in sorted(store.nodes.rows) if (key := (node, SERF_HEALTH)) in rows]
-    return store.result(found, ("checks",), ("nodes",))
+    checks = [rows[key] for node in sorted(store.nodes.rows) if (key := (node, SERF_HEALTH)) in rows]
+    return store.result(checks, ("checks",), ("nodes",))
 
 
 def _in_order(rows: dict[InstanceKey, ServiceInstance] | None) -> list[ServiceInstance]:

@@ -31,14 +31,14 @@ class Spellings:
 
     def of(self, name: str) -> tuple[str, ...]:
         """Return all registered spellings of a name; if there is none, the name itself and its lower-case form."""
-        found = self._names.get(name.lower())
-        if found is None:
+        names = self._names.get(name.lower())
+        if names is None:
             return (name,) if name.islower() else (name, name.lower())
-        return tuple(found) if len(found) == 1 else tuple(sorted(found))
+        return tuple(names) if len(names) == 1 else tuple(sorted(names))
 
 
 class ByName(dict[str, dict[InstanceKey, ServiceInstance]]):
-    """An index of instances by a name, with the spellings of the names in it."""
+    """An index of instances by name. ``spellings`` looks up its names case-insensitively."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -96,7 +96,7 @@ class Services(Table[InstanceKey, ServiceInstance]):
         self.by_address: dict[str, dict[InstanceKey, ServiceInstance]] = {}
         """Instances with an address of their own."""
         self.tags: dict[str, dict[str, int]] = {}
-        """How many instances of a service have each tag; services without tags are not in it."""
+        """How many instances of a service have each tag; services without tags are omitted."""
         self.listing: tuple[int, dict[str, list[str]]] = (-1, {})
         """The cached result of ``catalog.services`` and its index. Only that query writes it."""
 

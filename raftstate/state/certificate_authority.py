@@ -110,7 +110,7 @@ def active_root(store: Store) -> CARoot | None:
 
 
 def roots(store: Store) -> ReadResult:
-    """The trust bundle, active root first, then the newest."""
+    """The trust bundle: the active root first, then the others from newest to oldest."""
     rows = sorted(store.ca_roots.rows.values(), key=lambda root: (not root.active, -root.create_index, root.id))
     config = store.ca_config.rows.get("")
     active = rows[0].id if rows and rows[0].active else ""

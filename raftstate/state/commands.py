@@ -107,13 +107,18 @@ class UpsertIntention(Command, frozen=True):
 
     intention: Intention
     resolve: bool = True
-    """Resolve names that are not services to instances. False treats them as services that are not registered yet."""
+    """Whether a name that matches no service is looked up as an instance. If False, it is treated as a service that
+    is not registered yet.
+    """
     replace: bool = True
     """If False, reject (``conflict``) when the pair already has an intention."""
 
 
 class DeleteIntention(Command, frozen=True):
-    """Delete by id, or by the pair as ``intentions.exact`` finds it. Result: whether there was one."""
+    """Delete an intention by ID, or by source and destination (see ``intentions.exact``).
+
+    Result: whether it existed.
+    """
 
     id: str = ""
     source: str = ""
@@ -152,6 +157,7 @@ class AddCARoot(Command, frozen=True):
 
     root: CARoot
     sealed_key: bytes = b""
+    """The root's private key, encrypted."""
     make_active: bool = True
     expected_active_root_id: str | None = None
     """Reject (``conflict``) unless this root is active; "" expects that none is."""
@@ -252,8 +258,11 @@ class SessionRenew(Command, frozen=True):
 
 
 class TxnKV(Command, frozen=True):
-    """``verb``: set cas lock unlock get get-or-empty get-tree check-index check-session check-unlocked
-    check-not-exists delete delete-tree delete-cas."""
+    """A KV operation in a transaction.
+
+    ``verb`` is set, cas, lock, unlock, get, get-or-empty, get-tree, check-index, check-session, check-unlocked,
+    check-not-exists, delete, delete-tree or delete-cas.
+    """
 
     verb: str
     key: str
@@ -264,7 +273,7 @@ class TxnKV(Command, frozen=True):
 
 
 class TxnNode(Command, frozen=True):
-    """``verb``: get set cas delete delete-cas."""
+    """A node operation in a transaction. ``verb`` is get, set, cas, delete or delete-cas."""
 
     verb: str
     node: Node
@@ -272,7 +281,7 @@ class TxnNode(Command, frozen=True):
 
 
 class TxnService(Command, frozen=True):
-    """``verb``: get set cas delete delete-cas."""
+    """A service operation in a transaction. ``verb`` is get, set, cas, delete or delete-cas."""
 
     verb: str
     service: ServiceInstance
@@ -280,7 +289,7 @@ class TxnService(Command, frozen=True):
 
 
 class TxnCheck(Command, frozen=True):
-    """``verb``: get set cas delete delete-cas."""
+    """A check operation in a transaction. ``verb`` is get, set, cas, delete or delete-cas."""
 
     verb: str
     check: Check
@@ -455,7 +464,7 @@ class BatchChange(Command, frozen=True):
         | UpsertPolicy | DeletePolicy | UpsertRole | DeleteRole | SetEntryJwt
     )  # fmt: skip
     index: int | None = None
-    """Apply it only if the row that it changes has this ModifyIndex; 0 requires that the row does not exist."""
+    """Apply the change only if the affected row has this ModifyIndex; 0 requires that the row does not exist."""
 
 
 class Batch(Command, frozen=True):

@@ -58,9 +58,9 @@ def require_valid_name(kind: str, name: str, level: int = LEVEL) -> None:
     Older servers let an unknown kind through to the log, where all replicas must reject it identically, so only the
     kinds of the cluster's level count as known.
     """
-    known = kinds_at(level)
-    if kind not in known:
-        raise Refused(INVALID, f"invalid config entry kind: {kind} (known: {', '.join(known)})")
+    known_kinds = kinds_at(level)
+    if kind not in known_kinds:
+        raise Refused(INVALID, f"invalid config entry kind: {kind} (known: {', '.join(known_kinds)})")
     require_name(name, "config entry name")
     if (only_name := KINDS[kind].only_name) and name != only_name:
         raise Refused(INVALID, f"invalid name ({name!r}), only {only_name!r} is supported for {kind}")
@@ -100,7 +100,7 @@ def datacenter_of(store: Store) -> str:
 
 
 class StoredEntries:
-    """The entries and services of a store as compilers read them. It records the watch keys of what they read."""
+    """Gives compilers access to a store's entries and services, and records the watch keys of what they read."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -121,20 +121,21 @@ class StoredEntries:
     def services(self) -> Iterator[str]:
         """Yield the services of the mesh."""
         self.watch["services",] = None
-        found = self._store.services
-        for name in found.by_destination:
-            if any(row.kind == KIND_TYPICAL for row in found.by_name.get(name, {}).values()):
+        table = self._store.services
+        for name in table.by_destination:
+            if any(row.kind == KIND_TYPICAL for row in table.by_name.get(name, {}).values()):
                 yield name
 
 
 def chain(store: Store, service: str, datacenter: str = "") -> ReadResult:
     """The discovery chain of a service. It watches exactly the entries that it was compiled from.
 
-    A listener's plan is in the form that release 0.3.0 reads; `gateway_plan` has the compact one.
+    For a gateway listener, this returns the flat plan that release 0.3.0 reads; `gateway_plan` returns the compact
+    form.
     """
     if is_listener(service):
-        answer = gateway_plan(store, service, datacenter)
-        return ReadResult(answer.index, flat_plan(answer.value), answer.watch)
+        result = gateway_plan(store, service, datacenter)
+        return ReadResult(result.index, flat_plan(result.value), result.watch)
     source = StoredEntries(store)
     try:
         plan = compile_plan(service, source.lookup, datacenter or datacenter_of(store))
@@ -171,7 +172,7 @@ def get(store: Store, kind: str, name: str) -> ReadResult:
 
 
 def list_kind(store: Store, kind: str = "") -> ReadResult:
-    """All entries of a kind, by name. Without a kind, all stored entries, which excludes service-intentions."""
+    """All entries of a kind, sorted by name. Without a kind, the entries of every kind except service-intentions."""
     if kind == service_intentions.KIND:
         return service_intentions.list_all(store)
     rows = store.config_entries.by_kind.get(kind, {}) if kind else store.config_entries.rows

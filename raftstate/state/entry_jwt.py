@@ -1,8 +1,8 @@
 """The top-level ``JWT`` of ``service-intentions`` entries.
 
-Each intention carries the requirement that is enforced for it, so sidecars never read this table. It records what
-applies to a source without a ``JWT`` of its own. Below `SINCE_LEVEL` nothing is recorded, and the top-level ``JWT``
-is the requirement that all sources share.
+Each intention carries the requirement that is enforced for it, so sidecars never read this table. The table records
+the requirement that applies to a source without a ``JWT`` of its own. Below `SINCE_LEVEL` nothing is recorded, and
+the top-level ``JWT`` is the requirement that all sources share.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class EntryJwt(Wire, frozen=True):
 
 
 class EntryJwts(Table[str, EntryJwt]):
-    """By destination service, for services whose intentions require a JWT."""
+    """Top-level JWTs by destination service, for services whose intentions require a JWT."""
 
     name, row_type, keyed_by, since_level = "entry-jwts", EntryJwt, "service", SINCE_LEVEL
 
@@ -54,7 +54,8 @@ def stored_jwt(store: Store, service: str) -> JwtRequirement | None:
 def displayed_jwt(store: Store, service: str) -> JwtRequirement | None:
     """Return the top-level JWT to show when the entry is read.
 
-    An entry cannot express that a source is exempt. If one is, the requirement is shown on each other source instead.
+    An entry cannot express that a source is exempt. If a source is exempt, this returns None, and the requirement is
+    shown on each of the other sources instead.
     """
     jwt = stored_jwt(store, service)
     if jwt is None or any(source.jwt is None and source.action != DENY for source in _sources(store, service)):
@@ -95,8 +96,10 @@ def remove(step: Step, service: str) -> None:
 
 
 def remove_unused(step: Step) -> None:
-    """Remove the JWT of each entry whose sources are all exempt or have all been deleted. As in Consul, deleting the
-    last source deletes the entry."""
+    """Remove the JWT of each entry whose sources are all exempt or have all been deleted.
+
+    As in Consul, deleting the last source deletes the entry.
+    """
     for service in list(step.store.of(EntryJwts).rows):
         sources = _sources(step.store, service)
         only_denials = bool(sources) and all(source.action == DENY for source in sources)

@@ -31,7 +31,7 @@ C = TypeVar("C", bound=Command)
 
 DEPTH_MAX = 32
 """Maximum nesting of free-form values such as ``config``. It is far below the decoder's recursion limit, which
-differs between replicas, so that all of them reject the same commands.
+differs between replicas, so that all replicas reject the same commands.
 """
 
 
@@ -45,7 +45,7 @@ class Envelope(msgspec.Struct, Generic[C], frozen=True, array_like=True):
     request_id: str
     """The same for every retry of a write, so that it is applied once. Empty disables deduplication."""
     at: str
-    """When it was proposed, RFC 3339 with an offset; the only time that the state machine knows."""
+    """When the command was proposed, in RFC 3339 with an offset. The state machine has no other clock."""
     command: C
 
 
@@ -58,7 +58,7 @@ def _decoder() -> msgspec.msgpack.Decoder[Envelope[Command]]:
 
 
 def any_command() -> Any:
-    """Return the type of all commands that can be written, as msgspec reads it."""
+    """Return the union of all command types, for msgspec to decode."""
     return Union[tuple(handlers())]  # noqa: UP007 - built at run time
 
 
@@ -165,4 +165,4 @@ _FREE_FORM: dict[type, Callable[[Any], None]] = {
     BootstrapACL: lambda command: _require_json(command.token.document),
     Batch: _check_batch,
 }
-"""The check of each command that has free-form values."""
+"""The validator for each type of command that has free-form values."""

@@ -1,7 +1,7 @@
 """Records of private keys that were stored in plain text, and that older backups therefore still contain.
 
-They are internal KV entries, which servers of every release can store. Each is written in one batch with the repair
-of the entry that held the key.
+They are internal KV entries, which servers of every release can store. Each record is written in the same batch that
+repairs the entry that held the key.
 """
 
 from __future__ import annotations
@@ -24,13 +24,13 @@ def record_command(exposed: ExposedKey, index: int) -> KVSet:
 
 def list_all(store: Store) -> ReadResult:
     """List the exposed keys that may still be in use: all certificate keys, and others whose entry is unchanged."""
-    found = []
+    exposed_keys = []
     for key in store.kv.order.with_prefix(PREFIX):
         record = store.kv.rows[key]
         exposed = msgspec.json.decode(record.value or b"", type=ExposedKey)
         if exposed.public_keys or _modify_index(store, exposed) == record.modify_index:
-            found.append(exposed)
-    return store.result(found, ("config-all",), ("intentions",))
+            exposed_keys.append(exposed)
+    return store.result(exposed_keys, ("config-all",), ("intentions",))
 
 
 def _modify_index(store: Store, exposed: ExposedKey) -> int:

@@ -26,12 +26,14 @@ def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
     An entry links a service by name, or through ``*`` if the service has no sidecar.
     """
     watch: list[WatchKey] = [("config-kind", KIND)]
-    lowered, entries = service.lower(), store.config_entries.by_external
-    found = {gateway for _, gateway in entries.get(lowered, ())}
-    if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != lowered]:
+    lower_name, entries = service.lower(), store.config_entries.by_external
+    gateways = {gateway for _, gateway in entries.get(lower_name, ())}
+    if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != lower_name]:
         watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
-        found.update(wildcard_gateways if _is_external(store, service) else ())
-    return sorted(gateway for gateway in found if gateway.lower() != lowered), watch  # a gateway never links itself
+        gateways.update(wildcard_gateways if _is_external(store, service) else ())
+    return sorted(
+        gateway for gateway in gateways if gateway.lower() != lower_name
+    ), watch  # a gateway never links itself
 
 
 def _is_external(store: Store, service: str) -> bool:
@@ -53,11 +55,11 @@ def _has_destination(store: Store, service: str) -> bool:
 def services_of(store: Store, gateway: str) -> ReadResult:
     """The services that a gateway's entry links, with ``*`` expanded to every service without a sidecar."""
     row = store.config_entries.rows.get((KIND, gateway))
-    form = msgspec.convert(store.config_entries.readable(row) if row is not None else {}, TerminatingEntry)
-    explicit = {service.name.lower(): service for service in form.services or () if service.name != ALL}
+    entry = msgspec.convert(store.config_entries.readable(row) if row is not None else {}, TerminatingEntry)
+    explicit = {service.name.lower(): service for service in entry.services or () if service.name != ALL}
     links = [from_fields_of(GatewayLink, item, service=item.name) for item in explicit.values()]
     watch: list[WatchKey] = [("config", KIND, gateway)]
-    if (wildcard := next((service for service in form.services or () if service.name == ALL), None)) is not None:
+    if (wildcard := next((service for service in entry.services or () if service.name == ALL), None)) is not None:
         watch += [("services",), ("service-places",), ("config-kind", SERVICE_DEFAULTS.name)]
         link = from_fields_of(GatewayLink, wildcard, service=ALL, from_wildcard=True)
         excluded = {*explicit, gateway.lower()}
@@ -71,8 +73,8 @@ def _all_external(store: Store) -> set[str]:
     in_mesh = set(map(str.lower, services.by_destination))
     with_port = {row.service.lower() for rows in services.by_port.values() for row in rows.values()}
     entries = store.config_entries.by_kind.get(SERVICE_DEFAULTS.name, {}).values()
-    found = {name for name in (*services.by_name, *[row.name for row in entries]) if name.lower() in with_port}
-    found.update(
+    candidates = {name for name in (*services.by_name, *[row.name for row in entries]) if name.lower() in with_port}
+    candidates.update(
         [row.name for row in entries if row.entry.get("Destination") and stored_destination(row.entry) is not None]
     )
-    return {name for name in found if name.lower() not in in_mesh} - {"consul"}
+    return {name for name in candidates if name.lower() not in in_mesh} - {"consul"}

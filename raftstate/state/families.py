@@ -54,14 +54,15 @@ class Family:
     commands: Mapping[type[c.Command], Apply] = field(default_factory=dict)
     queries: Mapping[str, Query] = field(default_factory=dict)
     tables: tuple[type[Table[Any, Any]], ...] = ()
-    """Tables that only these functions use: ``store.of(Peers)``. Others are attributes of the store."""
+    """Tables that only this family uses, accessed as ``store.of(Peers)``. Shared tables are attributes of the store.
+    """
     write: str = ""
     """The permission that its commands need, such as ``operator``. If empty, `node.access.commands` has a rule for
-    each, and one without a rule needs all permissions.
+    each command, and a command without a rule needs all permissions.
     """
     read: str = ""
-    """The same for its queries. If empty, `node.access.readable` has a rule for each, and one without a rule is
-    restricted to servers.
+    """The permission that its queries need. If empty, `node.access.readable` has a rule for each query, and a query
+    without a rule is restricted to servers.
     """
 
 
@@ -230,13 +231,15 @@ def find_query(name: str) -> tuple[Query, dict[str, bool]]:
 
 def run_query(store: Store, name: str, params: Mapping[str, Any] | None = None) -> ReadResult:
     """Run a query. Raises BadQuery."""
-    query, accepted = find_query(name)
+    query, parameters = find_query(name)
     params = params or {}
-    if params.keys() != accepted.keys():
+    if params.keys() != parameters.keys():
         for parameter in params:
-            if parameter not in accepted:
-                raise BadQuery(f"query {name} has no parameter {parameter!r}; known: {', '.join(accepted) or 'none'}")
-        for parameter, required in accepted.items():
+            if parameter not in parameters:
+                raise BadQuery(
+                    f"query {name} has no parameter {parameter!r}; known: {', '.join(parameters) or 'none'}"
+                )
+        for parameter, required in parameters.items():
             if required and parameter not in params:
                 raise BadQuery(f"query {name} needs the parameter {parameter!r}")
     return query(store, **params)

@@ -1,6 +1,6 @@
 """Rejects the deletion of a certificate or JWT provider that is in use.
 
-Only deletions are checked, so an entry may refer to one that is created later.
+Only deletions are checked, so an entry may refer to a certificate or provider that is created later.
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ def require_unused(store: Store, deleted: Iterable[EntryKey]) -> None:
     for key, user in _references(store):
         if key in users:
             users[key].add(user)
-    for (kind, name), found in sorted(users.items()):
-        if found:
-            listed = ", ".join(sorted(found)[:USERS_LISTED_MAX])
-            more = f" and {len(found) - USERS_LISTED_MAX} more" if len(found) > USERS_LISTED_MAX else ""
+    for (kind, name), referrers in sorted(users.items()):
+        if referrers:
+            listing = ", ".join(sorted(referrers)[:USERS_LISTED_MAX])
+            more = f" and {len(referrers) - USERS_LISTED_MAX} more" if len(referrers) > USERS_LISTED_MAX else ""
             raise Refused(
                 INVALID,
-                f"cannot delete {kind} {name!r}: it is in use by {listed}{more}. Remove the references first, or in "
+                f"cannot delete {kind} {name!r}: it is in use by {listing}{more}. Remove the references first, or in "
                 "the same `lictor apply`",
             )
 

@@ -18,7 +18,11 @@ def intention_key(row: Intention) -> IntentionKey:
 
 
 def intention_watch_keys(key: IntentionKey) -> list[WatchKey]:
-    """Return an intention's watch keys. Each side gives its service, or its instance and the instance wildcard."""
+    """Return an intention's watch keys.
+
+    The source and the destination each contribute one key if they name a service. If they name an instance, they
+    contribute two: one for that instance, and one for all instances of its service.
+    """
     keys: list[WatchKey] = []
     for family, service, name in (("intention-source", *key[:2]), ("intention-destination", *key[2:])):
         keys.extend([(family, service, name), (family, service, "*")] if service else [(family, name)])

@@ -1,7 +1,7 @@
 """Intention commands and queries. References are resolved when the command is applied, and stored resolved.
 
-Source of shapes and order: Consul's ``/v1/connect/intentions``. Instance intentions are a Lictor extension; see
-``docs/design/identity.md``.
+Source of the formats and the sort order: Consul's ``/v1/connect/intentions``. Instance intentions are a Lictor
+extension; see ``docs/design/identity.md``.
 """
 
 from __future__ import annotations
@@ -73,27 +73,27 @@ def put(step: Step, command: UpsertIntention, intention: Intention) -> Any:
             updated_at=old.updated_at,
             position=intention.position or old.position,
         )
-    stamped = step.stamp(row, old)
-    if stamped is None:
+    stamped_row = step.stamp(row, old)
+    if stamped_row is None:
         assert old is not None
         return to_plain(old)
-    stamped = msgspec.structs.replace(stamped, updated_at=step.at)
+    stamped_row = msgspec.structs.replace(stamped_row, updated_at=step.at)
     if old is not None and intention_key(old) != key:
         remove(step, old)
-    intentions.put(key, stamped)
+    intentions.put(key, stamped_row)
     step.touch("intentions")
-    step.touch("intention", stamped.id)
+    step.touch("intention", stamped_row.id)
     for watch in intention_watch_keys(key):
         step.touch(*watch)
-    return to_plain(stamped)
+    return to_plain(stamped_row)
 
 
 def _jwt_of(store: Store, intention: Intention, *, within_batch: bool) -> JwtRequirement | None:
     """Return the JWT that an intention requires.
 
-    If ``JWT`` is omitted, an existing intention keeps its requirement, and a new one inherits the entry's, or else
-    the one that all other sources share. An empty ``JWT`` exempts the source, except in a batch, where it means that
-    the field was omitted.
+    If ``JWT`` is omitted, an existing intention keeps its requirement, and a new intention inherits the entry's
+    requirement or, failing that, the requirement that all other sources share. An empty ``JWT`` exempts the source,
+    except in a batch, where it means that the field was omitted.
     """
     recorded, service = entry_jwt.is_recorded(store), intention.destination_service or intention.destination_name
     if intention.jwt is not None:
@@ -178,6 +178,7 @@ def resolve_intention(store: Store, intention: Intention, *, resolve: bool) -> I
 
 
 def _side(store: Store, service: str, name: str, what: str, resolve: bool) -> Side:
+    """Validate and resolve a source or destination. ``what`` names it in error messages."""
     if not service:
         if resolve:
             service, name = resolve_reference(store, name, what)
@@ -275,15 +276,15 @@ def find_exact(store: Store, source: str, destination: str) -> list[Intention]:
 
     A plain reference matches a service first, then an instance ID, whether or not it is still registered.
     """
-    found: dict[int, list[Intention]] = {}
+    rows_by_rank: dict[int, list[Intention]] = {}
     for source_service, source_name in _interpretations(source):
         for destination_service, destination_name in _interpretations(destination):
             for key, row in store.intentions.by_names.get((source_name, destination_name), {}).items():
                 source_rank = _match_rank(source_service, key[0])
                 destination_rank = _match_rank(destination_service, key[2])
                 if source_rank is not None and destination_rank is not None:
-                    found.setdefault(source_rank + destination_rank, []).append(row)
-    return sorted(found[min(found)], key=intention_key) if found else []
+                    rows_by_rank.setdefault(source_rank + destination_rank, []).append(row)
+    return sorted(rows_by_rank[min(rows_by_rank)], key=intention_key) if rows_by_rank else []
 
 
 def _interpretations(reference: str) -> list[tuple[str | None, str]]:
@@ -333,7 +334,7 @@ def exact(store: Store, source: str, destination: str) -> ReadResult:
 def match(store: Store, by: str, name: str, instance: str = "") -> ReadResult:
     """The intentions that may apply to a service as ``source`` or ``destination``, highest precedence first.
 
-    With ``instance``, those of that instance are included; ``*`` includes those of every instance.
+    With ``instance``, that instance's intentions are included too; ``*`` selects every instance.
     """
     if by not in ("source", "destination"):
         raise ValueError(f"'by' must be source or destination, not {by!r}")
@@ -349,7 +350,9 @@ def match(store: Store, by: str, name: str, instance: str = "") -> ReadResult:
 
 
 def resolve(store: Store, reference: str) -> ReadResult:
-    """What a reference means now: ``{"Service", "Instance", "Exists"}``, or ``{"Error"}`` when it is ambiguous."""
+    """What a reference currently resolves to: ``{"Service", "Instance", "Exists"}``, or ``{"Error"}`` when it is
+    ambiguous.
+    """
     try:
         service, name = resolve_reference(store, reference)
     except Refused as refused:

@@ -116,11 +116,13 @@ def _write(
     if not 0 <= flags < 1 << 64:
         raise Refused(INVALID, f"flags must be an unsigned 64-bit number, not {flags}")
     index, store = step.index, step.store
-    same = old is not None and (old.value, old.flags, old.session) == (value or None, flags, session)
-    if same and not acquired:
+    unchanged = old is not None and (old.value, old.flags, old.session) == (value or None, flags, session)
+    if unchanged and not acquired:
         return
-    lock_index, created = (0, index) if old is None else (old.lock_index, old.create_index)
-    row = KVEntry(lock_index + acquired, key, flags, value or None, session, create_index=created, modify_index=index)
+    lock_index, create_index = (0, index) if old is None else (old.lock_index, old.create_index)
+    row = KVEntry(
+        lock_index + acquired, key, flags, value or None, session, create_index=create_index, modify_index=index
+    )
     store.kv.put(key, row)
     if old is None and key in store.kv_tombstones.rows:
         store.kv_tombstones.remove(key)
@@ -135,18 +137,18 @@ def get(store: Store, key: str) -> ReadResult:
 def list_prefix(store: Store, prefix: str = "") -> ReadResult:
     """Entries whose key begins with ``prefix``, in key order."""
     rows = store.kv.rows
-    found = [rows[key] for key in _visible_keys(store, prefix)]
-    return ReadResult(_tree_index(store, prefix, found), found, (("kv-prefix", prefix),))
+    entries = [rows[key] for key in _visible_keys(store, prefix)]
+    return ReadResult(_tree_index(store, prefix, entries), entries, (("kv-prefix", prefix),))
 
 
 def keys(store: Store, prefix: str = "", separator: str = "") -> ReadResult:
     """The distinct keys that begin with ``prefix``, each truncated after the next separator."""
     rows = store.kv.rows
-    found = _visible_keys(store, prefix)
-    index = _tree_index(store, prefix, [rows[key] for key in found])
+    key_names = _visible_keys(store, prefix)
+    index = _tree_index(store, prefix, [rows[key] for key in key_names])
     if separator:
-        found = group_keys(found, prefix, separator)
-    return ReadResult(index, found, (("kv-prefix", prefix),))
+        key_names = group_keys(key_names, prefix, separator)
+    return ReadResult(index, key_names, (("kv-prefix", prefix),))
 
 
 def locked(store: Store) -> ReadResult:
@@ -160,13 +162,14 @@ def locked(store: Store) -> ReadResult:
 
 
 def _visible_keys(store: Store, prefix: str) -> list[str]:
-    found = store.kv.order.with_prefix(prefix)
+    matches = store.kv.order.with_prefix(prefix)
     if prefix == INTERNAL_PREFIX or not INTERNAL_PREFIX.startswith(prefix):
-        return list(found)
-    return [key for key in found if not key.startswith(INTERNAL_PREFIX)]
+        return list(matches)
+    return [key for key in matches if not key.startswith(INTERNAL_PREFIX)]
 
 
 def _tree_index(store: Store, prefix: str, found: list[KVEntry]) -> int:
+    """Return the index of the last write or deletion under a prefix. ``found`` holds the entries under it."""
     index = max(1, store.floors.rows.get("kv", 0))
     for row in found:
         if row.modify_index > index:

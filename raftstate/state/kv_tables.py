@@ -28,8 +28,8 @@ class SortedKeys(SortedList):  # type: ignore[misc]  # the package has no types
         """Yield the keys that begin with ``prefix``, in order. The set must not change meanwhile."""
         begin = prefix.rstrip(_LAST_CHARACTER)
         end = begin[:-1] + chr(ord(begin[-1]) + 1) if begin else None
-        found: Iterator[str] = self.irange(prefix, end, inclusive=(True, False))
-        return found
+        keys: Iterator[str] = self.irange(prefix, end, inclusive=(True, False))
+        return keys
 
 
 class Entries(Table[str, KVEntry]):
@@ -79,8 +79,8 @@ class _OrderedCursor(TableCursor[str, KVEntry]):
         while keys := self._order.after(self._position, _CURSOR_BATCH_KEYS):
             # Read the rows before yielding any, because the position already covers all of them.
             self._position = keys[-1]
-            found = [(key, preserved.pop(key) if key in preserved else rows[key]) for key in keys]
-            for key, row in found:
+            batch = [(key, preserved.pop(key) if key in preserved else rows[key]) for key in keys]
+            for key, row in batch:
                 if row is not None:
                     yield key, row
         for key in sorted(preserved):

@@ -33,12 +33,14 @@ def keep_level(restored: Store, replaced: Store) -> None:
 
 def required_level(command: Any) -> RequiredLevel:
     """Return the level that a command needs; `NO_LEVEL` if every server can apply it."""
-    found = [level_required_by_value(command)]
+    requirements = [level_required_by_value(command)]
     changes = [change.command for change in command.changes] if isinstance(command, Batch) else [command]
-    found += [_entry_level(item) for item in changes if isinstance(item, SetConfigEntry)]
+    requirements += [_entry_level(item) for item in changes if isinstance(item, SetConfigEntry)]
     if isinstance(command, Txn) and len(command.ops) > TXN_OPERATIONS_MAX_AT_LEVEL_0:
-        found.append(RequiredLevel(1, f"a transaction of more than {TXN_OPERATIONS_MAX_AT_LEVEL_0} operations"))
-    return max(found)
+        requirements.append(
+            RequiredLevel(1, f"a transaction of more than {TXN_OPERATIONS_MAX_AT_LEVEL_0} operations")
+        )
+    return max(requirements)
 
 
 def _entry_level(command: SetConfigEntry) -> RequiredLevel:
@@ -54,7 +56,9 @@ def _entry_level(command: SetConfigEntry) -> RequiredLevel:
         level_required_by_value(read_entry(kind, name, entry)),
         level_required_by_keys(entry, shape_of(KINDS[kind].form)),
     )
-    needed = by_key if by_key.level > by_value.level else by_value
+    requirement = by_key if by_key.level > by_value.level else by_value
     return (
-        RequiredLevel(needed.level, f"{needed.feature} of {kind}") if needed.level > kind_level.level else kind_level
+        RequiredLevel(requirement.level, f"{requirement.feature} of {kind}")
+        if requirement.level > kind_level.level
+        else kind_level
     )

@@ -25,6 +25,7 @@ REQUESTS_MAX = 131_072
 REQUESTS_MIN = 4_096
 """This many recent request IDs are kept regardless of age, so that clock skew cannot make a retry apply twice."""
 REQUEST_WEIGHT_MAX = 64 * 1024 * 1024
+"""The maximum total size of the remembered outcomes, in bytes."""
 REQUEST_AGE_US_MAX = 10 * 60 * 1_000_000
 _SWEEP_INTERVAL = 1_024
 
@@ -33,7 +34,7 @@ class Applied(msgspec.Struct, frozen=True):
     """A command's outcome: a value, or a refusal that had no effect."""
 
     index: int
-    """The command's index; for a retry, the first attempt's."""
+    """The command's index; for a retry, the index of the first attempt."""
     value: Any
     """Built-in types only; see each command."""
     refusal: Refusal | None
@@ -90,13 +91,13 @@ class StateMachine:
         value, refusal = self._run(step, envelope.command)
         if request_id:
             store.requests.put(request_id, Request(request_id, index, store.clock_us, value, refusal, fingerprint))
-        touched = step.commit()
+        touched_keys = step.commit()
         self._sweep(index)
         store.undo_log.clear()
-        return Applied(index, value, refusal, touched)
+        return Applied(index, value, refusal, touched_keys)
 
     def _time_us(self, at: str) -> int | None:
-        """Parse a proposal's time. Consecutive proposals often share one, so the last is cached."""
+        """Parse a proposal's time. Consecutive proposals often have the same time, so the last result is cached."""
         if at != self._last_at[0]:
             self._last_at = at, parse_time_us(at)
         return self._last_at[1]
@@ -128,9 +129,9 @@ class StateMachine:
         elif requests.weight > REQUEST_WEIGHT_MAX:
             surplus = requests.surplus_weight(REQUEST_WEIGHT_MAX)
         elif index % _SWEEP_INTERVAL == 0 and count > REQUESTS_MIN:
-            oldest = store.clock_us - REQUEST_AGE_US_MAX
+            cutoff_us = store.clock_us - REQUEST_AGE_US_MAX
             for request in islice(requests.rows.values(), count - REQUESTS_MIN):
-                if request.at_us >= oldest:
+                if request.at_us >= cutoff_us:
                     break
                 surplus += 1
         if surplus:
@@ -151,17 +152,18 @@ class StateMachine:
         return Restorer(self._install)
 
     def _install(self, restored: Store, at: int | None) -> Store:
-        replaced = self.store
+        old_store = self.store
         if at is not None:
             # A backup may come from a log with higher indexes than ours, and its rows keep those indexes.
-            restored.offset = max(replaced.offset, restored.index - at)
-            keep_level(restored, replaced)
+            restored.offset = max(old_store.offset, restored.index - at)
+            keep_level(restored, old_store)
         self.store = restored
-        return replaced
+        return old_store
 
     def restore(self, chunks: Iterable[bytes]) -> None:
-        """Replace the state with a snapshot, then wake every watcher. Any thread may call this while nothing is
-        applied.
+        """Replace the state with a snapshot. The caller must then wake every watcher.
+
+        Any thread may call this while no command is being applied.
 
         Raises SnapshotDamaged, leaving the state unchanged.
         """
@@ -171,5 +173,5 @@ class StateMachine:
         restorer.finish()
 
     def digest(self) -> str:
-        """Return the state's fingerprint; equal states have equal ones."""
+        """Return the state's fingerprint; equal states have equal fingerprints."""
         return digest_of(self.store)

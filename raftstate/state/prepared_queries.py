@@ -1,4 +1,4 @@
-"""Commands and queries of prepared queries. A template is stored as text: it is rendered where the query is run."""
+"""Writes and reads prepared queries. A template is stored as text, and is rendered where the query is run."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class PreparedQueries(Table[str, PreparedQuery]):
         self.by_name: dict[str, PreparedQuery] = {}
         """By name in lower case. One template may have the empty name."""
         self.templates: dict[str, PreparedQuery] = {}
-        """The templates among them."""
+        """The subset of ``by_name`` that are templates."""
         self.by_session: dict[str, dict[str, PreparedQuery]] = {}
 
     def groups(self, row: PreparedQuery) -> Iterable[Group[str, PreparedQuery]]:
@@ -120,11 +120,11 @@ def list_all(store: Store) -> ReadResult:
 
 def resolve(store: Store, name: str) -> ReadResult:
     """The query for an ID or name, or None. It matches by ID, then by name, then by the longest template prefix."""
-    queries, lowered = store.of(PreparedQueries), name.lower()
-    found = queries.rows.get(lowered)
-    if found is None and lowered:
-        found = queries.by_name.get(lowered)
-    if found is None and lowered:
-        prefixes = (lowered[:size] for size in range(len(lowered), -1, -1))
-        found = next((queries.templates[prefix] for prefix in prefixes if prefix in queries.templates), None)
-    return store.result(found, QUERIES)
+    queries, lower_name = store.of(PreparedQueries), name.lower()
+    query = queries.rows.get(lower_name)
+    if query is None and lower_name:
+        query = queries.by_name.get(lower_name)
+    if query is None and lower_name:
+        prefixes = (lower_name[:size] for size in range(len(lower_name), -1, -1))
+        query = next((queries.templates[prefix] for prefix in prefixes if prefix in queries.templates), None)
+    return store.result(query, QUERIES)

@@ -30,10 +30,10 @@ class RecentInstances:
 
     def since(self, mark: Mark) -> set[InstanceKey] | None:
         """Return what has changed since a mark; None if that is no longer known."""
-        missed = self._count - mark.at
-        if mark.of is not self or missed > len(self._keys):
+        change_count = self._count - mark.at
+        if mark.of is not self or change_count > len(self._keys):
             return None
-        return set(islice(reversed(self._keys), missed))
+        return set(islice(reversed(self._keys), change_count))
 
 
 class Mark(NamedTuple):

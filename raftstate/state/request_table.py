@@ -19,7 +19,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     value: Any = None
     refusal: Refusal | None = None
     fingerprint: bytes = b""
-    """The fingerprint of its command. Empty if an older release stored it, and then any command matches."""
+    """The command's fingerprint. It is empty in rows that an older release stored, which match any command."""
 
 
 class Requests(Table[str, Request]):

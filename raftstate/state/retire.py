@@ -15,6 +15,6 @@ def retire(store: Store) -> None:
     tables = store.tables()
     rows = [list(table.rows.values()) for table in tables]
     del store, tables  # frees the tables, unless a backup is still reading them; `rows` keeps the rows alive
-    for stored in rows:
-        while stored:
-            del stored[-SLICE_ROWS:]
+    for table_rows in rows:
+        while table_rows:
+            del table_rows[-SLICE_ROWS:]

@@ -1,6 +1,6 @@
 """``service-intentions`` configuration entries: a view of the intentions of one destination service.
 
-The entry itself is not stored: writing one replaces the service's intentions, and reading one returns them. Only its
+The entry itself is not stored: writing it replaces the service's intentions, and reading it returns them. Only its
 top-level ``JWT`` has its own table, in `raftstate.state.entry_jwt`. Names in the entry are services or
 ``service:instance``, never bare instance IDs. Source: Consul's service-intentions entry.
 """
@@ -52,11 +52,11 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
     if name != WILDCARD:
         require_service_name(name, f"name of the {KIND} entry")
     try:
-        parsed = msgspec.convert(entry, _Entry)
+        parsed_entry = msgspec.convert(entry, _Entry)
     except msgspec.ValidationError as error:
         raise Refused(INVALID, f"the {KIND} entry of {name!r} is not as it should be: {error}") from error
-    written, ordered = set(), level_of(step.store) > 0
-    for number, source in enumerate(parsed.sources):
+    written_keys, keeps_order = set(), level_of(step.store) > 0
+    for number, source in enumerate(parsed_entry.sources):
         row = Intention(
             source.name,
             name,
@@ -66,21 +66,21 @@ def put(step: Step, name: str, entry: dict[str, Any], cas_index: int | None) -> 
             source_type=source.type,
             action=source.action,
             permissions=source.permissions or (),
-            position=number + 1 if ordered else 0,
-            meta=parsed.meta,
+            position=number + 1 if keeps_order else 0,
+            meta=parsed_entry.meta,
         )
         command = UpsertIntention(row, resolve=False)
-        row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed.jwt)
-        stored = intentions.put(step, command, row)
-        key = intention_key(step.store.intentions.by_id[stored["ID"]])
-        if key in written:
+        row = with_jwt(intentions.resolve_intention(step.store, row, resolve=False), source.jwt or parsed_entry.jwt)
+        stored_row = intentions.put(step, command, row)
+        key = intention_key(step.store.intentions.by_id[stored_row["ID"]])
+        if key in written_keys:
             raise Refused(INVALID, f"the {KIND} entry of {name!r} names the source {source.name!r} twice")
-        written.add(key)
+        written_keys.add(key)
     for row in _rows(step.store, name):
-        if intention_key(row) not in written:
+        if intention_key(row) not in written_keys:
             intentions.remove(step, row)
-    if written and (parsed.jwt or any(source.jwt for source in parsed.sources)):
-        entry_jwt.record(step, name, parsed.jwt)
+    if written_keys and (parsed_entry.jwt or any(source.jwt for source in parsed_entry.sources)):
+        entry_jwt.record(step, name, parsed_entry.jwt)
     else:
         entry_jwt.remove(step, name)
     return True
@@ -130,27 +130,27 @@ def _entry_response(store: Store, name: str) -> dict[str, Any] | None:
 
 
 def _source_response(row: Intention, *, jwt: bool) -> dict[str, Any]:
-    """``jwt``: whether the source's requirement is its own."""
-    rendered: dict[str, Any] = {
+    """Render one source. ``jwt`` includes its JWT requirement, for a source that does not inherit the entry's."""
+    response: dict[str, Any] = {
         "Name": f"{row.source_service}:{row.source_name}" if row.source_service else row.source_name,
         "Type": row.source_type,
         "Precedence": row.precedence,
         "Description": row.description,
     }
     if row.permissions:
-        rendered["Permissions"] = [_permission_response(permission) for permission in row.permissions]
+        response["Permissions"] = [_permission_response(permission) for permission in row.permissions]
     else:
-        rendered["Action"] = display_action(row.action)
+        response["Action"] = display_action(row.action)
     if jwt and row.jwt is not None:
-        rendered["JWT"] = to_plain(row.jwt)
-    return rendered
+        response["JWT"] = to_plain(row.jwt)
+    return response
 
 
 def _permission_response(permission: Permission) -> dict[str, Any]:
-    rendered: dict[str, Any] = to_plain(permission) | {"Action": display_action(permission.action)}
+    response: dict[str, Any] = to_plain(permission) | {"Action": display_action(permission.action)}
     if permission.jwt is None:
-        del rendered["JWT"]
-    return rendered
+        del response["JWT"]
+    return response
 
 
 def get(store: Store, name: str) -> ReadResult:

@@ -39,10 +39,10 @@ def create(step: Step, command: SessionCreate) -> str:
         raise Refused(INVALID, f"Invalid Behavior setting '{session.behavior}': use release or delete")
     if not 0 <= session.lock_delay <= LOCK_DELAY_NS_MAX:
         raise Refused(INVALID, f"Invalid LockDelay {session.lock_delay} ns: it must be between 0 and 60s")
-    needed = check_ids(session)
-    if len(needed) > CHECKS_MAX:
-        raise Refused(INVALID, f"a session may depend on {CHECKS_MAX} checks at most, not {len(needed)}")
-    for check_id in needed:
+    required_checks = check_ids(session)
+    if len(required_checks) > CHECKS_MAX:
+        raise Refused(INVALID, f"a session may depend on {CHECKS_MAX} checks at most, not {len(required_checks)}")
+    for check_id in required_checks:
         check = store.checks.rows.get((session.node, check_id))
         if check is None:
             raise Refused(CHECK_FAILS, f"Missing check '{check_id}' registration on node {session.node!r}")

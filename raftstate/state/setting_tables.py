@@ -73,7 +73,7 @@ class ConfigEntries(Table[tuple[str, str], ConfigEntry]):
         self.listeners = ListenerCompiler()
         """Caches the parts of gateway plans. It is not replicated state: only queries use it."""
         self.trust = TrustCompiler()
-        """Likewise for what services can trust from gateways."""
+        """Caches the parts of the ``gateway.trust`` query. It is not replicated state either."""
         self.sanitized: dict[tuple[str, str], dict[str, Any]] = {}
         """The readable form of entries that an older release stored with a private key or with malformed PEM."""
 

@@ -1,9 +1,9 @@
 """Snapshots of the state: written in small chunks while commands are being applied, read back into fresh tables.
 
-Format 2, a sequence of MessagePack chunks: ``["lictor-state", {"format", "index", "clock_us", "offset"}]``, then
+Format 2 is a sequence of MessagePack chunks: ``["lictor-state", {"format", "index", "clock_us", "offset"}]``, then
 ``[table, [row, …]]`` for each table in order, with up to `CHUNK_BYTES` of rows per chunk (or one larger row), then
-``["end", {"rows": count}]``. A row is in its table's packed form.
-Format 1 can still be read. Its deduplication table (``requests``) has no command fingerprints.
+``["end", {"rows": count}]``. A row is in its table's packed form. Format 1 can still be read. Its deduplication table
+(``requests``) has no command fingerprints.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _rows_decoder = msgspec.msgpack.Decoder(list[msgspec.Raw])
 
 
 class Snapshot:
-    """The state at the time this was created. Iterate once for the chunks, then close it or use ``with``."""
+    """The state at the time this object was created. Iterate once for the chunks, then close it or use ``with``."""
 
     def __init__(self, store: Store) -> None:
         self.index = store.index
@@ -152,20 +152,22 @@ class Restorer:
         self._checked = True
         # A snapshot taken during writes lists removed rows last. Restore the order, so that the oldest expire first.
         requests = self._restored.requests.rows
-        found = list(requests.values())
-        ordered = sorted(found, key=lambda request: request.index)
-        if ordered != found:
+        rows = list(requests.values())
+        sorted_rows = sorted(rows, key=lambda request: request.index)
+        if sorted_rows != rows:
             requests.clear()
-            requests.update((request.request_id, request) for request in ordered)
+            requests.update((request.request_id, request) for request in sorted_rows)
 
     def discard(self) -> None:
         """Free a state that was read only for inspection. This is slow, so call it in a thread."""
-        discarded, self._restored = self._restored, Store(())
+        store, self._restored = self._restored, Store(())
         self._tables = {}
-        retire(discarded)
+        retire(store)
 
     def finish(self, at: int | None = None) -> Store:
-        """Install the state, and return the one it replaced for `raftstate.state.retire`. Then wake every watcher.
+        """Install the state and return the old one, to be freed by `raftstate.state.retire`.
+
+        The caller must then wake every watcher.
 
         ``at`` is the log index at which a backup replaces the state. Omit it for a snapshot of this cluster's own
         log.
@@ -195,7 +197,7 @@ def trust_domain_in(chunk: bytes) -> str:
 
 
 def rows_in(chunk: bytes) -> tuple[str, int]:
-    """Return a chunk's table name and row count. The count is 0 for other chunks and malformed ones."""
+    """Return a chunk's table name and row count. The count is 0 for a header, end marker or malformed chunk."""
     try:
         name, body = _decoder.decode(chunk)
         return name, 0 if name in ("lictor-state", "end") else len(_rows_decoder.decode(body))

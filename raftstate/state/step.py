@@ -28,8 +28,7 @@ class Step:
         self.touched: set[WatchKey] = set()
         """Additional watch keys to wake, whose index is stored in their own row."""
         self.marks: dict[WatchKey, int] = {}
-        """Watch keys to wake and record as changed when the command finishes. Until then, reads see the old
-        indexes."""
+        """Watch keys to wake and record as changed when the command ends. Until then, reads see the old indexes."""
 
     def touch(self, *key: str) -> None:
         """Mark a watch key as changed by this command."""
@@ -65,14 +64,14 @@ class Step:
         return replace(row, create_index=old.create_index, modify_index=self.index)  # type: ignore[attr-defined]
 
     def put(self, table: Table[Any, R], row: R, *watch: WatchKey) -> bool:
-        """Store a row with its indexes and touch the watch keys; return False if the stored one is equal already."""
+        """Store a row with its indexes and touch the watch keys; return False if the row is unchanged."""
         key = table.key_of(row)
-        stamped = self.stamp(row, table.rows.get(key))
-        if stamped is None:
+        stamped_row = self.stamp(row, table.rows.get(key))
+        if stamped_row is None:
             return False
-        table.put(key, stamped)
-        for item in watch:
-            self.touch(*item)
+        table.put(key, stamped_row)
+        for watch_key in watch:
+            self.touch(*watch_key)
         return True
 
     def remove(self, table: Table[K, Any], key: K, *watch: WatchKey, deleted: WatchKey = ()) -> bool:

@@ -57,10 +57,10 @@ class Store:
 
     def tables(self) -> list[Table[Any, Any]]:
         """Return every table, in the order of a snapshot."""
-        found: list[Table[Any, Any]] = []
+        tables: list[Table[Any, Any]] = []
         for value in vars(self).values():
-            found += [value] if isinstance(value, Table) else value.values() if value is self._family_tables else ()
-        return found
+            tables += [value] if isinstance(value, Table) else value.values() if value is self._family_tables else ()
+        return tables
 
     def of(self, kind: type[T]) -> T:
         """Return a table that only its family uses."""
@@ -75,10 +75,10 @@ class Store:
         index = 1
         rows = self.changes.rows
         for key in watch:
-            changed = rows.get(key)
-            changed = self.floors.rows.get(key[0], 0) if changed is None else abs(changed)
-            if changed > index:
-                index = changed
+            change_index = rows.get(key)
+            change_index = self.floors.rows.get(key[0], 0) if change_index is None else abs(change_index)
+            if change_index > index:
+                index = change_index
         return index
 
     def changed_at(self, key: WatchKey) -> int:

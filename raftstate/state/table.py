@@ -30,7 +30,7 @@ class Table(Generic[K, R]):
     row_type: ClassVar[Any]
     """The type of a row in a snapshot."""
     keyed_by: ClassVar[str] = "id"
-    """The space-separated fields that form a row's key. Empty means a single row, under ""."""
+    """The space-separated fields that form a row's key. If empty, the table has a single row, whose key is ""."""
     since_level: ClassVar[int] = 0
     """The feature level that introduced the table."""
 
@@ -50,7 +50,7 @@ class Table(Generic[K, R]):
         self._decoder = msgspec.msgpack.Decoder(self.row_type)
 
     def put(self, key: K, row: R) -> None:
-        """Insert or replace."""
+        """Insert or replace a row."""
         old = self.rows.get(key)
         if self._cursors:
             self._preserve(key, old)
@@ -59,7 +59,7 @@ class Table(Generic[K, R]):
         self.reindex(key, old, row)
 
     def remove(self, key: K) -> R | None:
-        """Remove; return the row that was there."""
+        """Remove a row and return it, or None if there is none."""
         old = self.rows.get(key)
         if old is None:
             return None
@@ -71,9 +71,9 @@ class Table(Generic[K, R]):
         return old
 
     def groups(self, row: R) -> Iterable[Group[K, R]]:
-        """Return the secondary indexes that contain a row, each with the row's group in it.
+        """Return the secondary indexes that contain a row, each paired with the row's group key in that index.
 
-        An empty group leaves the row out of that index.
+        If the group key is empty ("" or 0), the row is omitted from that index.
         """
         return ()
 

@@ -1,4 +1,4 @@
-"""Transactions: up to 128 operations, all or none. Source of verbs and texts: Consul's ``/v1/txn``."""
+"""Transactions: up to 128 operations, applied atomically. Verbs and error messages follow Consul's ``/v1/txn``."""
 
 from __future__ import annotations
 
@@ -100,7 +100,7 @@ def _run_kv(step: Step, op: TxnKV) -> Results:
         case "get-or-empty":
             return [_kv_result(entry or KVEntry(0, key, 0, None), with_value=True)]
         case "get-tree":
-            return [_kv_result(rows[found], with_value=True) for found in step.store.kv.order.with_prefix(key)]
+            return [_kv_result(rows[subkey], with_value=True) for subkey in step.store.kv.order.with_prefix(key)]
         case "check-session":
             if _existing(entry, key).session != op.session:
                 raise _Failed(f'failed session check for key "{key}", current session is not "{op.session}"')
@@ -126,8 +126,8 @@ def _existing(entry: KVEntry | None, key: str) -> KVEntry:
 
 
 def _kv_result(entry: KVEntry, *, with_value: bool) -> dict[str, Any]:
-    rendered = entry if with_value else msgspec.structs.replace(entry, value=None)
-    return {"KV": to_plain(rendered)}
+    row = entry if with_value else msgspec.structs.replace(entry, value=None)
+    return {"KV": to_plain(row)}
 
 
 def _run_node(step: Step, op: TxnNode) -> Results:

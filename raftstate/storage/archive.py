@@ -24,7 +24,7 @@ from raftstate.errors import SnapshotDamaged
 from raftstate.storage.snapshot_format import MAGIC, SnapshotDecoder, SnapshotHeader
 
 LICTOR_RECORD = 76
-"""The type of Lictor's records. Consul numbers its own from 0, and displays unknown types by number."""
+"""The type of Lictor's records. Consul numbers its own record types from 0, and displays unknown types by number."""
 RECORD_BYTES = 256 * 1024
 META_BYTES_MAX = 1 << 20
 _GZIP = b"\x1f\x8b"
@@ -34,7 +34,7 @@ _META, _STATE, _SUMS = "meta.json", "state.bin", "SHA256SUMS"
 
 
 class ArchiveWriter:
-    """Builds a snapshot archive: ``add`` the parts, then send ``packed``.
+    """Builds a snapshot archive: call ``add`` for each part, then send the output of ``packed``.
 
     ``spool`` buffers the state meanwhile, because tar puts a file's size before its content.
     """
@@ -61,9 +61,9 @@ class ArchiveWriter:
 
     @property
     def _header(self) -> SnapshotHeader:
-        if (found := self._decoder.header) is None:
+        if (header := self._decoder.header) is None:
             raise ValueError("the first part of a snapshot must contain its header")
-        return found
+        return header
 
     def _append(self, data: bytes) -> None:
         self._spool.write(data)
@@ -72,11 +72,11 @@ class ArchiveWriter:
 
     def packed(self) -> Iterator[bytes]:
         """Yield the archive."""
-        pack = zlib.compressobj(level=1, wbits=31)
+        compressor = zlib.compressobj(level=1, wbits=31)
         for data in self._members():
-            if packed := pack.compress(data):
-                yield packed
-        yield pack.flush()
+            if output := compressor.compress(data):
+                yield output
+        yield compressor.flush()
 
     def _members(self) -> Iterator[bytes]:
         header = self._header
@@ -211,8 +211,8 @@ class _Archive:
             member = tarfile.TarInfo.frombuf(block, "utf-8", "surrogateescape")
         except tarfile.HeaderError:
             raise self._damaged("it is neither a snapshot nor an archive of one") from None
-        known = member.name in (_META, _STATE, _SUMS)
-        if (known or member.type not in (tarfile.XHDTYPE, tarfile.XGLTYPE)) and not (known and member.isreg()):
+        is_known = member.name in (_META, _STATE, _SUMS)
+        if (is_known or member.type not in (tarfile.XHDTYPE, tarfile.XGLTYPE)) and not (is_known and member.isreg()):
             raise self._damaged(f"the archive has an unknown file {member.name[:80]!r}")
         if member.name != _STATE and member.size > META_BYTES_MAX:
             raise self._damaged(f"{member.name[:80]!r} is too large")
@@ -227,11 +227,13 @@ class _Archive:
             yield from self._records.feed(part)
 
     def finish(self) -> None:
-        listed = dict(re.findall(r"^([0-9a-f]{64})  (\S+)$", self._texts[_SUMS].decode("utf-8", "replace"), re.M))
-        found = {sum_.hexdigest(): name for name, sum_ in self._sums.items()}
-        if not self._ended and not listed:
+        expected_sums = dict(
+            re.findall(r"^([0-9a-f]{64})  (\S+)$", self._texts[_SUMS].decode("utf-8", "replace"), re.M)
+        )
+        actual_sums = {sum_.hexdigest(): name for name, sum_ in self._sums.items()}
+        if not self._ended and not expected_sums:
             raise self._damaged("the data is truncated")
-        if listed != found:
+        if expected_sums != actual_sums:
             raise self._damaged("the archive fails its checksums")
 
 

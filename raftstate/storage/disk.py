@@ -15,15 +15,16 @@ class DiskFile(Protocol):
     """A file open for appending."""
 
     def append(self, data: bytes) -> None:
-        """Write all of `data` at the end. Raises OSError; then any prefix, or none, may have been written."""
+        """Write all of `data` at the end. Raises OSError, in which case part of it may have been written."""
 
     def sync(self) -> None:
-        """fdatasync: what was appended survives a power cut once this returns. Raises OSError."""
+        """Call fdatasync. Once this returns, the appended data survives a power failure. Raises OSError."""
 
     def descriptor(self, size: int) -> int:
         """Return the file descriptor, for an fdatasync that bypasses `sync`, or -1 if there is none.
 
-        Also -1 if appending `size` more bytes would need new space to be allocated, rather than only the page cache.
+        It also returns -1 if appending `size` more bytes would allocate disk space instead of only using the page
+        cache.
         """
 
     def close(self) -> None:
@@ -38,7 +39,7 @@ class Disk(Protocol):
     """
 
     def make_dir(self, path: str) -> None:
-        """Create the directory with its parents, durably; fine if it exists."""
+        """Create the directory with its parents, durably. It may already exist."""
 
     def create(self, path: str, preallocate: int = 0) -> DiskFile:
         """Create an empty file, replacing any file of that name.

@@ -1,8 +1,8 @@
 """fdatasync without a thread, using Linux's asynchronous I/O (io_submit(2), IOCB_CMD_FDSYNC).
 
-A syncing thread must take the GIL twice from a busy loop, which costs more CPU and time than syncing a small group.
-The kernel's workers need no lock. Where the call is unavailable (another system, an old kernel, a sandbox), creating
-`DiskAio` fails and the caller syncs in a thread.
+A syncing thread must take the GIL twice from a busy loop, which costs more CPU and time than syncing a small group of
+records. The kernel's workers need no lock. Where the call is unavailable (another system, an old kernel, a sandbox),
+creating `DiskAio` fails and the caller syncs in a thread.
 """
 
 from __future__ import annotations

@@ -28,8 +28,8 @@ class Journal:
     """One server's Raft log, current term and vote, in a dedicated directory.
 
     Opening replays the directory. A torn tail that was never marked as durable is truncated with a warning;
-    earlier damage raises JournalDamaged. Everything found is durable when the constructor returns. All methods belong
-    to the event loop's thread; only `Pending.sync` may run in another.
+    earlier damage raises JournalDamaged. All recovered data is durable when the constructor returns. All methods
+    belong to the event loop's thread; only `Pending.sync` may run in another.
 
     As in pysyncobj, positions in `deleteEntriesFrom`, `deleteEntriesTo` and `[]` count from the first kept entry.
     """
@@ -44,18 +44,18 @@ class Journal:
     ) -> None:
         try:
             disk.make_dir(directory)
-            found = recover(disk, directory)
+            recovery = recover(disk, directory)
         except OSError as error:
             raise JournalFailed(error) from error
-        self._state = found.state
-        self._commit_index = found.commit_index
-        self._writer = Writer(disk, directory, found, segment_bytes, entropy)
+        self._state = recovery.state
+        self._commit_index = recovery.commit_index
+        self._writer = Writer(disk, directory, recovery, segment_bytes, entropy)
         self._buffer: list[Record] = []
         self._lock = threading.Lock()  # guards the three fields below, which the loop and the sync thread share
         self._outstanding: list[Pending] = []
         self._durable_index = self.last_index
         self._durable_vote = (self._state.term, self._state.voted_for)
-        self.torn_bytes = found.torn_bytes
+        self.torn_bytes = recovery.torn_bytes
         """The bytes of an unfinished write that were truncated on opening."""
 
     # --- reading ---
@@ -72,7 +72,7 @@ class Journal:
 
     @property
     def first_index(self) -> int:
-        """Index of the first kept entry, the base; 0 if the log is empty."""
+        """Index of the first retained entry, which is called the base; 0 if the log is empty."""
         entries = self._state.entries
         return entries[0][1] if entries else 0
 
@@ -126,8 +126,8 @@ class Journal:
     def compact_to(self, index: int) -> None:
         """Remove the entries below `index`, which stays as the base so that its term is known.
 
-        Files are deleted once the next group is durable. Does nothing below the base; raises ValueError above the
-        log.
+        Files are deleted once the next group is durable. Does nothing if `index` is below the base, and raises
+        ValueError if it is beyond the last entry.
         """
         if index > self.last_index:
             raise ValueError(f"cannot compact to {index}: the log ends at {self.last_index}")
@@ -150,7 +150,7 @@ class Journal:
             self._append_record(Record(Kind.VOTE, term, 0, encode_vote(votedForNodeId)))
 
     def setRaftCommitIndex(self, raftCommitIndex: int) -> None:
-        """Store a hint that is written with the next group. It never makes the journal dirty."""
+        """Store the commit index as a hint, written with the next group. It never makes the journal dirty."""
         self._commit_index = max(self._commit_index, raftCommitIndex)
 
     def onOneSecondTimer(self) -> None:

@@ -4,9 +4,9 @@ A *segment* is a header followed by records. Each *record* carries its length, k
 seeded with the previous record's CRC, across segments. Stale bytes from another position, or from an earlier use of
 the file, therefore never pass as the next record.
 
-A *sync marker* is a record outside that chain. It is written after a sync has returned, so one at offset X proves
-that everything before X was durable. It is self-contained (its own CRC and offset, and the segment's nonce), so it
-can be found after damage. This distinguishes the two causes of an unreadable record:
+A *sync marker* is a record outside that chain. It is written after a sync has returned, so a marker at offset X
+proves that everything before X was durable. It is self-contained (its own CRC and offset, and the segment's nonce),
+so it can be found after damage. This distinguishes the two causes of an unreadable record:
 
 - no sync marker follows it: the torn tail of a write that was never synced, which may be truncated;
 - a sync marker follows it: acknowledged data is damaged, and the journal must be rejected.
@@ -36,7 +36,7 @@ class Kind(IntEnum):
     ENTRY = 1  # append (payload, index, term)
     TRUNCATE = 2  # remove the entries from `index` on: they conflicted
     COMPACT = 3  # remove the entries below `index`; payload: number of the first segment still needed
-    RESET = 4  # a snapshot was installed: the log is the one empty entry (b"", index, term)
+    RESET = 4  # a snapshot was installed: the log holds only the empty entry (b"", index, term)
     CLEAR = 5  # the log is empty
     VOTE = 6  # current term is `term`; payload: who got this server's vote
 
@@ -57,7 +57,7 @@ FIRST_SEGMENT = struct.Struct("<Q")
 RECORD_OVERHEAD = _RECORD.size
 PAYLOAD_BYTES_MAX = 1 << 30
 
-# The length field of a record holds 0xFFFFFFFF here, which no record can have.
+# This magic has 0xFFFFFFFF where a record has its length, so a sync marker never parses as a record.
 _SYNC_MARKER_MAGIC = b"\x9dCRT\xff\xff\xff\xff"
 _SYNC_MARKER = struct.Struct("<8s16sQQIQI")  # magic, nonce, segment, own offset, chain, commit index, crc
 SYNC_MARKER_BYTES = _SYNC_MARKER.size
@@ -192,14 +192,16 @@ def unknown_version(data: bytes) -> int | None:
 
 
 def find_sync_markers(data: bytes, offset: int, segment: int, nonce: bytes | None) -> Iterator[SyncMarker]:
-    """Yield this segment's sync markers at or after `offset`. If the header is lost, pass None to match any
-    `nonce`."""
-    at = data.find(_SYNC_MARKER_MAGIC, offset)
-    while at >= 0:
-        found = decode_sync_marker(data, at)
-        if found is not None and found.segment == segment and nonce in (None, found.nonce):
-            yield found
-        at = data.find(_SYNC_MARKER_MAGIC, at + 1)
+    """Yield this segment's sync markers at or after `offset`.
+
+    If the header is lost, pass None as `nonce` to match any nonce.
+    """
+    position = data.find(_SYNC_MARKER_MAGIC, offset)
+    while position >= 0:
+        marker = decode_sync_marker(data, position)
+        if marker is not None and marker.segment == segment and nonce in (None, marker.nonce):
+            yield marker
+        position = data.find(_SYNC_MARKER_MAGIC, position + 1)
 
 
 def closing_mark(header: Header, offset: int) -> bytes:

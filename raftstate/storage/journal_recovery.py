@@ -73,7 +73,7 @@ class SegmentMap:
     _next_index: int = 0  # 0: the log is empty and may start anywhere
 
     def begin(self, segment: int) -> None:
-        """Records go to this new segment from now on."""
+        """Start a new segment, which receives all later records."""
         self._first_index.append(self._next_index)
         self._segment.append(segment)
 
@@ -121,22 +121,22 @@ def recover(disk: Disk, directory: str) -> Recovered:
     """Replay a journal. Raises JournalDamaged if data that was once durable has changed."""
     names = disk.listdir(directory)
     numbers = sorted(number for name in names if (number := segment_number(name)) is not None)
-    found = Recovered(leftovers=[name for name in names if name.endswith(TEMPORARY_SUFFIX)])
-    run = _newest_run(disk, directory, numbers, found)
+    recovery = Recovered(leftovers=[name for name in names if name.endswith(TEMPORARY_SUFFIX)])
+    run = _newest_run(disk, directory, numbers, recovery)
     if not run:
-        return found
-    _replay(disk, directory, run, found)
-    if run[0] > found.segments.first_segment:
+        return recovery
+    _replay(disk, directory, run, recovery)
+    if run[0] > recovery.segments.first_segment:
         missing = segment_name(run[0] - 1)
         raise JournalDamaged(os.path.join(directory, missing), 0, "the segment is missing")
-    found.leftovers += [segment_name(number) for number in numbers if number < found.segments.first_segment]
-    last_index = found.state.entries[-1][1] if found.state.entries else 0
-    found.commit_index = min(found.commit_index, last_index)
-    return found
+    recovery.leftovers += [segment_name(number) for number in numbers if number < recovery.segments.first_segment]
+    last_index = recovery.state.entries[-1][1] if recovery.state.entries else 0
+    recovery.commit_index = min(recovery.commit_index, last_index)
+    return recovery
 
 
 def _newest_run(disk: Disk, directory: str, numbers: list[int], found: Recovered) -> list[int]:
-    """Return the consecutive segments that end with the newest, omitting one that was torn during creation."""
+    """Return the consecutive segments that end with the newest, omitting a segment torn during creation."""
     if not numbers:
         return []
     newest = os.path.join(directory, segment_name(numbers[-1]))
@@ -160,6 +160,8 @@ def _reject_unknown_version(path: str, data: bytes) -> None:
 
 
 def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> None:
+    """Replay the consecutive segments in `run` into `found`. Obsolete segments are removed from `run`."""
+
     def load(number: int) -> tuple[bytes, Header, int]:
         path = os.path.join(directory, segment_name(number))
         data = disk.read(path)
@@ -170,8 +172,8 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
         return data, *decoded
 
     # Segments that the newest header no longer needs may still exist, in any condition.
-    needed = load(run[-1])[1].first_segment
-    run[:] = [number for number in run if number >= needed] or run[-1:]
+    first_needed = load(run[-1])[1].first_segment
+    run[:] = [number for number in run if number >= first_needed] or run[-1:]
     data, header, offset = load(run[0])
     found.chain = header.chain
     found.state.term, found.state.voted_for = header.term, header.voted_for
@@ -204,7 +206,7 @@ def _replay_segment(
     path: str, data: bytes, header: Header, offset: int, limit: int | None, found: Recovered
 ) -> tuple[int, int]:
     """Apply the records up to `limit` or the first damaged one. Return (end, end of the last sync marker)."""
-    marked = 0
+    marker_end = 0
     while limit is None or offset < limit:
         if (decoded := decode_record(data, offset, found.chain)) is not None:
             record, offset, found.chain = decoded
@@ -222,6 +224,6 @@ def _replay_segment(
         ):
             break
         offset += SYNC_MARKER_BYTES
-        marked = offset
+        marker_end = offset
         found.commit_index = max(found.commit_index, sync_marker.commit_index)
-    return offset, marked
+    return offset, marker_end

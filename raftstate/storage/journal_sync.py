@@ -1,7 +1,8 @@
 """Journal syncs: through the kernel's asynchronous I/O where that is fast, otherwise in a thread.
 
 Neither blocks the event loop. With asynchronous I/O, the loop writes a group to the page cache itself, which takes
-microseconds while the disk keeps up. After a slow write or sync, a thread does both for a while.
+microseconds while the disk keeps up. After a slow write or sync, a thread does both the writes and the syncs for a
+while.
 
 There is one exception. A follower without other requests is only waiting for its disk, and a completion notification
 costs as much as a sync on a fast disk. The loop therefore syncs inline if the disk is fast, no request has arrived
@@ -35,7 +36,9 @@ INLINE_BACKOFF_S = 10.0
 INLINE_S_MAX = 0.002
 """Inline syncs are also disabled when more than half of them take longer than this."""
 PROBE_INTERVAL = 16
-"""One sync in this many then still runs inline to measure the disk, since other timings include scheduling delay."""
+"""While inline syncs are disabled by INLINE_S_MAX, one sync in this many still runs inline to measure the disk. The
+timings of other syncs include scheduling delay.
+"""
 _MEDIAN_S_MIN, _MEDIAN_S_MAX = INLINE_S_MAX / 8, INLINE_S_MAX * 2
 _STEP = 1 / 16
 
@@ -91,11 +94,11 @@ class GroupSync:
         with the group durable, or raises JournalFailed, and `done` is not called.
         """
         self._started_at = started_at = time.monotonic()
-        before, self._requests_seen = self._requests_seen, self._load.requests
+        previous_requests, self._requests_seen = self._requests_seen, self._load.requests
         # If requests have arrived, more may follow, and an inline sync would delay them.
         run_inline = (
             inline
-            and before == self._requests_seen
+            and previous_requests == self._requests_seen
             and started_at >= self._no_inline_until
             and self._may_sync_inline()
         )
@@ -120,11 +123,11 @@ class GroupSync:
         return False
 
     def _sync_inline(self, group: Group, fd: int) -> None:
-        failed: OSError | None = None
+        sync_error: OSError | None = None
         try:
             disk.sync_data(fd)
         except OSError as error:
-            failed = error
+            sync_error = error
         elapsed_s = self._record_duration()
         if elapsed_s > SLOW_SYNC_S:
             self._no_inline_until = time.monotonic() + INLINE_BACKOFF_S
@@ -132,7 +135,7 @@ class GroupSync:
             self._median_s = min(_MEDIAN_S_MAX, self._median_s * (1 + _STEP))
         else:
             self._median_s = max(_MEDIAN_S_MIN, self._median_s * (1 - _STEP))
-        group.synced(failed)
+        group.synced(sync_error)
 
     def _sync_async(self, group: Group, fd: int, done: SyncDone) -> None:
         aio = self._aio

@@ -47,7 +47,7 @@ class Writer:
         self._file: DiskFile | None = None
         self._header = found.header
         self._bytes = len(found.valid)
-        # Without the sync marker at the end, which is not synced.
+        # This excludes a sync marker at the end of the segment, because markers are not synced.
         self._durable_bytes = self._bytes - (
             SYNC_MARKER_BYTES if self._bytes and found.marked_bytes == self._bytes else 0
         )
@@ -165,7 +165,7 @@ class Writer:
         on_durable()
 
     def _mark_synced(self, known_index: int) -> None:
-        # Not synced: it reaches the disk with the next group or when the kernel writes back.
+        # The marker is not synced: it reaches the disk with the next group or when the kernel writes back.
         sync_marker = self._due_sync_marker(known_index)
         if sync_marker:
             assert self._file is not None
@@ -175,7 +175,8 @@ class Writer:
     def _due_sync_marker(self, known_index: int) -> bytes:
         """Return the sync marker of the previous group, to be written after its records; b"" if already written.
 
-        There is at most one per sync: a second one after a torn first would make a torn tail look like damage.
+        There is at most one marker per sync: a second marker after a torn one would make a torn tail look like
+        damage.
         """
         if not self._unmarked:
             return b""
@@ -219,7 +220,7 @@ class Writer:
         return self._header.encode()
 
     def _close_previous(self) -> None:
-        # Not synced, like sync markers. Written only once the new segment is durable, since the mark proves that.
+        # The closing mark proves that the new segment is durable, so it is written only then. It is not synced.
         if self._to_close is not None:
             path, mark = self._to_close
             self._to_close = None
@@ -234,8 +235,8 @@ class Writer:
         chain = self._chain
         for record in records:
             if record.kind is Kind.COMPACT:
-                needed = max(self._segments.first_segment, self._segments.segment_of(record.idx))
-                record = record._replace(payload=FIRST_SEGMENT.pack(needed))
+                first_needed = max(self._segments.first_segment, self._segments.segment_of(record.idx))
+                record = record._replace(payload=FIRST_SEGMENT.pack(first_needed))
             elif record.kind is Kind.VOTE:
                 self._term, self._voted_for = record.term, record.payload[1:].decode() if record.payload else None
             self._segments.apply(record)

@@ -41,7 +41,7 @@ class SnapshotHeader(msgspec.Struct, frozen=True):
     created: float
     """Unix time, seconds."""
     cluster_id: str = ""
-    """Empty in files of version 0.1.0, whose clusters had none."""
+    """Empty in files of version 0.1.0, whose clusters had no ID."""
 
 
 class SnapshotSummary(msgspec.Struct, frozen=True):
@@ -55,7 +55,7 @@ class SnapshotSummary(msgspec.Struct, frozen=True):
 
 
 class SnapshotEncoder:
-    """Turns chunks into framed bytes: `start()`, then `chunk()` each, then `finish()`."""
+    """Turns chunks into framed bytes: `start()`, then `chunk()` for each chunk, then `finish()`."""
 
     def __init__(self, header: SnapshotHeader) -> None:
         self._header = header

@@ -1,6 +1,7 @@
 """Snapshot store of one server: files written in chunks and published atomically.
 
-All methods block on the disk; large ones belong off the event loop. A store may be used from several threads.
+All methods block on the disk; run those that handle much data off the event loop. A store may be used from several
+threads.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class SnapshotStore:
 
     def __init__(self, disk: Disk, directory: str, *, clock: Callable[[], float] = time.time) -> None:
         self._disk, self._directory, self._clock = disk, directory, clock
-        self._lock = threading.Lock()  # guards the three below
+        self._lock = threading.Lock()  # guards the three fields below
         self._verified: dict[str, SnapshotMeta] = {}  # verified by this process
         self._damaged: set[str] = set()
         self._readers: dict[str, int] = {}
@@ -54,7 +55,7 @@ class SnapshotStore:
             if name.endswith(_TEMPORARY):
                 disk.remove(self._path(name))
         # A killed process may have left a snapshot whose name is not durable yet. The journal will be compacted up to
-        # what is found here, so that must survive a power cut.
+        # the snapshot found here, so the snapshot must survive a power failure.
         disk.sync_dir(directory)
 
     def begin(self, index: int, term: int, members: dict[str, Any], cluster_id: str = "") -> SnapshotWriter:
@@ -87,7 +88,7 @@ class SnapshotStore:
         return None
 
     def open(self, meta: SnapshotMeta) -> Iterator[bytes]:
-        """Return the snapshot's chunks, each verified; the whole is verified when the iterator ends.
+        """Return the snapshot's verified chunks. The snapshot as a whole is verified when the iterator ends.
 
         The file is kept until the iterator is exhausted or closed. Raises SnapshotDamaged, OSError.
         """
@@ -152,10 +153,10 @@ class SnapshotStore:
     def _prune(self) -> None:
         """Remove all but the newest two intact snapshots, sparing any that are being read."""
         with self._lock:
-            kept = 0
+            retained_count = 0
             for name in self._names():
-                if kept < RETAINED:
-                    kept += name not in self._damaged
+                if retained_count < RETAINED:
+                    retained_count += name not in self._damaged
                 elif name not in self._readers:
                     self._verified.pop(name, None)
                     self._damaged.discard(name)
@@ -177,7 +178,7 @@ class SnapshotWriter:
         self._file.append(self._encoder.start())
 
     def write(self, chunk: bytes) -> None:
-        """Append one chunk of state. Raises OSError; then call `abort`."""
+        """Append one chunk of state. Raises OSError, after which the caller must call `abort`."""
         self._open_file().append(self._encoder.chunk(chunk))
         self.bytes += len(chunk)
 

@@ -78,7 +78,7 @@ class TlsPeerTransport:
     ) -> None:
         self.self_id = self_id
         self.context = context
-        """Replaced when the certificate is renewed; used from the next dial on."""
+        """The TLS context. It is replaced when the certificate is renewed, which takes effect at the next dial."""
         self.fault_filter = fault_filter
         self.configured = configured or {}
         self.frames_dropped = 0
@@ -100,8 +100,8 @@ class TlsPeerTransport:
 
     def unreachable(self, for_s: float) -> set[str]:
         """Return the peers that have been unreachable for at least `for_s` seconds."""
-        since = asyncio.get_running_loop().time() - for_s
-        return {peer for peer, item in self._dialers.items() if item.sender is None and item.down_since <= since}
+        cutoff = asyncio.get_running_loop().time() - for_s
+        return {peer for peer, item in self._dialers.items() if item.sender is None and item.down_since <= cutoff}
 
     async def start(self) -> None:
         """Begin to dial the peers set so far."""
@@ -122,7 +122,7 @@ class TlsPeerTransport:
         await asyncio.gather(*pumps, return_exceptions=True)
 
     def set_peers(self, addresses: Mapping[str, str]) -> None:
-        """Set the other servers, as ID -> host:port. Connect to these and disconnect from the rest.
+        """Set the other servers, as ID -> host:port. Connect to them, and disconnect from all others.
 
         A peer with an invalid address gets no link, and the others continue without it.
         """
@@ -288,7 +288,7 @@ class _Dialer:
 
     async def _run(self) -> None:
         failures = 0
-        logged: set[str] = set()
+        logged_causes: set[str] = set()
         loop = asyncio.get_running_loop()
         while True:
             self._redial.clear()
@@ -297,9 +297,9 @@ class _Dialer:
                 self.sender = await self._owner._dial(self._peer, address)
             except (OSError, PeerRefused, TimeoutError) as error:  # ssl.SSLError is an OSError
                 cause = str(_cause(error))
-                if cause not in logged:  # one line per outage and cause
+                if cause not in logged_causes:  # one line per outage and cause
                     log.warning("raft: no link to server %s at %s: %s; will keep trying", self._peer, address, cause)
-                    logged.add(cause)
+                    logged_causes.add(cause)
                 failures += 1
             else:
                 log.info("raft: linked to server %s at %s", self._peer, address)
@@ -307,7 +307,7 @@ class _Dialer:
                 await self._run_link(self.sender)
                 failures = failures + 1 if loop.time() - started_at < STABLE_AFTER_S else 0
                 if not failures:
-                    logged.clear()
+                    logged_causes.clear()
             await asyncio.sleep(BACKOFF_S_MIN / 2)
             try:
                 async with asyncio.timeout(self._owner._backoff_s(failures)):
