@@ -75,13 +75,9 @@ def instance_rows(
 def _reason(checks: list[dict[str, Any]]) -> str:
     """Return the output of the worst check, which may belong to the instance's sidecar."""
     status = _worst(checks)
-    failing_checks = [check for check in checks if check["Status"] == status != "passing"]
-    direct_checks = [
-        check for check in failing_checks if "Connect Sidecar Aliasing" not in check["Name"]
-    ] or failing_checks
-    return (
-        f"{direct_checks[0]['Name']}: {_first_line(direct_checks[0]['Output'])}".rstrip(": ") if direct_checks else ""
-    )
+    failures = [check for check in checks if check["Status"] == status != "passing"]
+    causes = [check for check in failures if "Connect Sidecar Aliasing" not in check["Name"]] or failures
+    return f"{causes[0]['Name']}: {_first_line(causes[0]['Output'])}".rstrip(": ") if causes else ""
 
 
 def _worst(checks: list[dict[str, Any]]) -> str:

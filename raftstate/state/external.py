@@ -31,9 +31,8 @@ def gateways_to(store: Store, service: str) -> tuple[list[str], list[WatchKey]]:
     if wildcard_gateways := [gateway for _, gateway in entries.get(ALL, ()) if gateway.lower() != lower_name]:
         watch += [("service", service), ("config", SERVICE_DEFAULTS.name, service)]
         gateways.update(wildcard_gateways if _is_external(store, service) else ())
-    return sorted(
-        gateway for gateway in gateways if gateway.lower() != lower_name
-    ), watch  # a gateway never links itself
+    # A gateway never links itself.
+    return sorted(gateway for gateway in gateways if gateway.lower() != lower_name), watch
 
 
 def _is_external(store: Store, service: str) -> bool:

@@ -130,7 +130,7 @@ def _entry_response(store: Store, name: str) -> dict[str, Any] | None:
 
 
 def _source_response(row: Intention, *, jwt: bool) -> dict[str, Any]:
-    """Render one source. ``jwt`` includes its JWT requirement, for a source that does not inherit the entry's."""
+    """Render one source. Set ``jwt`` if the source has its own JWT requirement rather than the entry's."""
     response: dict[str, Any] = {
         "Name": f"{row.source_service}:{row.source_name}" if row.source_service else row.source_name,
         "Type": row.source_type,

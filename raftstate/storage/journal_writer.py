@@ -220,7 +220,8 @@ class Writer:
         return self._header.encode()
 
     def _close_previous(self) -> None:
-        # The closing mark proves that the new segment is durable, so it is written only then. It is not synced.
+        # The closing mark proves that the new segment is durable, so it must follow that segment's sync. Like a sync
+        # marker, it is not synced itself.
         if self._to_close is not None:
             path, mark = self._to_close
             self._to_close = None

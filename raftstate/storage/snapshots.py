@@ -1,7 +1,7 @@
 """Snapshot store of one server: files written in chunks and published atomically.
 
-All methods block on the disk; run those that handle much data off the event loop. A store may be used from several
-threads.
+All methods block on the disk; call them off the event loop if they handle a lot of data. A store may be used from
+several threads.
 """
 
 from __future__ import annotations
