@@ -40,7 +40,9 @@ def _outdated(root: Path) -> Iterator[Path]:
 
 
 def _libraries(root: Path) -> Iterator[Path]:
-    """Yield the compiled modules. Every command runs this, and it is three times as fast as ``rglob``."""
+    """Yield the compiled modules. Every command runs this, so it uses ``os.walk``, which is three times as fast as
+    ``rglob``.
+    """
     for package in PACKAGES:
         for folder, folders, files in os.walk(root / package):
             folders[:] = [name for name in folders if name != "__pycache__"]

@@ -27,11 +27,11 @@ class Completions:
     words: list[Choice] = field(default_factory=list)
     flags: list[Flag] = field(default_factory=list)
     takes_services: bool = False
-    """Whether its positional arguments are service names."""
+    """Whether the command's positional arguments are service names."""
 
     @property
     def value_flags(self) -> dict[str, bool]:
-        """For each flag that has a value, whether that is a service name."""
+        """For each flag that takes a value, whether the value is a service name."""
         return {
             flag.name: bool(_SERVICE.fullmatch(flag.value)) or (flag.name, flag.value) == ("service", "NAME")
             for flag in self.flags
@@ -119,10 +119,10 @@ def zsh(completions: Mapping[str, Completions]) -> str:
     """Return the completion for zsh."""
     cases = []
     for key, item in completions.items():
-        listed = " ".join(_zsh_quoted(f"{word}:{description}") for word, description in item.words)
+        subcommands = " ".join(_zsh_quoted(f"{word}:{description}") for word, description in item.words)
         options = " ".join(_zsh_quoted(f"-{flag.name}:{flag.help}") for flag in item.flags)
-        cases.append(f"        {_zsh_quoted(key)}) words_=({listed}); flags_=({options}) ;;")
-    known = " ".join(_zsh_quoted(key) for key in completions if key)
+        cases.append(f"        {_zsh_quoted(key)}) words_=({subcommands}); flags_=({options}) ;;")
+    prefixes = " ".join(_zsh_quoted(key) for key in completions if key)
     services = " ".join(f"{_zsh_quoted(key)} {value}" for key, value in _service_positions(completions).items())
     return f"""#compdef lictor
 _lictor() {{
@@ -130,7 +130,7 @@ _lictor() {{
     local -a known words_ flags_ names
     local -A services
     services=({services})
-    known=({known})
+    known=({prefixes})
     for word in "${{(@)words[2,CURRENT-1]}}"; do
         longer="${{key:+$key }}$word"
         (( ${{known[(Ie)$longer]}} )) && key="$longer"
@@ -162,10 +162,10 @@ def _fish_quoted(text: str) -> str:
 
 def fish(completions: Mapping[str, Completions]) -> str:
     """Return the completion for fish."""
-    known = " ".join(_fish_quoted(key) for key in completions if key)
+    prefixes = " ".join(_fish_quoted(key) for key in completions if key)
     lines = [
         "# fish completion for lictor",
-        f"set -g __lictor_known {known}",
+        f"set -g __lictor_known {prefixes}",
         "function __lictor_after",
         "    set -l key ''",
         "    for word in (commandline -opc)[2..]",
@@ -180,14 +180,15 @@ def fish(completions: Mapping[str, Completions]) -> str:
     ]
     services = "-f -a '(__lictor_services)'"
     for key, item in completions.items():
-        when = f"complete -c lictor -n {_fish_quoted(f'__lictor_after {_fish_quoted(key)}')}"
+        condition = f"complete -c lictor -n {_fish_quoted(f'__lictor_after {_fish_quoted(key)}')}"
         lines += [
-            f"{when} -f -a {_fish_quoted(word)} -d {_fish_quoted(description)}" for word, description in item.words
+            f"{condition} -f -a {_fish_quoted(word)} -d {_fish_quoted(description)}"
+            for word, description in item.words
         ]
-        lines += [f"{when} {services}"] if item.takes_services else []
+        lines += [f"{condition} {services}"] if item.takes_services else []
         for flag in item.flags:
             value = "" if flag.switch else f" -r {services}" if item.value_flags[flag.name] else " -r"
-            lines.append(f"{when}{value} -o {flag.name} -d {_fish_quoted(flag.help)}")
+            lines.append(f"{condition}{value} -o {flag.name} -d {_fish_quoted(flag.help)}")
     return "\n".join(lines) + "\n"
 
 

@@ -1,4 +1,6 @@
-"""The service names that shell completion offers. The user is waiting, so a slow or missing agent yields none."""
+"""The service names that shell completion offers. The user is waiting, so none are offered if the agent is slow or
+unreachable.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +18,7 @@ from cli.flags import Args
 
 TIMEOUT_S = 1.0
 _PLAIN_NAME = re.compile(r"\w[\w.-]*", re.ASCII)
-"""Names come from the network, so only those that mean nothing to a shell or a terminal are offered."""
+"""Names come from the network, so they are offered only if no character is special to a shell or a terminal."""
 
 
 def service_names(line: str) -> list[str]:
@@ -28,7 +30,7 @@ def service_names(line: str) -> list[str]:
             services = Api.of(_connection_args(line)).get("/v1/catalog/services").json()
             names.extend(services if isinstance(services, dict) else ())
 
-    thread = threading.Thread(target=fetch, daemon=True)  # bounds name resolution and retries as well
+    thread = threading.Thread(target=fetch, daemon=True)  # the timeout covers DNS lookups and retries too
     thread.start()
     thread.join(TIMEOUT_S)
     return sorted(name for name in names if _PLAIN_NAME.fullmatch(name) and not name.endswith("-sidecar-proxy"))

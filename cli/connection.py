@@ -60,7 +60,7 @@ def setting(args: Args, flag: str) -> str:
 
 
 def _variable(suffix: str) -> tuple[str, str]:
-    """Return (name, text) of ``LICTOR_…`` or, where that is unset or empty, of ``CONSUL_…``."""
+    """Return the name and value of ``LICTOR_…``, or of ``CONSUL_…`` if the former is unset or empty."""
     names = (f"LICTOR_{suffix}", f"CONSUL_{suffix}")
     return next(((name, os.environ[name]) for name in names if os.environ.get(name)), ("", ""))
 
@@ -88,7 +88,7 @@ class TlsSettings:
 
     @classmethod
     def of(cls, args: Args) -> TlsSettings:
-        """Read them from the flags and the environment."""
+        """Read the settings from the flags and the environment."""
         return cls(
             setting(args, "ca-file"),
             setting(args, "ca-path"),

@@ -26,7 +26,7 @@ class UsageError(CliError):
 
 
 class Rejected(CliError):
-    """The agent rejected the request. ``status`` is the HTTP status, ``reason`` its reason code if it has one."""
+    """The agent rejected the request. ``status`` is the HTTP status, and ``reason`` is the reason code, if any."""
 
     def __init__(self, text: str, status: int, reason: str = "") -> None:
         super().__init__(text)

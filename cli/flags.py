@@ -68,7 +68,7 @@ def go_bool(text: str) -> bool:
 
 @dataclass(frozen=True)
 class Flag:
-    """One flag. A ``switch`` needs no value (``-x``, ``-x=false``); ``many`` may be given several times."""
+    """One flag. A ``switch`` is a boolean flag (``-x``, ``-x=false``). With ``many``, the flag may be repeated."""
 
     name: str
     help: str
@@ -84,7 +84,7 @@ class Flag:
     variable: str = ""
     """The suffix of its environment variables, ``LICTOR_…`` and ``CONSUL_…``."""
     required_by: tuple[str, ...] = ()
-    """Flags that require this one. When it follows one of them, it is always parsed as a flag, not as data."""
+    """The flags that require this flag. After any of them, this flag is always parsed as a flag, never as data."""
 
 
 class Args:
@@ -186,7 +186,7 @@ Run = TypeVar("Run", bound=Callable[[Args], int | None])
 
 
 class Commands(dict[str, Command]):
-    """A module's commands by their full names, filled by decorators beside the functions."""
+    """A module's commands by full name. The :meth:`add` decorator registers them."""
 
     def add(
         self,
@@ -199,15 +199,17 @@ class Commands(dict[str, Command]):
         example: str = "",
         data_after: int | None = None,
     ) -> Callable[[Run], Run]:
-        """Register a function as ``lictor NAME``. Its docstring is the help: a summary, a blank line, then details,
-        to which ``details`` is appended. See `Command` for the other arguments.
+        """Register a function as ``lictor NAME``.
+
+        The function's docstring is the help text: a summary, a blank line, then the details. ``details`` is appended
+        to it. See `Command` for the other arguments.
         """
 
         def register(run: Run) -> Run:
             summary, _, doc_details = inspect.cleandoc(run.__doc__ or "").partition("\n\n")
-            rendered = " ".join(summary.split()).removesuffix(".")
+            summary_line = " ".join(summary.split()).removesuffix(".")
             self[name] = Command(
-                rendered, run, flags, arguments, rest, program_after, doc_details + details, example, data_after
+                summary_line, run, flags, arguments, rest, program_after, doc_details + details, example, data_after
             )
             return run
 
@@ -301,7 +303,7 @@ def _is_json(text: str) -> bool:
 
 
 _FORMAT = Flag("json", "", "json|pretty", parse=_is_json)
-"""``-format``, as several of Consul's commands spell ``-json``."""
+"""``-format``, which several Consul commands use instead of ``-json``."""
 
 
 def _unknown(name: str, given_name: str, known: Iterable[str], advice: str) -> str:
@@ -370,9 +372,9 @@ def usage(command: Command, name: str) -> str:
 
 
 def _flag_lines(flags: Sequence[Flag]) -> list[str]:
-    rendered = [f"  -{flag.name}" + ("" if flag.switch else f" {flag.value}") for flag in flags]
-    width = min(max(len(text) for text in rendered), 34)
-    return [f"{text:<{width}}  {_flag_help(flag)}" for text, flag in zip(rendered, flags, strict=True)]
+    labels = [f"  -{flag.name}" + ("" if flag.switch else f" {flag.value}") for flag in flags]
+    width = min(max(len(text) for text in labels), 34)
+    return [f"{text:<{width}}  {_flag_help(flag)}" for text, flag in zip(labels, flags, strict=True)]
 
 
 def _flag_help(flag: Flag) -> str:

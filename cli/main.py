@@ -131,7 +131,8 @@ def _consul_exit_code(argv: Sequence[str]) -> int:
     word = ALIASES.get(argv[0], argv[0])
     if word not in FAMILIES and command_reason(argv) is None:
         return CONSUL_UNKNOWN
-    return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSUL_ERROR  # for it, 1 means denied
+    # For `intentions check`, exit code 1 means that the call is denied.
+    return 2 if (word, *argv[1:2]) == ("intentions", "check") else CONSUL_ERROR
 
 
 def overview() -> str:
@@ -173,12 +174,12 @@ def find(commands: Mapping[str, Command], word: str, argv: Sequence[str]) -> tup
             return name, list(argv[count:])
     if not argv or argv[0] in HELP_WORDS:
         raise HelpRequested
-    entered = " ".join(part for part in argv[:2] if not part.startswith("-"))
+    subcommand = " ".join(part for part in argv[:2] if not part.startswith("-"))
     names = [name.partition(" ")[2] for name in commands]
     if (len(argv) == 1 or argv[1] in HELP) and any(name.startswith(f"{argv[0]} ") for name in names):
         raise HelpRequested
-    hint = suggest(entered, names) or f" Available commands: {', '.join(names)}."
-    raise UsageError(f"lictor {word}: unknown command {entered or argv[0]!r}.{hint}")
+    hint = suggest(subcommand, names) or f" Available commands: {', '.join(names)}."
+    raise UsageError(f"lictor {word}: unknown command {subcommand or argv[0]!r}.{hint}")
 
 
 def run(argv: Sequence[str]) -> int:

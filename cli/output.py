@@ -52,7 +52,7 @@ def _escape(match: re.Match[str]) -> str:
 
 
 def has_colours(stream: TextIO | None = None) -> bool:
-    """Whether to colour: on a terminal, unless NO_COLOR (no-color.org) is set."""
+    """Whether to use colours: only on a terminal, and not if NO_COLOR (no-color.org) is set."""
     stream = stream or sys.stdout
     return stream.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM") != "dumb"
 
@@ -74,7 +74,7 @@ def note(text: object) -> None:
 
 
 def warning_printer() -> Callable[[str], None]:
-    """Return a function that prints warnings to stderr, each distinct one once."""
+    """Return a function that prints warnings to stderr, and skips duplicates."""
 
     @lru_cache(maxsize=1024)
     def print_warning(text: str) -> None:
@@ -90,8 +90,8 @@ def as_text(value: object) -> str:
 
 def name_list(names: Sequence[str]) -> str:
     """Return the first few names, comma-separated, and a count of the rest."""
-    rendered = ", ".join(names[:NAMES_SHOWN_MAX])
-    return rendered + (f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else "")
+    text = ", ".join(names[:NAMES_SHOWN_MAX])
+    return text + (f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else "")
 
 
 def print_table(headings: Sequence[str], rows: Iterable[Sequence[object]], *, empty: str = "") -> None:

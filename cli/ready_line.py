@@ -4,7 +4,7 @@ from __future__ import annotations
 
 READY = "is ready"
 DETAIL = "  "
-"""The prefix of the lines after it, which list the identity and ports."""
+"""The prefix of the lines that follow the ready line and list the identity and ports."""
 
 
 def ready_lines(output: str) -> list[str]:

@@ -34,7 +34,7 @@ or 8501 for HTTPS. In a URL, it is 80 or 443. The last two flags apply only to c
 
 
 def commands_page() -> str:
-    """Return the text of the page."""
+    """Return the text of ``commands.md``."""
     variables = "\n" + "\n".join(f"- `LICTOR_{n}`: {t}." for n, t in VARIABLES.items())
     parts = [_HEADER + _CONNECTION_FLAGS_INTRO, _agent_table(), variables]
     for word, (_, summary) in FAMILIES.items():
@@ -114,7 +114,7 @@ A sidecar started with `-admin-port` serves these at `GET /metrics` on that port
 
 
 def metrics_page() -> str:
-    """Return the text of the page on metrics."""
+    """Return the text of ``metrics.md``."""
     import node.host_services
     import node.server.node  # noqa: F401 - importing a node's modules registers their metrics
     from node.http.endpoints.exposition import prometheus_name

@@ -26,7 +26,7 @@ class _StdoutFile(io.FileIO):
 
 
 def prepare_streams() -> None:
-    """Call once, before anything is printed or opened."""
+    """Set up the standard streams. Call this once, before anything is printed or opened."""
     _open_missing_streams()
     stdout = sys.stdout
     if not isinstance(stdout, io.TextIOWrapper):
@@ -52,11 +52,11 @@ def discard_stdout() -> None:
 def _open_missing_streams() -> None:
     """Point standard streams that the caller has closed at /dev/null.
 
-    Otherwise the next file that is opened, such as a journal, gets their descriptor and everything printed there.
+    Otherwise the next file that is opened, such as a journal, reuses a stream's descriptor and receives its output.
     """
     for number, (name, mode) in enumerate((("stdin", "r"), ("stdout", "w"), ("stderr", "w"))):
         if getattr(sys, name) is None:
-            if (opened := os.open(os.devnull, os.O_RDWR)) != number:
-                os.dup2(opened, number)
-                os.close(opened)
+            if (descriptor := os.open(os.devnull, os.O_RDWR)) != number:
+                os.dup2(descriptor, number)
+                os.close(descriptor)
             setattr(sys, name, open(number, mode))  # noqa: SIM115 - for as long as the process lives

@@ -87,7 +87,7 @@ def flag_reason(command: str, flag: str) -> str | None:
 
 
 def command_reason(argv: Sequence[str]) -> tuple[str, str] | None:
-    """Return the unsupported command that the arguments begin with and the reason, or None."""
+    """If the arguments begin with an unsupported command, return its name and the reason. Otherwise return None."""
     for count in (3, 2, 1):
         name = " ".join(argv[:count])
         if len(argv) >= count and name in COMMANDS:

@@ -64,7 +64,7 @@ def service_name(definition: dict[str, Any]) -> str:
 
 
 def service_id(definition: dict[str, Any]) -> str:
-    """Return the instance id in a definition; without one it is the name."""
+    """Return the instance id in a definition, or the service's name if it has no id."""
     ids = (str(value).strip() for key, value in definition.items() if key.lower() == "id" and value)
     return next(ids, service_name(definition))
 
@@ -186,11 +186,11 @@ def show(args: Args) -> None:
         if name in (problem["Service"], problem["Source"])
     ]
     callers = [pair for pair in traffic["Pairs"] if pair["Destination"] == name]
-    callees = [pair for pair in traffic["Pairs"] if pair["Source"] == name]
+    upstreams = [pair for pair in traffic["Pairs"] if pair["Source"] == name]
     if args.on("json"):
         print_json({
             "Service": name, "Defaults": entry, "Instances": instances, "Troubles": problems, "CalledBy": callers,
-            "Calls": callees,
+            "Calls": upstreams,
         })  # fmt: skip
         return
     count = len(instances)
@@ -200,27 +200,27 @@ def show(args: Args) -> None:
         echo(Styled(line, colour) if colour else line)
     echo("")
     print_table(INSTANCE_COLUMNS, instance_rows(api, name, instances))
-    for title, pairs, side in (("Called by", callers, "Source"), ("Calls", callees, "Destination")):
+    for title, pairs, side in (("Called by", callers, "Source"), ("Calls", upstreams, "Destination")):
         echo(f"\n{title}" + ("" if pairs else ": none observed"))
         if pairs:
             print_table(_TRAFFIC_COLUMNS, [_row(pair, side) for pair in pairs])
 
 
 def _row(pair: dict[str, Any], side: str) -> tuple[object, ...]:
-    rejected = pair["RefusalsPerSecond"]
+    rejection_rate = pair["RefusalsPerSecond"]
     return (
         pair[side],
         f"{pair['CallsPerSecond']:.1f}",
         format_error_rate(pair),
-        Styled(f"{rejected:.1f}", "red") if rejected else "0.0",
+        Styled(f"{rejection_rate:.1f}", "red") if rejection_rate else "0.0",
         f"{pair['P99Ms']:.1f}" if pair["P99Ms"] else "-",
     )
 
 
 def format_error_rate(pair: dict[str, Any]) -> str:
     """Return the error rate. For TCP, only connections that the app did not accept count as errors."""
-    calls, failed = pair["CallsPerSecond"], pair["ErrorsPerSecond"]
-    if not failed and pair["Protocol"] == "tcp":
+    calls, errors = pair["CallsPerSecond"], pair["ErrorsPerSecond"]
+    if not errors and pair["Protocol"] == "tcp":
         return "not measured"
-    rate = f"{100 * failed / calls:.0f} %" if calls else "-"
-    return Styled(rate, "red") if failed else rate
+    rate = f"{100 * errors / calls:.0f} %" if calls else "-"
+    return Styled(rate, "red") if errors else rate

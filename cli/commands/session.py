@@ -1,4 +1,4 @@
-"""``lictor session``: sessions, which hold locks and end with their node, their checks or their TTL."""
+"""``lictor session``: sessions hold locks, and end when their node or a check fails or their TTL expires."""
 
 from __future__ import annotations
 

@@ -28,7 +28,7 @@ RETRY_S = 60.0
 
 
 def prune(directory: Path, keep: int) -> None:
-    """Remove all but the newest snapshots that this command has written; 0 keeps all."""
+    """Remove all but the newest ``keep`` snapshots that this command has written; 0 keeps all."""
     for old in sorted(directory.glob("lictor-*Z.snap"))[:-keep] if keep else ():
         old.unlink(missing_ok=True)
         echo(f"Removed: {old}")

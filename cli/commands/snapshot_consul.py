@@ -31,7 +31,7 @@ class Contents:
 
 
 def print_consul_snapshot(header: SnapshotHeader, size: int, contents: Contents, *, as_json: bool) -> None:
-    """Print the description, as a table or as JSON."""
+    """Print a snapshot's metadata and its size by record type, as a table or as JSON."""
     meta: dict[str, Any] = {
         "ID": f"{header.term}-{header.index}-{int(header.created * 1000)}",
         "Size": size,
@@ -45,9 +45,13 @@ def print_consul_snapshot(header: SnapshotHeader, size: int, contents: Contents,
         stats = [{"Name": name, "Sum": size, "Count": count} for name, (count, size) in tables]
         print_json({"Meta": meta, "Stats": stats, "StatsKV": None, "TotalSize": total, "TotalSizeKV": 0})
         return
-    line = ("----", "----", "----")
-    rows = [("Type", "Count", "Size"), line, *((name, count, _format_bytes(size)) for name, (count, size) in tables)]
-    rows += [line, ("Total", "", _format_bytes(total))]
+    separator = ("----", "----", "----")
+    rows = [
+        ("Type", "Count", "Size"),
+        separator,
+        *((name, count, _format_bytes(size)) for name, (count, size) in tables),
+    ]
+    rows += [separator, ("Total", "", _format_bytes(total))]
     for name, value in meta.items():
         echo(f" {name:<12}{value}")
     echo("")

@@ -17,7 +17,7 @@ from raftstate.model.address import host_port
 
 _COLUMNS: tuple[str, ...] = ("Node", "Address", "Status", "Type", "Build", "DC", "Version")
 _CONSUL_COLUMNS = ("Node", "Address", "Status", "Type", "Build", "Protocol", "DC", "Partition", "Segment")
-"""Scripts that call ``consul members`` select these by position."""
+"""Scripts that call ``consul members`` select these columns by position."""
 _STATES = {0: "none", 1: "alive", 2: "leaving", 3: "left", 4: "failed"}
 
 commands = Commands()
@@ -207,7 +207,7 @@ def join(args: Args) -> None:
     """
     api = Api.of(args)
     member_addresses = {row["Addr"] for row in api.rows("/v1/agent/members")}
-    # An agent without members is still waiting to join a cluster.
+    # An agent that knows no members is still waiting to join a cluster.
     non_members = [
         address for address in args.positional if member_addresses and not member_addresses & _resolve(address)
     ]

@@ -55,7 +55,7 @@ _FILTERS = {"from": "source", "path": "path", "method": "method", "status": "sta
 
 
 def format_call(call: dict[str, Any]) -> list[object]:
-    """Return the parts of a call's line."""
+    """Return the fields of the output line for one call."""
     source = call["Source"] + (f" ({call['SourceInstance']})" if call["SourceInstance"] else "")
     target = call["Instance"]
     if "Gateway" in call:

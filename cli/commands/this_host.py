@@ -32,7 +32,7 @@ def interfaces() -> list[Interface]:
 
     from node.consul_config.host import Interface
 
-    default, stats, addresses_by_name = _default_interface(), psutil.net_if_stats(), psutil.net_if_addrs()
+    default_interface, stats, addresses_by_name = _default_interface(), psutil.net_if_stats(), psutil.net_if_addrs()
     order = [name for _, name in socket.if_nameindex()]
     result = []
     for name in sorted(addresses_by_name, key=lambda item: order.index(item) if item in order else len(order)):
@@ -41,11 +41,13 @@ def interfaces() -> list[Interface]:
             if item.family == socket.AF_INET:
                 addresses.append(str(ipaddress.ip_interface(f"{item.address}/{item.netmask or 32}")))
             elif item.family == socket.AF_INET6:
-                length = bin(int(ipaddress.IPv6Address(item.netmask or "::"))).count("1") or 128
-                addresses.append(f"{item.address.partition('%')[0]}/{length}")
+                prefix_length = bin(int(ipaddress.IPv6Address(item.netmask or "::"))).count("1") or 128
+                addresses.append(f"{item.address.partition('%')[0]}/{prefix_length}")
         flags = stats[name].flags.split(",") if name in stats else ["up"]
         result.append(
-            Interface(name, tuple(addresses), frozenset(_FLAGS.get(flag, flag) for flag in flags), name == default)
+            Interface(
+                name, tuple(addresses), frozenset(_FLAGS.get(flag, flag) for flag in flags), name == default_interface
+            )
         )
     return result
 

@@ -1,4 +1,4 @@
-"""``lictor tls``: node certificates for a cluster on several hosts; ``lictor cluster up`` creates its own."""
+"""``lictor tls``: node certificates for a cluster on several hosts. ``lictor cluster up`` does not need it."""
 
 from __future__ import annotations
 

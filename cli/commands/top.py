@@ -44,9 +44,11 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
     by_service: dict[str, dict[str, Any]] = {}
 
     def row(service: str) -> dict[str, Any]:
-        empty = dict.fromkeys(("CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond", "P50Ms", "P99Ms"), 0.0)
+        measurements = dict.fromkeys(
+            ("CallsPerSecond", "ErrorsPerSecond", "RefusalsPerSecond", "P50Ms", "P99Ms"), 0.0
+        )
         counts = dict.fromkeys(("Sidecars", "Ready", "Callers", "Active"), 0)
-        return by_service.setdefault(service, {"Service": service, "Kind": "", **counts, **empty})
+        return by_service.setdefault(service, {"Service": service, "Kind": "", **counts, **measurements})
 
     for sidecar in traffic["Sidecars"]:
         service = row(sidecar["Service"])
@@ -71,7 +73,7 @@ def build_view(traffic: dict[str, Any], leader: str) -> View:
 
 
 def _receivers(traffic: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield each pair with its destination, and again with each gateway that its calls pass through."""
+    """Yield (service, pair) for each pair's destination, and for each gateway that its calls pass through."""
     ingress = {sidecar["Service"] for sidecar in traffic["Sidecars"] if sidecar.get("Kind") in GATEWAYS}
     terminating: dict[str, set[str]] = {}
     for sidecar in traffic["Sidecars"]:
@@ -83,7 +85,7 @@ def _receivers(traffic: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
 
 
 def has_problems(service: dict[str, Any]) -> bool:
-    """Whether a sidecar of a service is missing, or calls to it fail."""
+    """Whether a service has a sidecar that is not ready, or calls to it fail or are rejected."""
     return bool(service["Ready"] < service["Sidecars"] or service["ErrorsPerSecond"] or service["RefusalsPerSecond"])
 
 
@@ -95,13 +97,13 @@ def last_denial(pair: dict[str, Any]) -> str:
 def cells(service: dict[str, Any]) -> tuple[object, ...]:
     """Return a service's table row; :data:`COLUMNS` lists the columns."""
     sidecars = f"{service['Ready']}/{service['Sidecars']}"
-    errors, measured = service["ErrorsPerSecond"], service["P99Ms"] or not service["CallsPerSecond"]
+    errors, is_measured = service["ErrorsPerSecond"], service["P99Ms"] or not service["CallsPerSecond"]
     return (
         service["Service"],
         Styled(sidecars, "yellow") if service["Ready"] < service["Sidecars"] else sidecars,
         service["Callers"],
         f"{service['CallsPerSecond']:.1f}",
-        _error_rate_cell(errors) if errors or measured else "-",
+        _error_rate_cell(errors) if errors or is_measured else "-",
         _error_rate_cell(service["RefusalsPerSecond"]),
         f"{service['P50Ms']:.1f}" if service["P99Ms"] else "-",
         f"{service['P99Ms']:.1f}" if service["P99Ms"] else "-",
@@ -159,14 +161,14 @@ def _views(api: Api, wait_s: float) -> Iterator[View]:
     """Yield the current view, then a new one after each change or after ``wait_s``."""
     index = "0"
     while True:
-        blocking = {"index": index, "wait": f"{wait_s:.0f}s"} if index != "0" else {}
-        response = api.get("/v1/mesh/traffic", blocking, blocking_wait_s=wait_s if blocking else 0.0)
+        blocking_params = {"index": index, "wait": f"{wait_s:.0f}s"} if index != "0" else {}
+        response = api.get("/v1/mesh/traffic", blocking_params, blocking_wait_s=wait_s if blocking_params else 0.0)
         index = response.headers.get("X-Consul-Index", "0")
         yield build_view(response.json(), _leader(api))
 
 
 def _leader(api: Api) -> str:
-    """Return the leader's node, or its address if the token may not read nodes."""
+    """Return the leader's node name, or its address if the token may not read nodes."""
     address = str(api.get("/v1/status/leader").json())
     for row in api.get("/v1/catalog/service/consul").json() if address else ():
         if address == host_port(row["Address"], row["ServicePort"]):

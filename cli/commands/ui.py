@@ -11,7 +11,7 @@ from cli.flags import Args, Commands, Flag
 from cli.output import echo, note
 
 _DISPLAY_VARIABLES = ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER")
-"""Variables that are set where a browser can open a window."""
+"""If one of these environment variables is set, a browser can open a window."""
 
 commands = Commands()
 

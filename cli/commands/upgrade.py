@@ -21,7 +21,7 @@ PROGRESS_FILE = "lictor-upgrade.json"
 HEALTH_TIMEOUT_S = 300.0
 POLL_S = 1.0
 HEALTHY_POLLS = 3
-"""Consecutive healthy polls that are required, because a node's failure takes a moment to show."""
+"""How many consecutive polls must be healthy, because a node's failure takes a moment to show."""
 EXIT_STOPPED = 130
 _ALIVE = 1
 
@@ -40,15 +40,17 @@ class Member(NamedTuple):
 
 
 def upgrade_order(members: Sequence[Member]) -> list[Member]:
-    """Return the upgrade order. Servers go first, because newer agents make requests that older servers do not
-    support. The leader is the last server, so that leadership moves only once.
+    """Return the members in the order in which they are upgraded.
+
+    Servers go first, because newer agents make requests that older servers do not support. The leader is the last
+    server, so that leadership moves only once.
     """
     return sorted(members, key=lambda item: (item.role != "server", item.is_leader, item.name))
 
 
 def list_members(api: Api) -> tuple[list[Member], list[str]]:
     """Return the members, and the names of those that are not responding."""
-    rows = [row for row in api.rows("/v1/agent/members") if row["Status"] != 3]  # 3: it has left
+    rows = [row for row in api.rows("/v1/agent/members") if row["Status"] != 3]  # 3 means left
     leader = next(
         (s["Node"] for s in api.get("/v1/operator/raft/configuration").json()["Servers"] if s["Leader"]), ""
     )
@@ -67,9 +69,9 @@ def failing_checks(api: Api, node: str) -> dict[str, str]:
 
 
 def health_problem(api: Api, node: str, already_failing: dict[str, str]) -> str:
-    """Return why the next node must wait; empty if healthy.
+    """Return why the upgrade cannot continue yet, or "" if the cluster is healthy.
 
-    ``already_failing``: the checks of ``node`` that were failing before its upgrade.
+    ``already_failing`` has the checks of ``node`` that were failing before its upgrade.
     """
     members, unresponsive = list_members(api)
     if unresponsive:
@@ -96,7 +98,7 @@ def wait_until_healthy(api: Api, node: str, already_failing: dict[str, str], tim
             reason = health_problem(api, node, already_failing)
         except Rejected:
             raise
-        except CliError as error:  # this host's own agent may be the one that is restarted
+        except CliError as error:  # this host's own agent may be the one that is restarting
             reason = str(error)
         healthy_polls = 0 if reason else healthy_polls + 1
         if reason and time.monotonic() > deadline:

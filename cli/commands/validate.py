@@ -32,8 +32,10 @@ commands = Commands()
 
 
 def file_type(path: str, text: str) -> str:
-    """Return a file's type. ``agent`` is Consul agent configuration that contains more than services. Raises
-    :class:`CliError` for a file that is neither JSON nor HCL.
+    """Return a file's type: ``mesh``, ``rules``, ``entry``, ``services`` or ``agent``.
+
+    ``agent`` is Consul agent configuration that contains more than services. Raises :class:`CliError` if the file
+    cannot be parsed as JSON or HCL.
     """
     from node.consul_config.keys import KEYS, OLD_NAMES, TABLES
 
@@ -172,8 +174,8 @@ def _service_problems(content: dict[str, Any]) -> Iterator[str]:
     from node.consul_config.merge import merge
     from node.consul_config.parsed_config import classify_keys
 
-    wrapped = not {"service", "services", "check", "checks"}.isdisjoint(key.lower() for key in content)
-    parsed = classify_keys(merge([content if wrapped and not service_name(content) else {"service": content}]))
+    has_blocks = not {"service", "services", "check", "checks"}.isdisjoint(key.lower() for key in content)
+    parsed = classify_keys(merge([content if has_blocks and not service_name(content) else {"service": content}]))
     for _ in (*read_services(parsed), *read_checks(parsed)):
         pass  # errors are collected in parsed.problems
     yield from parsed.problems

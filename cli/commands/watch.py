@@ -50,8 +50,10 @@ def build_query(args: Args) -> Query:
     path, required, optional = _TYPES[kind]
     if missing := [flag for flag in required if not args.text(flag)]:
         raise UsageError(f"lictor watch: -type {kind} needs -{missing[0]}")
-    known = {flag for _, first, second in _TYPES.values() for flag in (*first, *second)}
-    if unexpected := [flag for flag in sorted(known - {*required, *optional}) if args.given(flag)]:
+    all_flags = {
+        flag for _, required_flags, optional_flags in _TYPES.values() for flag in (*required_flags, *optional_flags)
+    }
+    if unexpected := [flag for flag in sorted(all_flags - {*required, *optional}) if args.given(flag)]:
         raise UsageError(f"lictor watch: -{unexpected[0]} cannot be used with -type {kind}")
     if kind == "checks" and args.text("service"):
         path = "/v1/health/checks/{service}"
@@ -66,21 +68,22 @@ def build_query(args: Args) -> Query:
 def watch_changes(
     api: Api, query: Query, *, single: bool, is_stopped: Callable[[], bool] = lambda: False
 ) -> Iterator[tuple[int, Any]]:
-    """Yield (index, state) now and after each change, until ``is_stopped``. With ``single``, state is one row or
-    None.
+    """Yield (index, state) immediately and after each change, until ``is_stopped`` returns true.
+
+    With ``single``, the state is one row or None instead of a list.
     """
     path, params = query
     index, content_hash, backoff_s = 0, "", RETRY_S
-    last: Any = _UNKNOWN
+    last_state: Any = _UNKNOWN
     while not is_stopped():
         cursor = [("hash", content_hash)] if content_hash else [("index", str(index))] if index else []
-        blocking = [*cursor, ("wait", f"{WAIT_S:.0f}s")] if cursor else []
+        blocking_params = [*cursor, ("wait", f"{WAIT_S:.0f}s")] if cursor else []
         try:
             response = api.get(
-                path, [*params, *blocking], allow_404=True, blocking_wait_s=WAIT_S if blocking else 0.0
+                path, [*params, *blocking_params], allow_404=True, blocking_wait_s=WAIT_S if blocking_params else 0.0
             )
         except (NoAgent, NoLeader) as error:
-            if not blocking:
+            if not blocking_params:
                 raise
             if is_stopped():
                 return
@@ -95,8 +98,8 @@ def watch_changes(
         content_hash = response.headers.get("X-Consul-ContentHash", "")  # agent-local data has a hash, not an index
         new_index = int(response.headers.get("X-Consul-Index", "0"))
         index = new_index if new_index >= index else 0  # the index goes backwards after a snapshot restore
-        if state != last:
-            last = state
+        if state != last_state:
+            last_state = state
             yield new_index, state
         elif not new_index and not content_hash:
             time.sleep(RETRY_S)  # an endpoint without an index does not block

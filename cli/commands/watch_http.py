@@ -20,7 +20,7 @@ _FIELDS = ("path", "method", "timeout", "header", "tls_skip_verify")
 
 @dataclass(frozen=True)
 class HttpHandler:
-    """A request that carries the state as JSON."""
+    """A watch handler that sends the state as JSON in an HTTP request."""
 
     url: str
     method: str = "POST"
@@ -33,7 +33,7 @@ class HttpHandler:
         """Send the request. Raises :class:`CliError` unless the response is 2xx."""
         target = urlsplit(self.url)
         body = json.dumps(state).encode() + b"\n"
-        configured = {name.lower() for name, _ in self.headers}
+        header_names = {name.lower() for name, _ in self.headers}
         default_headers = {
             "Content-Type": "application/json",
             "X-Consul-Index": str(index),
@@ -43,9 +43,9 @@ class HttpHandler:
         connection = self._connection(target.hostname or "", target.port, tls=target.scheme == "https")
         try:
             path = (target.path or "/") + (f"?{target.query}" if target.query else "")
-            connection.putrequest(self.method, path, skip_host="host" in configured)
+            connection.putrequest(self.method, path, skip_host="host" in header_names)
             for name, value in (
-                *(item for item in default_headers.items() if item[0].lower() not in configured),
+                *(item for item in default_headers.items() if item[0].lower() not in header_names),
                 *self.headers,
             ):
                 connection.putheader(name, value)

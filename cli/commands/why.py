@@ -112,7 +112,10 @@ def _explain_ingress(args: Args, service: str) -> int:
 
 
 def _explain_certificate(api: Api, name: str, *, only_failed: bool) -> int | None:
-    """Show the status of the ``acme-certificate`` with this name. Return its exit code; None if nothing is shown."""
+    """Show the status of the ``acme-certificate`` with this name.
+
+    Return the exit code, or None if nothing is shown.
+    """
     response = api.get(f"/v1/config/acme-certificate/{quote(name)}", accepted=(400, 403, 404))
     entry = response.json() if response.status == 200 else {}
     for condition in entry.get("Status", {}).get("Conditions", ()):

@@ -1,1 +1,1 @@
-"""``lictor demo``: a local cluster with two apps that shows intentions, revocation and failover."""
+"""``lictor demo``: demonstrates intentions, revocation and failover with a local cluster and two apps."""

@@ -22,7 +22,7 @@ from cli.flags import Args, Commands, Flag
 from cli.output import Styled, echo
 
 CHANGE_TIMEOUT_S = 5.0
-"""How long a change may need to take effect before the step counts as failed."""
+"""How long to wait for a change to take effect before the step fails."""
 BALANCE_CALLS = 40
 BALANCE_MIN = 10
 WALKTHROUGH_PORT = 8080
@@ -80,7 +80,7 @@ def _interrupt(number: int, frame: object) -> None:
 
 
 def _clean_up(runner: DemoRunner, *, remove: bool, keep_logs: bool) -> None:
-    interrupt = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    previous_handler = signal.signal(signal.SIGINT, signal.SIG_IGN)
     try:
         logs = _copy_logs(runner) if keep_logs else ""
         runner.clean_up()
@@ -89,7 +89,7 @@ def _clean_up(runner: DemoRunner, *, remove: bool, keep_logs: bool) -> None:
         if logs:
             echo(f"The logs of the nodes and sidecars are in {logs}")
     finally:
-        signal.signal(signal.SIGINT, interrupt)
+        signal.signal(signal.SIGINT, previous_handler)
 
 
 def _format_duration(seconds: float) -> str:
@@ -102,7 +102,7 @@ def _outcomes(lines: list[str]) -> list[bool]:
 
 
 def _copy_logs(runner: DemoRunner) -> str:
-    """Copy every log to a separate directory that is not deleted, for the analysis of a failure."""
+    """Copy all logs to a separate directory that is not deleted, so that a failure can be debugged."""
     destination = Path(tempfile.mkdtemp(prefix="lictor-demo-logs-"))
     for log in runner.directory.rglob("*.log"):
         shutil.copy(log, destination / (log.name if log.parent.name == "logs" else f"{log.parent.name}.log"))
@@ -134,7 +134,7 @@ class Demo:
     # -- helpers ------------------------------------------------------------------------------------------------
 
     def _measure(self, what: str, seconds: float) -> str:
-        """Record a time, and return it as text."""
+        """Record a duration, and return it as text."""
         rendered = _format_duration(seconds)
         self.measured.append((what, rendered))
         return rendered
@@ -153,22 +153,24 @@ class Demo:
         runner.require(bool(wait_until(lambda: len(load.lines) >= 3, CHANGE_TIMEOUT_S)), "the client makes no calls")
         issued_at = time.monotonic()
         runner.lictor(*command, host=0)
-        returned = time.monotonic()
+        returned_at = time.monotonic()
         settled = wait_until(lambda: _outcomes(load.lines[-5:]) == [allowed] * 5, CHANGE_TIMEOUT_S)
         results = parse_calls(load.finish())
         runner.require(settled, f"{what}, but the client still gets {results[-1].response!r}")
         runner.require(_outcomes(load.lines[:3]) == [not allowed] * 3, f"{what} before the command was run")
-        first = next(n for n, call in enumerate(results) if call.failed != allowed)
-        regressions = [call.response for call in results[first:] if call.failed == allowed]
+        first_changed = next(n for n, call in enumerate(results) if call.failed != allowed)
+        regressions = [call.response for call in results[first_changed:] if call.failed == allowed]
         runner.require(not regressions, f"{what}, but a later call got {regressions[:1]}")
-        elapsed = _format_duration(results[first].started_s + results[first].duration_ms / 1000 - issued_at)
-        self.measured.append(
-            (f"{what} after", f"{elapsed} (the command itself took {_format_duration(returned - issued_at)})")
+        elapsed = _format_duration(
+            results[first_changed].started_s + results[first_changed].duration_ms / 1000 - issued_at
         )
-        return elapsed, results[first].response.removeprefix("!")
+        self.measured.append(
+            (f"{what} after", f"{elapsed} (the command itself took {_format_duration(returned_at - issued_at)})")
+        )
+        return elapsed, results[first_changed].response.removeprefix("!")
 
     def _verify_denied(self, what: str) -> str:
-        """Call a few times: each must be denied, while the app itself is up."""
+        """Verify that several calls are denied while the app itself is up. Return the last error message."""
 
         text = ""
         for _ in range(3):
@@ -203,8 +205,8 @@ class Demo:
         runner.lictor("services", "register", "-name", "echo-client", "-port", "0", "-id", "echo-client-1", host=0)
         self._start_server("echo-server-1", 0, self.ports[0])
         self._sidecar("echo-client", "echo-client-1", 0, 0)
-        printed = runner.lictor("connect", "env", "-service-id", "echo-client-1", host=0).stdout
-        variables = dict(line.removeprefix("export ").split("=", 1) for line in printed.splitlines())
+        output = runner.lictor("connect", "env", "-service-id", "echo-client-1", host=0).stdout
+        variables = dict(line.removeprefix("export ").split("=", 1) for line in output.splitlines())
         self.address = variables["BACKEND_ADDR"]
         runner.confirm(f"The client app has only one setting: BACKEND_ADDR={self.address}, its own sidecar.")
 
@@ -249,18 +251,18 @@ class Demo:
     def denied_after_deletion(self) -> None:
         runner = self.runner
         runner.title(5, "The intention is deleted: the open connection is closed, and new calls are denied")
-        holding = runner.client("hold", self.address)
-        holding.wait_line("holding", CHANGE_TIMEOUT_S)
+        client = runner.client("hold", self.address)
+        client.wait_line("holding", CHANGE_TIMEOUT_S)
         runner.explain("A client holds a connection on which the server sends a tick every 50 ms.")
         runner.explain("Another calls every 20 ms.")
-        before = time.monotonic()
+        started_at = time.monotonic()
         elapsed, text = self._run_and_await_change(
             False, "intention deleted: calls denied",
             "intentions", "delete", "-from", "echo-client-1", "-to", "echo-server-1",
         )  # fmt: skip
-        closed_at = float(holding.wait_line("ended", 1.0).split()[1])
-        runner.require(closed_at > before, "the open connection was closed before the intention was deleted")
-        holding.finish()
+        closed_at = float(client.wait_line("ended", 1.0).split()[1])
+        runner.require(closed_at > started_at, "the open connection was closed before the intention was deleted")
+        client.finish()
         runner.confirm(f"The open connection was closed, and calls were denied after {elapsed}: {text}")
         self._verify_denied("the intention was deleted")
 
@@ -286,9 +288,9 @@ class Demo:
         runner.lictor("services", "register", "-name", "echo-server", "-port", port, "-id", "echo-server-2", host=1)
         self._start_server("echo-server-2", 1, self.ports[1])
         runner.lictor("intentions", "create", "-from", "echo-client", "-to", "echo-server", "-verb", "http", host=0)
-        second = f"on port {port}!"
+        second_suffix = f"on port {port}!"
         runner.require(
-            wait_until(lambda: second in self._call()[1], CHANGE_TIMEOUT_S),
+            wait_until(lambda: second_suffix in self._call()[1], CHANGE_TIMEOUT_S),
             "the second instance was not called in time",
         )
         load = runner.client("load", self.address)
@@ -314,15 +316,15 @@ class Demo:
         self._under_load(kill, "the killed instance", in_flight_failures_max=1)
 
     def _under_load(self, fault: Callable[[], None], what: str, *, in_flight_failures_max: int) -> None:
-        """Inject a fault during continuous calls. All must succeed, except those in flight on the killed process."""
+        """Inject a fault during continuous calls. Only calls in flight on a killed process may fail."""
 
         runner = self.runner
         load = runner.client("load", self.address)
         wait_until(lambda: len(load.lines) >= 10, CHANGE_TIMEOUT_S)
         killed_at = time.monotonic()
         fault()
-        after = len(load.lines)
-        wait_until(lambda: len(load.lines) >= after + BALANCE_CALLS, CHANGE_TIMEOUT_S)
+        calls_before = len(load.lines)
+        wait_until(lambda: len(load.lines) >= calls_before + BALANCE_CALLS, CHANGE_TIMEOUT_S)
         results = parse_calls(load.finish())
         failed = [call for call in results if call.failed]
         # A call in flight on the killed instance cannot be retried, because its request may have been processed.
@@ -345,32 +347,32 @@ class Demo:
     def leader_killed(self) -> None:
         runner = self.runner
         runner.title(8, "The Raft leader is killed with kill -9: a new one is elected, and calls are unaffected")
-        where = ["-dir", str(runner.directory / "cluster")]
+        dir_flag = ["-dir", str(runner.directory / "cluster")]
         supervisor = Supervisor(Layout(runner.directory / "cluster"))
-        old = supervisor.leader()
-        runner.require(bool(old), "no server reports being the leader")
+        old_leader = supervisor.leader()
+        runner.require(bool(old_leader), "no server reports being the leader")
         before = runner.lictor("intentions", "list", "-json", host=0, quiet=True).stdout
-        gap: list[float] = []
+        write_durations: list[float] = []
 
         def kill() -> None:
-            runner.lictor("cluster", "kill", old, *where)
+            runner.lictor("cluster", "kill", old_leader, *dir_flag)
             started = time.monotonic()
             Api(runner.hosts[0], wait_s=15.0).put("/v1/kv/demo/after-leader-kill", b"written")
-            gap.append(time.monotonic() - started)
+            write_durations.append(time.monotonic() - started)
 
         self._under_load(kill, "the leader's failure", in_flight_failures_max=0)
-        new = wait_until(lambda: (name := supervisor.leader()) != old and name, CHANGE_TIMEOUT_S)
-        runner.require(new not in ("", old), f"no new leader: {new or 'none'} leads")
-        elapsed = self._measure("leader killed: next write acknowledged after", gap[0])
+        leader = wait_until(lambda: (name := supervisor.leader()) != old_leader and name, CHANGE_TIMEOUT_S)
+        runner.require(leader not in ("", old_leader), f"no new leader: {leader or 'none'} leads")
+        elapsed = self._measure("leader killed: next write acknowledged after", write_durations[0])
         runner.confirm(
-            f"{new} is the new leader; a write that began right after the kill was acknowledged {elapsed} later."
+            f"{leader} is the new leader; a write that began right after the kill was acknowledged {elapsed} later."
         )
         after = runner.lictor("intentions", "list", "-json", host=1, quiet=True).stdout
         runner.require(before == after, "the intentions changed after the leader was killed")
-        runner.lictor("cluster", "start", old, *where)
-        runner.lictor("cluster", "status", *where)
-        progress = self._caught_up(supervisor, old)
-        runner.confirm(f"Nothing acknowledged was lost; {old} is back and has caught up ({progress}).")
+        runner.lictor("cluster", "start", old_leader, *dir_flag)
+        runner.lictor("cluster", "status", *dir_flag)
+        progress = self._caught_up(supervisor, old_leader)
+        runner.confirm(f"Nothing acknowledged was lost; {old_leader} is back and has caught up ({progress}).")
 
     def _caught_up(self, supervisor: Supervisor, name: str) -> str:
         target_index = max(item.applied for item in supervisor.status())

@@ -50,7 +50,7 @@ class BackgroundProcess:
     log: Path
 
     def text(self) -> str:
-        """Return what it has printed so far."""
+        """Return the output of the process so far."""
         return self.log.read_text(errors="replace") if self.log.exists() else ""
 
     def signal(self, number: signal.Signals) -> None:
@@ -61,7 +61,7 @@ class BackgroundProcess:
             return  # the whole group has ended
 
     def stop(self) -> None:
-        """Stop it gracefully, and kill it after 5 s."""
+        """Stop the process gracefully, and kill it if it is still running after 5 s."""
         if self.process.poll() is None:
             try:
                 self.process.terminate()
@@ -83,7 +83,7 @@ class DemoRunner:
     backgrounds: list[BackgroundProcess] = field(default_factory=list)
     cluster_up: bool = False
     ready_timeout_s: ClassVar[float] = 20.0
-    """How long a sidecar may take until it is ready."""
+    """How long a sidecar may take to become ready."""
 
     @property
     def hosts(self) -> tuple[str, str]:
@@ -116,7 +116,7 @@ class DemoRunner:
         echo("", Styled("✓", "green"), text)
 
     def print_command(self, command_line: str) -> None:
-        """Print a command as it is typed."""
+        """Print a command as a user would type it."""
         lines = textwrap.wrap(command_line, _WIDTH - 8, break_long_words=False, break_on_hyphens=False)
         separator = " \\\n       "
         echo("  ", Styled("$ " + separator.join(lines), "cyan"))
@@ -253,7 +253,7 @@ class Client:
         return self.lines
 
     def wait_line(self, prefix: str, timeout_s: float) -> str:
-        """Return the first line with this prefix. Raises :class:`StepFailed` when none comes in time."""
+        """Return the first line with this prefix. Raises :class:`StepFailed` on timeout."""
         line = wait_until(lambda: next((item for item in self.lines if item.startswith(prefix)), ""), timeout_s)
         if not line:
             raise StepFailed(
@@ -278,17 +278,17 @@ class Call:
 
 def parse_calls(lines: Sequence[str]) -> list[Call]:
     """Parse the load generator's output."""
-    parsed = []
+    calls = []
     for line in lines:
         started, duration_ms, response = line.split(" ", 2)
-        parsed.append(Call(float(started), float(duration_ms), response))
-    return parsed
+        calls.append(Call(float(started), float(duration_ms), response))
+    return calls
 
 
 def wait_until(condition: Callable[[], T], timeout_s: float) -> T:
-    """Return the condition's value once it is true, or its last value when the time is up.
+    """Return the condition's value once it is true, or its last value on timeout.
 
-    Polling uses at most half of the time, leaving CPU for the process being waited for.
+    Polling uses at most half of the time, which leaves CPU for the process being waited for.
     """
     deadline = time.monotonic() + timeout_s
     polled_at = time.monotonic()

@@ -44,7 +44,7 @@ _YEAR_1 = datetime.datetime(1, 1, 1, tzinfo=datetime.UTC)
 
 
 def is_snapshot(address: str) -> bool:
-    """Whether ``-from`` names a file, not a cluster's address."""
+    """Whether ``-from`` is a file rather than a cluster's address."""
     return Path(address).is_file()
 
 
@@ -69,8 +69,8 @@ def _first_line(error: Exception) -> str:
 def _read_state(path: str) -> bytes:
     with tarfile.open(path) as archive:
         files = {member.name: file.read() for member in archive if (file := archive.extractfile(member))}
-    listed = dict(line.split()[::-1] for line in files.pop("SHA256SUMS").decode().splitlines())
-    if listed != {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}:
+    checksums = dict(line.split()[::-1] for line in files.pop("SHA256SUMS").decode().splitlines())
+    if checksums != {name: hashlib.sha256(content).hexdigest() for name, content in files.items()}:
         raise ValueError("its checksums do not match")
     return files["state.bin"]
 
@@ -144,8 +144,8 @@ def _register(responses: dict[str, Any], request: Mapping[str, Any]) -> None:
 def _to_json(value: Any, name: str = "") -> Any:
     """Convert a value to its JSON form in the API."""
     if isinstance(value, dict):
-        texts = {key.decode(): item for key, item in value.items() if item not in (None, b"")}
-        return {key: _to_json(item, key) for key, item in texts.items() if key not in _INTERNAL_FIELDS}
+        fields = {key.decode(): item for key, item in value.items() if item not in (None, b"")}
+        return {key: _to_json(item, key) for key, item in fields.items() if key not in _INTERNAL_FIELDS}
     if isinstance(value, list):
         return [_to_json(item) for item in value]
     if name in _TIMES and isinstance(value, bytes):

@@ -125,9 +125,11 @@ def compare(source: Content, destination: Content, *, prune: bool) -> tuple[list
     secrets = {row.fields.get("SecretID"): row.name for row in destination.rows if row.kind == TOKEN}
     conflicts = [(row, _conflict(row, destination, secrets)) for row in source.rows]
     importable = [row for row, conflict in conflicts if row.kind in destination.kinds and not conflict]
-    absent = Counter(row.kind for row in source.rows if row.kind not in destination.kinds)
+    unlistable_counts = Counter(row.kind for row in source.rows if row.kind not in destination.kinds)
     reason = "cannot list them in this cluster: ACLs are disabled, or -token lacks permission"
-    skipped_rows = [Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in absent.items()]
+    skipped_rows = [
+        Skipped(kind, f"{count} of them", reason, failed=True) for kind, count in unlistable_counts.items()
+    ]
     skipped_rows += [Skipped(row.kind, row.name, conflict) for row, conflict in conflicts if conflict]
     existing = {row.name: row for row in destination.rows if row.kind == NODE}
     importable = [
@@ -167,19 +169,19 @@ class ContinuousImporter:
         self._reported: set[Skipped] = set()
 
     def step(self) -> tuple[list[Change], list[Skipped]]:
-        """Make one pass. Returns the changes, and the newly skipped objects."""
+        """Run one pass. Return the changes and the newly skipped objects."""
         source, destination = read_content(self._source_api), read_content(self._new)
         changes, skipped = compare(source, destination, prune=self._prune)
-        names = {(row.kind, row.name) for row in source.rows}
-        read = source.kinds - {item.kind for item in source.skipped if item.failed}
-        removed = {key for key in self._imported - names if key[0] in read}
+        in_source = {(row.kind, row.name) for row in source.rows}
+        fully_read = source.kinds - {item.kind for item in source.skipped if item.failed}
+        removed = {key for key in self._imported - in_source if key[0] in fully_read}
         deleted = {(change.row.kind, change.row.name) for change in changes if change.after is None}
         changes += [Change(row, None) for row in destination.rows if (row.kind, row.name) in removed - deleted]
         skipped += [*source.skipped, *write_changes(self._new, changes)]
-        self._imported = names | (self._imported - removed)
-        new = [item for item in dict.fromkeys(skipped) if item not in self._reported]
-        self._reported.update(new)
-        return changes, new
+        self._imported = in_source | (self._imported - removed)
+        newly_skipped = [item for item in dict.fromkeys(skipped) if item not in self._reported]
+        self._reported.update(newly_skipped)
+        return changes, newly_skipped
 
 
 def _watch(args: Args, old: Api, new: Api) -> int:
@@ -214,13 +216,13 @@ def _print_pass(changes: Iterable[Change], skipped: Iterable[Skipped]) -> None:
 
 def _report(source: Content, changes: Sequence[Change], skipped: Sequence[Skipped], *, dry_run: bool) -> None:
     """Print the counts by kind, then the skipped objects with their reasons."""
-    read = Counter(row.kind for row in source.rows)
-    signs = Counter((change.row.kind, change.sign) for change in changes)
-    skip_counts = Counter(item.kind for item in skipped)
-    kinds = dict.fromkeys([*read, *(change.row.kind for change in changes), *skip_counts])
+    reads = Counter(row.kind for row in source.rows)
+    by_sign = Counter((change.row.kind, change.sign) for change in changes)
+    skips = Counter(item.kind for item in skipped)
+    kinds = dict.fromkeys([*reads, *(change.row.kind for change in changes), *skips])
     headings = ("Kind", "Read", *(word.capitalize() for word in _ACTIONS.values()), "Skipped")
     print_table(
-        headings, [(kind, read[kind], *(signs[kind, sign] for sign in _ACTIONS), skip_counts[kind]) for kind in kinds]
+        headings, [(kind, reads[kind], *(by_sign[kind, sign] for sign in _ACTIONS), skips[kind]) for kind in kinds]
     )  # fmt: skip
     if dry_run and changes:
         echo()

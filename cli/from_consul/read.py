@@ -130,7 +130,7 @@ def _read_acls(reader: _Reader, content: Content) -> None:
     reader.add_rows(ROLE, "/v1/acl/roles", role_from_api)
 
     def token_details(row: Mapping[str, Any]) -> Any:
-        """Older versions of Consul list tokens without their secrets."""
+        """Fetch a token's secret if it is missing. Older versions of Consul list tokens without their secrets."""
         if row.get("SecretID") or not row.get("AccessorID"):
             return row
         return reader.rows(TOKEN, f"/v1/acl/token/{quote(row['AccessorID'])}") or row
@@ -144,7 +144,7 @@ def _read_acls(reader: _Reader, content: Content) -> None:
 
 
 def _read_nodes(reader: _Reader, content: Content) -> None:
-    """Read the nodes without agents: agents register their services themselves, wherever they run."""
+    """Read the nodes that have no agent. Agents register their own nodes and services."""
     nodes, checks = reader.rows(NODE, "/v1/catalog/nodes"), reader.rows(NODE, "/v1/health/state/any")
     if nodes is None or checks is None:
         return

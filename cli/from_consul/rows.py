@@ -81,7 +81,7 @@ def name_of(row: Mapping[str, Any]) -> str:
 
 
 def without_empty_fields(value: Any) -> Any:
-    """Return an API value without empty fields and fields that the server adds."""
+    """Return an API value without the fields that are empty or that the server adds."""
     return _without_values(value, _EMPTY)
 
 
@@ -109,7 +109,7 @@ def _require_default_scope(row: Mapping[str, Any], *names: str) -> None:
 
 
 def intention_row(row: Mapping[str, Any]) -> Row:
-    """Return an intention."""
+    """Return the row for an intention."""
     _require_default_scope(row, "SourceNS", "DestinationNS", "SourcePartition", "DestinationPartition", "SourcePeer")
     if row.get("SourceSamenessGroup"):
         raise NotImportable(_ONE_DATACENTER)
@@ -117,7 +117,7 @@ def intention_row(row: Mapping[str, Any]) -> Row:
 
 
 def entry_row(row: Mapping[str, Any]) -> Row:
-    """Return a configuration entry."""
+    """Return the row for a configuration entry."""
     _require_default_scope(row, "Namespace", "Partition")
     entry = {key: value for key, value in row.items() if key not in (*_SERVER_FIELDS, "Namespace", "Partition")}
     kind, name = row["Kind"], row["Name"]
@@ -129,7 +129,7 @@ def entry_row(row: Mapping[str, Any]) -> Row:
 
 
 def token_row(row: Mapping[str, Any]) -> Row:
-    """Return a token with its secret."""
+    """Return the row for a token, including its secret."""
     if row.get("Legacy") or not row.get("AccessorID"):
         raise NotImportable("it is a legacy ACL token: create a new one")
     if row.get("AuthMethod"):
@@ -158,7 +158,7 @@ def _names(links: Sequence[Mapping[str, Any]] | None) -> list[str]:
 
 
 def method_row(row: Mapping[str, Any]) -> Row:
-    """Return an auth method."""
+    """Return the row for an auth method."""
     if row.get("Type") not in ("jwt", "oidc"):
         raise NotImportable(f"its type is {row.get('Type')}: only jwt and oidc are supported")
     fields = {key: value for key, value in row.items() if key not in ("Name", "Namespace", "Partition")}
@@ -166,14 +166,14 @@ def method_row(row: Mapping[str, Any]) -> Row:
 
 
 def rule_row(row: Mapping[str, Any]) -> Row:
-    """Return a binding rule. Rules have no name, so their content identifies them."""
+    """Return the row for a binding rule. Rules have no name, so their content identifies them."""
     name = " ".join(str(row.get(key) or "-") for key in ("AuthMethod", "BindType", "BindName", "Selector"))
     fields = {key: value for key, value in row.items() if key not in ("ID", "Namespace", "Partition")}
     return Row(RULE, name, without_empty_fields(fields), row["ID"], row.get("ModifyIndex", 0))
 
 
 def query_row(row: Mapping[str, Any]) -> Row:
-    """Return a prepared query."""
+    """Return the row for a prepared query."""
     if not row.get("Name"):
         raise NotImportable("it has no name, and its id would change on import. Give it a name")
     if row.get("Session"):
@@ -185,7 +185,7 @@ def query_row(row: Mapping[str, Any]) -> Row:
 
 
 def node_row(node: Mapping[str, Any], services: Iterable[Mapping[str, Any]], checks: Iterable[Any]) -> Row:
-    """Return a node without an agent, with its services and checks by their ids."""
+    """Return the row for a node that has no agent. Its services and checks are keyed by id."""
     read_only = (
         *_SERVER_FIELDS,
         "Node",
@@ -232,7 +232,7 @@ def _without(row: Mapping[str, Any], names: Iterable[str]) -> dict[str, Any]:
 
 
 def agent_nodes(checks: Iterable[Mapping[str, Any]]) -> set[str]:
-    """Return the names of the nodes on which agents run, from all checks of a cluster."""
+    """Given all checks of a cluster, return the names of the nodes that run an agent."""
     return {check["Node"] for check in checks if check["CheckID"] == AGENT_CHECK}
 
 

@@ -14,20 +14,20 @@ from cli.from_consul.rows import METHOD, NODE, QUERY, RULE, TOKEN, Skipped, node
 from raftstate.model.acl import ANONYMOUS_ID
 
 _PATHS = {TOKEN: "/v1/acl/token", QUERY: "/v1/query", METHOD: "/v1/acl/auth-method", RULE: "/v1/acl/binding-rule"}
-"""The endpoints of the kinds that, like nodes, are written one by one."""
+"""The endpoints of the kinds that are written one by one. Nodes are too, but they use several endpoints."""
 _CONFLICT, _TOO_LARGE = 409, 413
 
 
 def write_changes(api: Api, changes: Sequence[Change]) -> list[Skipped]:
     """Write the changes. Returns those that the cluster rejected, with its error messages."""
     rejected: list[Skipped] = []
-    single = (NODE, *_PATHS)
-    others = [item for item in changes if item.row.kind not in (*single, KEY)]
-    for group in (others, shared_jwt_changes(api, others), [item for item in changes if item.row.kind == KEY]):
+    unbatched_kinds = (NODE, *_PATHS)
+    batched = [item for item in changes if item.row.kind not in (*unbatched_kinds, KEY)]
+    for group in (batched, shared_jwt_changes(api, batched), [item for item in changes if item.row.kind == KEY]):
         for batch in split_batches(group):
             rejected += _write_batch(api, batch)
     for change in changes:
-        if change.row.kind in single:
+        if change.row.kind in unbatched_kinds:
             try:
                 _write_single(api, change)
             except Rejected as error:

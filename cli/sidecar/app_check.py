@@ -1,4 +1,4 @@
-"""The health check that Lictor adds to an instance that it registers itself."""
+"""The health check that Lictor adds when it registers an instance for the user."""
 
 from __future__ import annotations
 

@@ -13,8 +13,7 @@ STILL_RUNNING_AFTER_S = 1.0
 
 
 def processes_listening(port: int) -> list[psutil.Process]:
-    """Return the processes that listen on a TCP port; none if they run in another container or belong to another
-    user."""
+    """Return the processes that listen on a TCP port. Processes of other containers or users are not visible."""
     listening = [
         connection for connection in psutil.net_connections("tcp") if connection.status == psutil.CONN_LISTEN
     ]

@@ -38,7 +38,7 @@ commands = Commands()
 
 
 def _identity_from_args(args: Args) -> tuple[str, str, ProxyService | None]:
-    """Return (service name, instance id, entry of the proxy file) from flags and file; a name may be empty."""
+    """Return the service name (possibly empty), the instance id, and the selected entry of the proxy file, if any."""
     instance = args.text("service-id") or args.text("id")
     if args.given("id") and args.given("service-id") and args.text("id") != args.text("service-id"):
         raise UsageError(
@@ -112,7 +112,7 @@ def _fetch_instance(api: Api, instance: str) -> tuple[dict[str, Any], str]:
 
 
 def _registered_sidecar(args: Args, api: Api) -> dict[str, Any]:
-    """Return what the agent has registered as an instance's sidecar."""
+    """Return the registration of the sidecar that ``-sidecar-for`` selects."""
     instance = args.text("sidecar-for")
     conflicting = [
         flag for flag in ("proxy", "register", "name", "id", "service-id", "upstreams") if args.given(flag)
@@ -151,7 +151,7 @@ def _workers(args: Args, entry: ProxyService) -> int:
 
 
 def _metrics_address(text: str) -> tuple[str, int] | None:
-    """Return IP address and port of ``-metrics-addr``."""
+    """Parse ``-metrics-addr`` into an IP address and a port."""
     if not text:
         return None
     host, _, number = text.rpartition(":")

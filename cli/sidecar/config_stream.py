@@ -35,7 +35,7 @@ GATEWAYS_HEADER = "X-Lictor-Gateways"
 REPLACES_HEADER = "X-Lictor-Replaces"
 REPLACED_HEADER = "X-Lictor-Replaced"
 STARTING_HEADER = "X-Lictor-Starting"
-"""Indicates that the sidecar has no configuration yet, so that a cached one is better than none."""
+"""Indicates that the sidecar has no configuration yet, so the agent may send a cached one."""
 RESERVED_WAIT_S = 10.0
 """How long the agent may keep the stream reserved for another process after that process has exited."""
 ACK_TIMEOUT_S = 5.0
@@ -72,13 +72,15 @@ class UpdateStream:
         replaces: str = "",
         deregistration_delay_s: float = 0.0,
     ) -> None:
-        """``replaces`` identifies the process whose stream this one takes over, if any. A deregistration is passed on
-        only after ``deregistration_delay_s``, so that calls in flight can finish; a rejected token is never delayed.
+        """``replaces`` identifies the process whose stream this process takes over, if any.
+
+        A deregistration is passed on only after ``deregistration_delay_s``, so that calls in flight can finish. The
+        rejection of a token is passed on immediately.
         """
         self._deregistration_delay_s = deregistration_delay_s
         self._replaces = replaces
         self.owned = asyncio.Event()
-        """Cleared while another process is about to take over the stream, so that losing it is not reported."""
+        """Cleared while another process is about to take over the stream. Losing the stream is then not reported."""
         self.owned.set()
         self.replaced = False
         """Whether another process has taken over. This one still applies updates while its calls drain."""
@@ -94,7 +96,7 @@ class UpdateStream:
         self._on_applied = on_applied
         """Called after each update that the sidecar has applied."""
         self._traffic, self._prober = traffic, prober
-        """Their reports and results are sent to the agent with the acknowledgements."""
+        """Traffic reports and probe results are sent to the agent with the acknowledgements."""
         traffic.on_call, prober.on_outcome = self.schedule_ack, self._send_fresh_ack
         self._failure_timer: asyncio.TimerHandle | None = None
         """The timer that checks for new failures while traffic is being watched."""
@@ -118,7 +120,7 @@ class UpdateStream:
         loop = asyncio.get_running_loop()
         started = loop.time()
         deadline = started + wait_s
-        backoff_s, reported = BACKOFF_MIN_S, False
+        backoff_s, has_logged = BACKOFF_MIN_S, False
         while True:
             try:
                 self._response = await self._dial()
@@ -129,8 +131,8 @@ class UpdateStream:
                 )
                 if loop.time() >= retry_until:
                     raise
-                if error.reason == TOKEN_UNVERIFIED and not reported:
-                    reported = True
+                if error.reason == TOKEN_UNVERIFIED and not has_logged:
+                    has_logged = True
                     self._log(waiting_message(error))
             except StreamError as error:
                 if loop.time() + backoff_s > deadline:
@@ -219,8 +221,10 @@ class UpdateStream:
         return self._response is not None
 
     def _rejects_token(self, error: Rejected) -> bool:
-        """Whether an error means that the token is not valid. A sidecar without one keeps serving: ACLs may have
-        been enabled only just now."""
+        """Whether an error means that the token is not valid.
+
+        A sidecar that has no token keeps serving, because ACLs may have just been enabled.
+        """
         return error.status == 403 and error.reason != TOKEN_UNVERIFIED and bool(self._api.token)
 
     def read(self, line: bytes) -> SidecarUpdate:
@@ -284,14 +288,15 @@ class UpdateStream:
         raise Rejected(text or f"the agent returned status {response.status}", response.status, reason)
 
     def _acknowledge(self) -> None:
-        """Acknowledge the last update, so that the agent can detect a hung sidecar. One acknowledgement may cover
-        several.
+        """Acknowledge the last update, so that the agent can detect a hung sidecar.
+
+        One acknowledgement may cover several updates.
         """
         if self._ack_task is None or self._ack_task.done():
             self._ack_task = asyncio.get_running_loop().create_task(self._send_ack())
 
     def _send_fresh_ack(self) -> None:
-        """Send a fresh acknowledgement, after the one in flight."""
+        """Send a new acknowledgement. If one is in flight, wait for it first."""
         if self._ack_task is None or self._ack_task.done():
             self._acknowledge()
         else:

@@ -1,4 +1,4 @@
-"""Envoy's bootstrap: its identity, the agent's address, and what is set before xDS: statistics, tracing, admin."""
+"""Envoy's bootstrap: its identity, the agent's address, and the static statistics, tracing and admin settings."""
 
 from __future__ import annotations
 
@@ -88,8 +88,8 @@ def bootstrap(
         "node": {
             "id": registration["ID"],
             "cluster": registration["Proxy"]["DestinationServiceName"],
-            # Envoy resends this after an agent restart, and the agent needs nothing else to identify the sidecar. It
-            # also has the address for Envoy's health checks of upstream instances.
+            # Envoy resends the metadata after an agent restart, and the agent needs nothing else to identify the
+            # sidecar. The metadata also has the address for Envoy's health checks of upstream instances.
             "metadata": {
                 "lictor.definition": json.dumps(registration, sort_keys=True),
                 **({"lictor.agent": host_port(_resolve_host(agent[0]), int(agent[1]))} if plaintext_tcp else {}),
@@ -181,7 +181,7 @@ def _token_filters() -> list[dict[str, Any]]:
     If the token were in the stream's metadata, any local user could read it in the admin endpoint's ``config_dump``.
     For a secret, the dump shows only the name.
     """
-    kind = _typed(
+    credential = _typed(
         "envoy.extensions.http.injected_credentials.generic.v3.Generic",
         credential={"name": TOKEN_SECRET},
         header="x-consul-token",
@@ -189,7 +189,7 @@ def _token_filters() -> list[dict[str, Any]]:
     injector = _typed(
         "envoy.extensions.filters.http.credential_injector.v3.CredentialInjector",
         overwrite=True,
-        credential={"name": "envoy.http.injected_credentials.generic", "typed_config": kind},
+        credential={"name": "envoy.http.injected_credentials.generic", "typed_config": credential},
     )
     codec = _typed("envoy.extensions.filters.http.upstream_codec.v3.UpstreamCodec")
     return [{"name": "token", "typed_config": injector}, {"name": "codec", "typed_config": codec}]
@@ -219,14 +219,14 @@ def _statistics(config: Mapping[str, Any]) -> dict[str, Any]:
         if url := config.get(key):
             address = _sink_address(key, str(url))
             sinks.append({"name": name, "typed_config": _typed(f"envoy.config.metrics.v3.{kind}", address=address)})
-    found: dict[str, Any] = {"stats_sinks": sinks} if sinks else {}
+    settings: dict[str, Any] = {"stats_sinks": sinks} if sinks else {}
     if interval := config.get("envoy_stats_flush_interval"):
-        found["stats_flush_interval"] = str(interval)
-    if provided := _json_object(config, "envoy_stats_config_json"):
-        found["stats_config"] = provided
+        settings["stats_flush_interval"] = str(interval)
+    if stats_config := _json_object(config, "envoy_stats_config_json"):
+        settings["stats_config"] = stats_config
     elif tags := config.get("envoy_stats_tags"):
-        found["stats_config"] = {"stats_tags": [_tag(str(tag)) for tag in tags], "use_all_default_tags": True}
-    return found
+        settings["stats_config"] = {"stats_tags": [_tag(str(tag)) for tag in tags], "use_all_default_tags": True}
+    return settings
 
 
 def _tag(text: str) -> dict[str, str]:
@@ -252,21 +252,23 @@ def _sink_address(key: str, url: str) -> dict[str, Any]:
 
 
 def _tracing(config: Mapping[str, Any]) -> dict[str, Any]:
-    provided = _json_object(config, "envoy_tracing_json")
-    return {"tracing": provided} if provided else {}
+    tracing = _json_object(config, "envoy_tracing_json")
+    return {"tracing": tracing} if tracing else {}
 
 
 def _metrics_listeners(config: Mapping[str, Any], metrics: MetricsEndpoint) -> list[dict[str, Any]]:
-    found = []
+    listeners = []
     if bind := config.get("envoy_prometheus_bind_addr"):
         cluster = METRICS_CLUSTER if metrics.backend_port else ADMIN_CLUSTER
         path = metrics.path if metrics.backend_port else "/stats/prometheus"
         address = _bind_address("envoy_prometheus_bind_addr", str(bind))
-        found.append(_single_path_listener("prometheus", address, metrics.path, path, cluster, _server_tls(metrics)))
+        listeners.append(
+            _single_path_listener("prometheus", address, metrics.path, path, cluster, _server_tls(metrics))
+        )
     if bind := config.get("envoy_stats_bind_addr"):
         address = _bind_address("envoy_stats_bind_addr", str(bind))
-        found.append(_single_path_listener("stats", address, "/stats", "/stats", ADMIN_CLUSTER, {}))
-    return found
+        listeners.append(_single_path_listener("stats", address, "/stats", "/stats", ADMIN_CLUSTER, {}))
+    return listeners
 
 
 def _single_path_listener(
@@ -292,12 +294,12 @@ def _single_path_listener(
 
 
 def _server_tls(metrics: MetricsEndpoint) -> dict[str, Any]:
-    provided = metrics.cert_file, metrics.key_file, metrics.ca_file or metrics.ca_path
-    if not any(provided):
+    files = metrics.cert_file, metrics.key_file, metrics.ca_file or metrics.ca_path
+    if not any(files):
         return {}
-    if not all(provided):
+    if not all(files):
         raise CliError("TLS for Prometheus needs -prometheus-cert-file, -prometheus-key-file, and a CA file or path")
-    trusted = {"filename": metrics.ca_file} if metrics.ca_file else {"filename": metrics.ca_path}
+    trusted_ca = {"filename": metrics.ca_file} if metrics.ca_file else {"filename": metrics.ca_path}
     certificate = {
         "certificate_chain": {"filename": metrics.cert_file},
         "private_key": {"filename": metrics.key_file},
@@ -306,7 +308,7 @@ def _server_tls(metrics: MetricsEndpoint) -> dict[str, Any]:
         "envoy.extensions.transport_sockets.tls.v3.DownstreamTlsContext",
         common_tls_context={
             "tls_certificates": [certificate],
-            "validation_context": {"trusted_ca": trusted},
+            "validation_context": {"trusted_ca": trusted_ca},
         },
     )
     return {"transport_socket": {"name": "envoy.transport_sockets.tls", "typed_config": context}}
@@ -321,19 +323,19 @@ def _json_list(config: Mapping[str, Any], key: str) -> list[dict[str, Any]]:
     if not text:
         return []
     try:
-        found = json.loads(text if text.startswith("[") else f"[{text}]")
+        objects = json.loads(text if text.startswith("[") else f"[{text}]")
     except ValueError as error:
         raise CliError(f"{key} is not JSON: {error}") from None
-    if not all(isinstance(item, dict) for item in found):
+    if not all(isinstance(item, dict) for item in objects):
         raise CliError(f"{key} must consist of JSON objects")
-    return list(found)
+    return list(objects)
 
 
 def _json_object(config: Mapping[str, Any], key: str) -> dict[str, Any]:
-    found = _json_list(config, key)
-    if len(found) > 1:
+    objects = _json_list(config, key)
+    if len(objects) > 1:
         raise CliError(f"{key} must be one JSON object")
-    return found[0] if found else {}
+    return objects[0] if objects else {}
 
 
 def _bind_address(key: str, text: str) -> dict[str, Any]:

@@ -30,8 +30,7 @@ from raftstate.model.address import LOOPBACK, host_port
 from raftstate.model.catalog import ENVOY_DRAIN_REASON
 
 LISTENER_DRAIN_S = 1
-"""Envoy's drain time: how long the connections of a replaced listener stay open, and so how long a revocation takes.
-"""
+"""Envoy's drain time: how long the connections of a replaced listener stay open. A revocation takes this long."""
 ADMIN_TIMEOUT_S = 2.0
 POLL_INTERVAL_S = 0.05
 PR_SET_PDEATHSIG = 1
@@ -65,7 +64,10 @@ def _bootstrap_file(config: dict[str, Any]) -> Iterator[tuple[str, int]]:
 
 
 def _exit_with_parent() -> None:
-    """In the child (Linux): request SIGTERM if the parent is killed, since nothing would deregister the sidecar."""
+    """In the child process, on Linux, request SIGTERM when the parent dies.
+
+    Otherwise Envoy would keep running, and nothing would deregister the sidecar.
+    """
     if sys.platform == "linux":
         ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
 
@@ -162,10 +164,10 @@ class EnvoyRun:
 
     async def _version(self, admin: aiohttp.ClientSession) -> tuple[int, ...]:
         """Return Envoy's version; empty if it does not report one."""
-        found = re.search(
+        match = re.search(
             r'"version": "\w+/(\d+)\.(\d+)\.(\d+)', await self._admin_request(admin, "get", "server_info")
         )
-        return tuple(map(int, found.groups())) if found else ()
+        return tuple(map(int, match.groups())) if match else ()
 
     async def _mesh_listener_is_up(self, admin: aiohttp.ClientSession) -> bool:
         listeners = await self._admin_request(admin, "get", "listeners")
@@ -195,7 +197,7 @@ class EnvoyRun:
                     await asyncio.sleep(POLL_INTERVAL_S)
 
     async def _active_connections(self, admin: aiohttp.ClientSession) -> int:
-        # listener.<address>.downstream_cx_active; not the admin listener's own.
+        # Sum listener.<address>.downstream_cx_active for all listeners except the admin listener.
         text = await self._admin_request(admin, "get", "stats?filter=^listener%5C..*downstream_cx_active$")
         rows = [line.rpartition(": ") for line in text.splitlines()]
         return sum(int(count) for name, _, count in rows if "admin" not in name and count.isdigit())

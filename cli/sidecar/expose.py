@@ -39,8 +39,8 @@ def expose(args: Args) -> None:
         listeners.append(listener)
     elif (listener.get("Protocol") or "tcp").lower() != protocol:
         raise CliError(f"the listener on port {number} uses {listener.get('Protocol') or 'tcp'}, not {protocol}")
-    exposed = {"Name": service, "Hosts": args.many("host")}
-    listener["Services"] = [*(item for item in listener["Services"] if item["Name"] != service), exposed]
+    service_entry = {"Name": service, "Hosts": args.many("host")}
+    listener["Services"] = [*(item for item in listener["Services"] if item["Name"] != service), service_entry]
     if not api.put("/v1/config", entry, {"cas": str(entry.get("ModifyIndex", 0))}).json():
         raise CliError(f"{INGRESS_GATEWAY.name} {gateway} was changed concurrently: try again")
     echo(f'Successfully updated config entry for ingress service "{gateway}"')
@@ -50,11 +50,10 @@ def expose(args: Args) -> None:
         echo(f'Intention already exists for "{gateway}" -> "{service}"')
         return
     rows = api.get("/v1/connect/intentions/match", {"by": "destination", "name": service}).json()[service]
-    broader: dict[str, Any] = next((row for row in rows if _applies(row, gateway)), {})
-    if broader.get("Permissions") or (
-        broader.get("JWT") and broader["Action"] == "allow"
-    ):  # a new one would override it
-        echo(f'Intention already exists for "{broader["SourceName"]}" -> "{broader["DestinationName"]}"')
+    matching: dict[str, Any] = next((row for row in rows if _applies(row, gateway)), {})
+    # A new intention would override the permissions or the JWT requirement of a wildcard intention.
+    if matching.get("Permissions") or (matching.get("JWT") and matching["Action"] == "allow"):
+        echo(f'Intention already exists for "{matching["SourceName"]}" -> "{matching["DestinationName"]}"')
         return
     api.put("/v1/connect/intentions/exact", {"Action": "allow"}, pair)
     echo(f'Successfully set up intention for "{gateway}" -> "{service}"')

@@ -1,7 +1,7 @@
 """Tracks the instances that an upstream no longer routes to. No I/O.
 
-Calls in flight continue when routing changes. The agent reports when their instances are deregistered, so they
-must be sent to it again after it restarts.
+Calls in flight continue when routing changes, and the agent reports when their instances are deregistered. A
+restarted agent does not know these instances, so the sidecar sends it the list.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from raftstate.model.sidecar_changes import difference
 
 
 class FormerInstances:
-    """Former instances of all upstreams. Beyond the limit the oldest are forgotten first."""
+    """The former instances of all upstreams. When an upstream exceeds the limit, its oldest ones are dropped."""
 
     def __init__(self) -> None:
         self._service: dict[str, str] = {}

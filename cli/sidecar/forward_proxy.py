@@ -45,10 +45,10 @@ def forward_proxy_from_args(args: Args) -> ForwardProxy | None:
             "lictor gateway: -forward-proxy must not contain credentials, because every user of this host can read"
             " command lines. Use -forward-proxy-credentials FILE, or put the URL in LICTOR_FORWARD_PROXY"
         )
-    inherited = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
+    env_no_proxy = os.environ.get("no_proxy") or os.environ.get("NO_PROXY", "")
     proxy = replace(
         proxy,
-        no_proxy=args.text("no-proxy") if args.given("no-proxy") else inherited,
+        no_proxy=args.text("no-proxy") if args.given("no-proxy") else env_no_proxy,
         credentials_file=args.text("forward-proxy-credentials"),
     )
     try:

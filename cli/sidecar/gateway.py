@@ -112,8 +112,10 @@ def run_gateway(
     *,
     registers: bool = True,
 ) -> int:
-    """Register a gateway instance and run it. An empty ``kind`` means the kind of its configuration entry. Without
-    ``registers``, the instance must already be registered, and stays registered on exit.
+    """Register a gateway instance and run it.
+
+    If ``kind`` is empty, the kind of the gateway's configuration entry is used. If ``registers`` is false, the
+    instance must already be registered, and stays registered on exit.
     """
     from cli.sidecar.plan import SidecarPlan
     from cli.sidecar.ports import PortChoice, registered_ports
@@ -200,8 +202,8 @@ def gateway_as_consul(args: Args, kind: str | None = None) -> int:
         no_mesh_gateways = "mesh gateways are not supported"
         reason = no_mesh_gateways if kind_flag == "mesh" else "must be api, ingress or terminating"
         raise UsageError(f"lictor connect envoy: -gateway {kind_flag}: {reason}")
-    if other := next((name for name in _SIDECAR_ONLY_FLAGS if args.given(name)), ""):
-        raise UsageError(f"lictor connect envoy: -{other} applies only to sidecars, not to gateways")
+    if sidecar_flag := next((name for name in _SIDECAR_ONLY_FLAGS if args.given(name)), ""):
+        raise UsageError(f"lictor connect envoy: -{sidecar_flag} applies only to sidecars, not to gateways")
     name, proxy_id = args.text("service") or kind, args.text("proxy-id") or os.environ.get("CONNECT_PROXY_ID", "")
     if args.on("bootstrap"):
         if args.on("register") or not proxy_id:

@@ -1,4 +1,4 @@
-"""The bootstrap file of a gateway that is already registered, as Nomad's are.
+"""The bootstrap file of a gateway that is already registered, for example by Nomad.
 
 Before it starts a gateway's task, Nomad runs ``consul connect envoy -gateway KIND -proxy-id ID -bootstrap`` and saves
 the output. The task then runs ``lictor gateway -bootstrap-file``, which finds its registration, its agent and its ACL
@@ -89,7 +89,7 @@ class _BindAddress(msgspec.Struct, rename="pascal"):
 
 
 def _bind_address(instance: str, config: Mapping[str, Any]) -> tuple[str, int]:
-    """Return the IP address and port from a gateway's ``Proxy.Config``; empty and 0 where it has none."""
+    """Return the IP address and port from a gateway's ``Proxy.Config``. They default to "" and 0."""
     problem = f"{BIND_ADDRESSES} of {instance} must have the same IP address in every Address"
     try:
         binds = msgspec.convert(config.get(BIND_ADDRESSES) or {}, dict[str, _BindAddress])
@@ -99,4 +99,4 @@ def _bind_address(instance: str, config: Mapping[str, Any]) -> tuple[str, int]:
     if len(hosts) > 1 or not all(map(is_ip, hosts)):
         raise CliError(problem)
     first = next(iter(binds.values()), _BindAddress(""))
-    return first.address, max(first.port, 0)  # Nomad leaves -1 if the job names the service's port
+    return first.address, max(first.port, 0)  # Nomad sets -1 if the job uses a named port

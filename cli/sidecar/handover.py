@@ -15,7 +15,7 @@ def prepare_handover() -> None:
     take_ownership_of_sockets()
     if PREDECESSOR_VARIABLE in os.environ:
         reload_report()
-        get_predecessor()  # it needs our process id to stop us, also while we wait for the agent
+        get_predecessor()  # sends our PID, so that the old process can stop us even while we wait for the agent
 
 
 @cache

@@ -1,6 +1,6 @@
 """Keeps the original process alive after a sidecar reload, if it started the app or a shell is waiting for it.
 
-It acts as the service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).
+That process acts as the service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).
 """
 
 from __future__ import annotations

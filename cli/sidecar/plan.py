@@ -38,7 +38,7 @@ class SidecarPlan:
     """The sidecar's options, without the ports that :meth:`options` adds."""
     drain_s: float = 5.0
     workers: int = 1
-    """Worker processes."""
+    """The number of worker processes."""
     config: dict[str, Any] = field(default_factory=dict)
     """``Config`` of the registration, without the protocol."""
     registered: dict[str, Any] | None = None
@@ -49,7 +49,7 @@ class SidecarPlan:
     deregister_app: bool = False
     """Whether the instance was registered for this run of its app, and is deregistered on exit."""
     gateway: str = ""
-    """For a gateway: the kind of its configuration entry."""
+    """The kind of the gateway's configuration entry; empty for a sidecar."""
     has_ttl_check: bool = False
     """Whether the instance has a TTL check that the sidecar keeps passing."""
 

@@ -1,4 +1,4 @@
-"""The ports that a sidecar chooses automatically, which must not depend on the order in which sidecars start."""
+"""Automatic port selection for a sidecar. The result must not depend on the order in which sidecars start."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class PortChoice:
     reserved: frozenset[int] = frozenset()
     """Ports that are registered for other services."""
     previous: Mapping[tuple[str, str], int] = field(default_factory=dict)
-    """By kind and name: the ports in the sidecar's own registration. Its app may still be using them."""
+    """The ports in the sidecar's existing registration, by socket kind and name. The app may still be using them."""
     ephemeral_public: bool = False
     """Whether the kernel may choose the mesh port because nothing connects to it, as on an ingress gateway."""
 

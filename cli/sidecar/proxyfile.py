@@ -39,19 +39,20 @@ class ProxyService:
     """The app's own port; 0 if it accepts no calls."""
     id: str = ""
     protocol: str = ""
-    """Empty if the file has none."""
+    """The app's protocol; empty if the file does not set it."""
     public_port: int = 0
-    """0: the first free port from 20000."""
+    """The port of the mTLS listener; 0 for the first free port from 20000."""
     upstreams: tuple[UpstreamSpec, ...] = ()
     workers: int = 1
-    """Worker processes."""
+    """The number of worker processes."""
     app_address: str = LOOPBACK
     """Where the sidecar reaches the app."""
     public_address: str = ""
     """Where other sidecars reach this one; empty if the file has none."""
     config: dict[str, Any] = field(default_factory=dict)
-    """``bind_address`` and ``bind_port``, where the listener differs from the public address; for a registered
-    sidecar, its whole ``Config``."""
+    """``bind_address`` and ``bind_port``, if the listener does not bind to the public address. For a registered
+    sidecar, this is its whole ``Config``.
+    """
 
 
 class _Reader:

@@ -15,11 +15,11 @@ class PublicAddress:
 
     host: str = LOOPBACK
     port: int = 0
-    """0: the first free port from 20000."""
+    """The port to bind; 0 for the first free port from 20000."""
     registered_host: str = ""
-    """Empty: the address of the node."""
+    """The address to register; empty for the node's address."""
     registered_port: int = 0
-    """0: the port of the listener."""
+    """The port to register; 0 for the listener's port."""
 
 
 def public_address(config: Mapping[str, Any], host: str, port: int, node_address: str) -> PublicAddress:

@@ -21,8 +21,9 @@ PRESERVED_FIELDS = ("Tags", "Meta", "Weights", "Locality")
 
 
 def as_proxy_service(row: Mapping[str, Any], *, with_upstreams: bool = True) -> ProxyService:
-    """Return the entry for a registration (``/v1/agent/service/ID``). Raises CliError naming what is not
-    supported."""
+    """Convert a registration (``/v1/agent/service/ID``) to a proxy file entry. Raises CliError if a setting is not
+    supported.
+    """
     proxy = row.get("Proxy") or {}
     config = dict(proxy.get("Config") or {})
     rows = (proxy.get("Upstreams") or ()) if with_upstreams else ()
@@ -71,7 +72,7 @@ def fetch_registration(api: Api, instance: str) -> dict[str, Any] | None:
 
 
 def fetch_sidecar(api: Api, instance: str) -> dict[str, Any] | None:
-    """Return the registration of an instance's sidecar; None when there is none that the token may read."""
+    """Return the registration of an instance's sidecar, or None if it does not exist or the token may not read it."""
     sidecar_id = instance + SIDECAR_SUFFIX
     row: dict[str, Any] | None = api.get("/v1/agent/services").json().get(sidecar_id)
     return row if row is not None and (row.get("Proxy") or {}).get("DestinationServiceID") == instance else None

@@ -27,7 +27,7 @@ RESULT_BYTES_MAX = 4096
 
 
 def _address() -> str:
-    """Return the path of the socket. systemd gives the processes of a unit the same ID and their own ``/tmp``."""
+    """Return the socket's path. The processes of a systemd unit share an invocation ID and a private ``/tmp``."""
     invocation = os.environ.get("INVOCATION_ID", "")
     return os.path.join(tempfile.gettempdir(), f"lictor-reload-{invocation}") if invocation else ""
 
@@ -69,8 +69,8 @@ def reload(pid: int) -> None:
 
 def _handles_reload(pid: int) -> bool:
     """Whether a process catches SIGUSR2, which would otherwise kill it."""
-    caught = re.search(r"^SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
-    return caught is not None and bool(int(caught[1], 16) >> (signal.SIGUSR2 - 1) & 1)
+    mask = re.search(r"^SigCgt:\s*(\w+)", Path(f"/proc/{pid}/status").read_text(), re.MULTILINE)
+    return mask is not None and bool(int(mask[1], 16) >> (signal.SIGUSR2 - 1) & 1)
 
 
 def _result(listener: socket.socket) -> str:

@@ -129,15 +129,15 @@ class Runner:
         self.sidecar.on_unknown_key(stream.schedule_ack)
         self._backlog.on_pending(stream.schedule_ack)
         self._handle_signals()
-        running: asyncio.Task[None] | None = None
+        proxy_task: asyncio.Task[None] | None = None
         if self.plan.has_ttl_check:
             self._ttl_refresher = asyncio.ensure_future(keep_passing(self.api, self.plan.service_id))
         try:
             if not await self._open(stream):
                 return self._signal_exit_code()
             updates = stream.updates() if self._predecessor is None else self._checked_for_takeover(stream.updates())
-            running = asyncio.ensure_future(self.sidecar.run(updates))
-            code = await self._wait_for_exit(running)
+            proxy_task = asyncio.ensure_future(self.sidecar.run(updates))
+            code = await self._wait_for_exit(proxy_task)
             if self._takeover_error:
                 raise CliError(f"the reload was aborted, and the running process continues: {self._takeover_error}")
             return code
@@ -147,16 +147,18 @@ class Runner:
             if self._reload_task is not None:
                 self._reload_task.cancel()
                 await asyncio.gather(self._reload_task, return_exceptions=True)
-            if running is not None and not running.done() and self._predecessor is None:
+            if proxy_task is not None and not proxy_task.done() and self._predecessor is None:
                 await self._drain(stream)
             await self.sidecar.close()
-            if running is not None:
+            if proxy_task is not None:
                 with suppress(asyncio.CancelledError, ProxyError):
-                    await running
+                    await proxy_task
             await stream.close()
             if self._keeper is not None:
                 await self._wait_for_replacement(self._keeper)
-            elif running is not None and self.plan.registered is None and not (self._replaced or self._predecessor):
+            elif (
+                proxy_task is not None and self.plan.registered is None and not (self._replaced or self._predecessor)
+            ):
                 await asyncio.to_thread(self._deregister)
 
     async def _checked_for_takeover(
@@ -188,10 +190,10 @@ class Runner:
         if self._predecessor is not None and not await self._predecessor.take_over():
             self.stopping.set()
             return
-        replaces, self._predecessor = self._predecessor, None  # this process owns the registration from here on
+        predecessor, self._predecessor = self._predecessor, None  # this process owns the registration from here on
         self.sidecar.sockets.finish_startup()
         notify_ready()
-        if replaces is not None:
+        if predecessor is not None:
             reload_report().finish(SUCCEEDED)
 
     async def _replace(self, stream: UpdateStream) -> None:
@@ -230,21 +232,24 @@ class Runner:
         self.sidecar.start_drain(REPLACED_DRAIN_S, replaced=True)
 
     async def _wait_for_replacement(self, keeper: Keeper) -> None:
-        """Wait for the replacement process to exit, stopping it if its app has exited."""
+        """Wait for the replacement process to exit.
+
+        If this process started the app, the app has exited by this point, so the replacement is stopped.
+        """
         await (keeper.stop() if self.plan.command else keeper.wait())
         keeper.close()
 
     async def _open(self, stream: UpdateStream) -> bool:
         """Open the configuration stream; return False if a signal arrived first."""
-        opening = asyncio.ensure_future(stream.open(self.plan.wait_s))
+        open_task = asyncio.ensure_future(stream.open(self.plan.wait_s))
         stopped = asyncio.ensure_future(self.stopping.wait())
         try:
-            await asyncio.wait({opening, stopped}, return_when=asyncio.FIRST_COMPLETED)
-            if opening.done():
-                await opening
-            return opening.done()
+            await asyncio.wait({open_task, stopped}, return_when=asyncio.FIRST_COMPLETED)
+            if open_task.done():
+                await open_task
+            return open_task.done()
         finally:
-            opening.cancel()
+            open_task.cancel()
             stopped.cancel()
 
     def _signal_exit_code(self) -> int:
@@ -282,10 +287,10 @@ class Runner:
         # A service manager stops the app at the same time, and the app may still make calls until it exits. In a
         # terminal, only the sidecar is stopped.
         app_running = bool(self.ports.upstreams) and not self.plan.command and self._signals == [signal.SIGTERM]
-        watching = asyncio.ensure_future(self._watch_app()) if app_running else None
+        app_watcher = asyncio.ensure_future(self._watch_app()) if app_running else None
         await self.sidecar.drain(self.plan.drain_s, app_runs=app_running)
-        if watching is not None:
-            watching.cancel()
+        if app_watcher is not None:
+            app_watcher.cancel()
 
     async def _announce(self, stream: UpdateStream) -> None:
         """Announce the drain, once, so that callers move to other instances."""
@@ -380,11 +385,11 @@ class Runner:
             _log_status(_token_line(self.plan, token_error) if token_error else "The ACL token is accepted again")
         elif config.registered != self._registered:
             self._registered = config.registered
-            deregistered = (
+            deregistered_message = (
                 f"{self.plan.service_id} was deregistered: its inbound calls were closed, and new ones are rejected"
             )
             _log_status(
-                deregistered
+                deregistered_message
                 if not config.registered
                 else f"{self.plan.service_id} is registered again, and accepts calls"
             )
@@ -400,10 +405,10 @@ class Runner:
                     f"{self.plan.service}",
                 )
         elif self.plan.gateway and config.upstreams_known and not config.upstreams:
-            missing = f"The gateway has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
-            self._print_upstream_line("", f"{missing} (docs/tasks/ingress.md)")
-        before, self._printed_upstreams = self._printed_upstreams, config.upstreams
-        for spec in config.upstreams if config.upstreams is not before else ():
+            message = f"The gateway has no listener: write an {self.plan.gateway} entry named {self.plan.service}"
+            self._print_upstream_line("", f"{message} (docs/tasks/ingress.md)")
+        previous_upstreams, self._printed_upstreams = self._printed_upstreams, config.upstreams
+        for spec in config.upstreams if config.upstreams is not previous_upstreams else ():
             if spec.error:
                 line = f"upstream {spec.name}: {spec.error}"
             elif spec.listener is not None:
@@ -477,17 +482,17 @@ def _listener_line(listener: SidecarUpstream) -> str:
     """Return the status line of a gateway listener."""
     count = len(by_key(_instances(listener)))
     tls = " with TLS" if listener.listener is not None and listener.listener.tls is not None else ""
-    behind = f"{count} instance{'' if count == 1 else 's'} behind it"
-    return f"listener {listener.name}: {listener.protocol}{tls} on port {listener.bind_port}, {behind}"
+    instances = f"{count} instance{'' if count == 1 else 's'} behind it"
+    return f"listener {listener.name}: {listener.protocol}{tls} on port {listener.bind_port}, {instances}"
 
 
 def _external_service_line(service: ExternalService) -> str:
     """Return the status line of an external service."""
     if not service.endpoints:
         return f"service {service.name}: no address, because it has neither an instance nor a Destination"
-    where = ", ".join(host_port(endpoint.host, endpoint.port) for endpoint in service.endpoints[:5])
+    addresses = ", ".join(host_port(endpoint.host, endpoint.port) for endpoint in service.endpoints[:5])
     tls = "with TLS origination" if service.tls is not None else "without TLS origination"
-    return f"service {service.name}: {service.protocol} to {where}, {tls}"
+    return f"service {service.name}: {service.protocol} to {addresses}, {tls}"
 
 
 def _instances(upstream: SidecarUpstream) -> Iterable[Endpoint]:

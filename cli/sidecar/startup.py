@@ -1,4 +1,4 @@
-"""Requests that a sidecar or gateway makes before it serves. At boot, the agent and servers may start after it."""
+"""Requests that a sidecar or gateway makes before it serves. At boot, it may start before the agent and servers."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from raftstate.model.wire import Wire
 BACKOFF_MIN_S, BACKOFF_MAX_S = 0.1, 2.0
 ATTEMPT_TIMEOUT_S = 10.0
 SHORT_TIMEOUT_S = 1.0
-"""The timeout for requests to the servers that can fall back to the agent's cache."""
+"""The timeout of a request to the servers, if the agent's cache can be used instead."""
 
 
 def is_temporary(error: CliError) -> bool:
@@ -45,15 +45,15 @@ class RetryingApi(Api):
     def _request_with_retries(
         self, request: Request, accepted: tuple[int, ...], *, once: bool = False, blocking_wait_s: float = 0.0
     ) -> Response:
-        deadline, backoff_s, reported = time.monotonic() + self.retry_for_s, BACKOFF_MIN_S, set[type]()
+        deadline, backoff_s, logged_errors = time.monotonic() + self.retry_for_s, BACKOFF_MIN_S, set[type]()
         while True:
             try:
                 return super()._request_with_retries(request, accepted, once=once, blocking_wait_s=blocking_wait_s)
             except CliError as error:
                 if not is_temporary(error) or time.monotonic() + backoff_s > deadline:
                     raise
-                if type(error) not in reported:
-                    reported.add(type(error))
+                if type(error) not in logged_errors:
+                    logged_errors.add(type(error))
                     echo(waiting_message(error))
             time.sleep(backoff_s)
             backoff_s = min(backoff_s * 1.6, BACKOFF_MAX_S)
@@ -67,14 +67,14 @@ def waiting_message(error: CliError) -> str:
 
 
 class Startup(Wire, frozen=True):
-    """What the agent knows about a sidecar before it registers; the defaults apply to agents older than 0.4.0."""
+    """What the agent knows about a sidecar before it registers. Agents before 0.4.0 send none of these fields."""
 
     reserved_ports: frozenset[int] = frozenset()
     """Ports registered for other services and sidecars on the host, which may not have started yet."""
     declared: bool = False
     """Whether the sidecar was registered by something other than the sidecar process itself."""
     gateway_kind: str = ""
-    """The kind that a gateway last ran as."""
+    """The gateway's kind in its last run."""
     proxy_defaults: dict[str, Any] | None = None
     """The last known ``Config`` of ``proxy-defaults``."""
 

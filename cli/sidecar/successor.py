@@ -3,7 +3,7 @@ one drains.
 
 The old process starts the new one with its own command line, so that an upgrade runs the new version. They
 communicate over a socketpair. The old process sends the sockets by name, then an empty line. The new one sends its
-PID when it starts, and ``ready`` once it is serving. The old one replies ``confirm`` once the new one is the
+PID when it starts, and ``ready`` once it is serving. The old one replies ``go`` once the new one is the
 service's main process.
 """
 
@@ -22,12 +22,14 @@ from functools import cache
 from cli.errors import CliError
 
 PREDECESSOR_VARIABLE = "LICTOR_PREDECESSOR"
-"""The environment variable with the old process's PID and the new one's file descriptor for the socketpair."""
+"""The environment variable that gives the new process the old one's PID, and its own end of the socketpair."""
 READY_TIMEOUT_S = 300.0
-"""How long the new process may take. It may wait for its agent; the old one serves meanwhile."""
+"""How long the new process may take to become ready. It may be waiting for its agent; the old process keeps serving
+meanwhile.
+"""
 BACKGROUND_PREFIX = ("/bin/sh", "-c", '"$@" &', "sh")
-"""Starts a command in the background from a shell that then exits, so that the command outlives this process and the
-service manager sees it exit.
+"""Starts a command in the background from a shell that then exits. The command outlives this process, and the service
+manager can detect when the command exits.
 """
 
 

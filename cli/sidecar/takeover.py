@@ -1,7 +1,7 @@
 """The checks that a new process makes before it takes over from one that is serving.
 
-The agent sends it nothing until its configuration is complete. This module checks the files that the configuration
-refers to: the old process can keep using what it loaded earlier, but the new one has to load them again.
+The agent sends the new process nothing until its configuration is complete. This module checks the files that the
+configuration refers to. The old process can keep using what it loaded earlier, but the new one must load them again.
 """
 
 from __future__ import annotations
@@ -12,7 +12,9 @@ from collections.abc import Iterator
 from raftstate.model.sidecar import SidecarUpdate
 
 CONFIGURATION_TIMEOUT_S = 20.0
-"""How long the new process waits for its configuration once it has the stream; the old one gets none meanwhile."""
+"""How long the new process waits for its configuration once it has the stream. The old process gets no updates
+meanwhile.
+"""
 
 
 def unusable_files(update: SidecarUpdate) -> Iterator[str]:
@@ -33,7 +35,7 @@ def unusable_files(update: SidecarUpdate) -> Iterator[str]:
 
 
 def _load(where: str, file: str, key_file: str | None = None) -> Iterator[str]:
-    """Load a certificate with its key; without ``key_file``, CA certificates."""
+    """Load a certificate and its key, or CA certificates if ``key_file`` is None. Yield an error if that fails."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     try:
         if key_file is None:

@@ -39,7 +39,7 @@ class TrafficReports:
         self._reported: dict[tuple[str, str], CallerCounts] = {}
         """The counts that the agent already has, by caller and destination."""
         self._sent_routes: dict[tuple[str, str], RouteCounts] = {}
-        """Likewise, by listener and route."""
+        """The route counts that the agent already has, by listener and route."""
         self._due_at = 0.0
         self._failed, self._is_failing = 0, False
         """The number of failed and denied calls as of the last report, and whether that report increased it."""
@@ -94,10 +94,10 @@ class TrafficReports:
         """Whether calls have started to fail or be denied since the last report. If so, the next report is due at
         once.
         """
-        started = not self._is_failing and _failed(self._sidecar.report().traffic) > self._failed
-        if started:
+        has_started = not self._is_failing and _failed(self._sidecar.report().traffic) > self._failed
+        if has_started:
             self._due_at = 0.0
-        return started
+        return has_started
 
     def due(self, now: float) -> SidecarTraffic | None:
         """Return the next report if it is due. ``now`` is in seconds, from any clock."""
@@ -117,7 +117,9 @@ class TrafficReports:
         )
 
     def _changed_routes(self, routes: Sequence[RouteCounts]) -> tuple[RouteCounts, ...]:
-        """Return the counts that the agent does not have yet. If they do not all fit, the smallest changes wait."""
+        """Return the counts that the agent does not have yet. If they do not all fit, the smallest changes are sent
+        in a later report.
+        """
         current = {(counts.listener, counts.route): counts for counts in routes}
         self._sent_routes = sent = {key: counts for key, counts in self._sent_routes.items() if key in current}
         unsent = {
@@ -134,8 +136,8 @@ class TrafficReports:
             self._due_at = now + self._watch.every_s * 0.9
         self._reported.update({_key(counts): counts for counts in (*report.callers, *report.refused)})
         self._sent_routes.update({(counts.listener, counts.route): counts for counts in report.routes})
-        before, self._failed = self._failed, _failed(self._reported.values())
-        self._is_failing = self._failed > before
+        failed_before, self._failed = self._failed, _failed(self._reported.values())
+        self._is_failing = self._failed > failed_before
 
     def next_ack(self, now: float, version: int) -> SidecarAck:
         """Return the next acknowledgement. ``now`` is as for `due`; ``version`` is the last applied version."""
@@ -144,15 +146,15 @@ class TrafficReports:
         if not self.details:
             return ack
         report = sidecar.status()
-        is_current = self._accepts_diagnostics  # an older agent needs every name for taps
+        is_recent_agent = self._accepts_diagnostics  # older agents need all external service names for taps
         return msgspec.structs.replace(
             ack,
             version=version,
             error=report.error,
             demands=sidecar.take_demands(),
             mirrored=report.mirrored,
-            log=self._backlog.drain() if is_current else (),
-            external=_truncate_states(report.external) if is_current else report.external,
+            log=self._backlog.drain() if is_recent_agent else (),
+            external=_truncate_states(report.external) if is_recent_agent else report.external,
         )
 
     def calls(self) -> tuple[TappedCall, ...]:

@@ -1,4 +1,4 @@
-"""``-upstreams "NAME[=SERVICE][:PORT]"``, several separated by commas: the services that an app calls."""
+"""Parses ``-upstreams``, a comma-separated list of ``NAME[=SERVICE][:PORT]``: the services that an app calls."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def merge(*groups: tuple[UpstreamSpec, ...]) -> tuple[UpstreamSpec, ...]:
 
 
 def environment(upstreams: Mapping[str, str]) -> dict[str, str]:
-    """Return ``BACKEND_ADDR`` and ``BACKEND_PORT``, the address of each upstream for the app."""
+    """Return the app's variables for each upstream's address, such as ``BACKEND_ADDR`` and ``BACKEND_PORT``."""
     variables = {}
     for name, address in upstreams.items():
         stem = UpstreamSpec(name).variable

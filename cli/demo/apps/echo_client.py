@@ -84,7 +84,7 @@ def call_periodically(address: str) -> int:
 
 
 def main() -> int:
-    """Run the mode that was asked for."""
+    """Run the mode given on the command line."""
     address = os.environ.get("BACKEND_ADDR")
     if not address:
         print("BACKEND_ADDR is not set", file=sys.stderr)

@@ -44,7 +44,7 @@ class Echo(BaseHTTPRequestHandler):
             return  # the connection ended
 
     def log_message(self, format: str, *args: object) -> None:
-        """Print nothing: the demo shows what happens."""
+        """Suppress the request log, because the demo prints its own output."""
 
 
 class Server(ThreadingHTTPServer):
