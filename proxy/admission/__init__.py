@@ -1,1 +1,1 @@
-"""Admission of connections from the mesh: each needs an intention, and is closed when that is revoked."""
+"""Admission of connections from the mesh. A connection stays open only while intentions allow it."""

@@ -18,7 +18,7 @@ from raftstate.model.plan import HTTP_PROTOCOLS
 log = logging.getLogger("lictor.proxy.inbound")
 
 DECISIONS_MAX: Final = 10_000
-"""Size of the decision cache. Instances come and go, while a policy may stay unchanged for weeks."""
+"""The limit of the decision cache, which grows as instances come and go while a policy stays unchanged for weeks."""
 _UNKNOWN: Final = Decision(False, None, "intentions are not known yet")
 _DEREGISTERED: Final = Decision(False, None, "the instance was deregistered, or its ACL token was rejected")
 
@@ -85,10 +85,10 @@ class Authorizer:
         self._saw_request = True
         decision = policy.decide_request(identity, me.service, me.service_id, request)
         if self._records_requests:
-            audits = self.in_audit_mode
-            if decision.allowed or audits:
+            is_auditing = self.in_audit_mode
+            if decision.allowed or is_auditing:
                 self._callers.recorder.record(identity.service, request, time.time())
-            if audits:
+            if is_auditing:
                 if not decision.allowed:
                     self.audit(identity, decision, request)
                 # Without permissions, the request is forwarded unchanged.

@@ -27,9 +27,9 @@ class LiveCalls:
     def __init__(self) -> None:
         self.all: set[Call] = set()
         self.connecting: dict[Call, float] = {}
-        """Connect deadlines, earliest first.
+        """The connect deadline of each call, earliest first.
 
-        They share one timer, because a timer per call would cost more than the rest of its admission.
+        The calls share one timer, because a timer per call would cost more than the rest of the call's admission.
         """
 
     def tick(self, now: float) -> None:
@@ -82,7 +82,7 @@ class Call:
         if self.http:
             app.peer, self.downstream.peer = EarlyBuffer(app), EarlyBuffer(self.downstream)
         else:
-            # Until the app accepts, data for it is buffered in its transport, and it sends nothing.
+            # Until the app accepts the connection, the transport buffers the data for it, and none arrives from it.
             app.http_counter = service.traffic.passive_counter(self.identity)
             join(app, self.downstream)
         self._live.connecting[self] = monotonic() + service.connect_timeout_s
@@ -108,14 +108,14 @@ class Call:
     # HTTP
 
     def _serve_http(self, app: AppChannel) -> None:
-        service, early, app_early = self._service, self.downstream.peer, app.peer
-        assert isinstance(early, EarlyBuffer)
-        assert isinstance(app_early, EarlyBuffer)
+        service, client_buffer, app_buffer = self._service, self.downstream.peer, app.peer
+        assert isinstance(client_buffer, EarlyBuffer)
+        assert isinstance(app_buffer, EarlyBuffer)
         counters = service.traffic.requests_of(self.identity)
         client = AppClient(self.downstream, counters, self.identity, self._reconnect, self.end)
         client.certificate_sha256, client.on_bad_response = self.certificate_sha256, service.traffic.bad_response
-        service.http.serve(client, app, app_early)
-        early.release(self.downstream.peer)
+        service.http.serve(client, app, app_buffer)
+        client_buffer.release(self.downstream.peer)
 
     async def _reconnect(self, peer: Channel) -> Channel:
         async with asyncio.timeout(self._service.connect_timeout_s):
@@ -159,14 +159,14 @@ class Call:
         service = self._service
         if service.traffic.observer is not None and not self.http:
             app = self.app
-            origin, received = ("app", app.received) if app is not None else ("cut", 0)
-            service.traffic.connection_ended(self.identity, origin, received, self.started)
+            origin, received_bytes = ("app", app.received) if app is not None else ("cut", 0)
+            service.traffic.connection_ended(self.identity, origin, received_bytes, self.started)
         self.stats.active -= 1
         self._live.all.discard(self)
-        connecting, self._connecting = self._connecting, None
-        if connecting is not None and self.app is None:
+        attempt, self._connecting = self._connecting, None
+        if attempt is not None and self.app is None:
             self._live.connecting.pop(self, None)
-            connecting.abort()
+            attempt.abort()
 
     # StreamOwner
 

@@ -46,7 +46,7 @@ class _Failure(NamedTuple):
 
     reason: str
     text: str
-    """Agents before 0.4.0 choose their advice by these phrases, so they must stay as they are."""
+    """The failure's description. Keep the wording, because agents before 0.4.0 choose their advice by it."""
 
 
 _INCOMPLETE = _Failure(ABANDONED, "gave no whole answer")
@@ -61,7 +61,7 @@ class _CallerErrors:
     failures: int = 0
     """Failed connections to the app."""
     failure: str = ""
-    """Why the last one failed."""
+    """Why the last connection to the app failed."""
     last_refusal: float = 0.0
     decision: Decision | None = None
     limited_by: Refusal | None = None
@@ -130,10 +130,10 @@ class Callers:
             errors.failure = reason
 
     def _counts_for(self, source: str) -> _CallerErrors | None:
-        found = self._errors.get(source)
-        if found is None and len(self._errors) < CALLERS_MAX:
-            found = self._errors[source] = _CallerErrors()
-        return found
+        errors = self._errors.get(source)
+        if errors is None and len(self._errors) < CALLERS_MAX:
+            errors = self._errors[source] = _CallerErrors()
+        return errors
 
     def report(
         self,
@@ -147,19 +147,20 @@ class Callers:
     ) -> tuple[CallerCounts, ...]:
         """Return the counts of every caller.
 
-        ``protocol`` and ``instance`` are the app's. ``pairs`` has the connections by caller. ``unanswered`` has, by
-        caller, the requests that the app is still processing although the caller has given up.
+        ``protocol`` and ``instance`` describe the app. ``pairs`` has each caller's connection counters.
+        ``unanswered`` counts, for each caller, the requests that the app is still processing although the caller has
+        given up.
         """
         connections = dict(pairs)
         for source in list({**connections, **self._errors})[:CALLERS_MAX]:
             errors = self._errors.get(source) or _CallerErrors()
-            requests, waiting = http.get(source), unanswered.get(source, 0)
-            counts = self._count(destination, protocol, source, connections.get(source), requests, waiting, now)
+            requests, abandoned = http.get(source), unanswered.get(source, 0)
+            counts = self._count(destination, protocol, source, connections.get(source), requests, abandoned, now)
             if counts.calls or counts.refusals:
-                failed = _failure_counts(requests) if requests is not None else Counter[_Failure]()
-                failed[_INCOMPLETE] += waiting  # when they end, they move to the regular counters
-                failed[_connect_failed(errors.failure)] = errors.failures
-                self._reported[source] = self._with_failures(counts, failed, instance or destination, now)
+                failures = _failure_counts(requests) if requests is not None else Counter[_Failure]()
+                failures[_INCOMPLETE] += abandoned  # when they end, they move to the regular counters
+                failures[_connect_failed(errors.failure)] = errors.failures
+                self._reported[source] = self._with_failures(counts, failures, instance or destination, now)
         self._reported_at = now
         return tuple(self._reported.values())
 
@@ -173,7 +174,7 @@ class Callers:
         unanswered: int,
         now: float,
     ) -> CallerCounts:
-        errors, before = self._errors.get(source) or _CallerErrors(), self._last_reported(source)
+        errors, last_report = self._errors.get(source) or _CallerErrors(), self._last_reported(source)
         calls, refusals = pair.total if pair is not None else 0, errors.refusals
         if http is not None:
             denied = sum(count for (_, _, origin), count in http.requests.items() if origin in REJECTION_ORIGINS)
@@ -181,8 +182,8 @@ class Callers:
             refusals += denied
             if protocol == "tcp":  # no protocol is declared; use the detected one
                 protocol = "grpc" if http.grpc_calls else "http"
-            recorded = self.recording_since is not None and self.recording_since <= self._reported_at
-            if not recorded and calls > before.calls:
+            was_recording = self.recording_since is not None and self.recording_since <= self._reported_at
+            if not was_recording and calls > last_report.calls:
                 self.recorder.record_gap(source, now)
         return CallerCounts(
             source=source,
@@ -191,7 +192,7 @@ class Callers:
             refusals=refusals,
             active=pair.active if pair is not None else 0,
             latency=tuple(http.latency_buckets) if http is not None else (),
-            last_call=now if calls > before.calls else before.last_call,
+            last_call=now if calls > last_report.calls else last_report.last_call,
             last_refusal=errors.last_refusal,
             refused_by=errors.limited_by or refusal_of(errors.decision, errors.request, source, destination),
             refusal_cause=RefusalCause(entry=errors.limit_entry) if errors.limited_by else NO_CAUSE,
@@ -208,15 +209,18 @@ class Callers:
         self, counts: CallerCounts, failed: Counter[_Failure], instance: str, now: float
     ) -> CallerCounts:
         """Add the failed calls to ``counts``, with the most common failure since the last report."""
-        before, previous = self._last_reported(counts.source), self._failure_counts.get(counts.source, Counter())
+        last_report, old_failures = (
+            self._last_reported(counts.source),
+            self._failure_counts.get(counts.source, Counter()),
+        )
         self._failure_counts[counts.source] = failed
         counts = msgspec.structs.replace(counts, errors=failed.total())
-        if new := (failed - previous).most_common(1):
-            failure = new[0][0]
-            at, text, reason = now, f"{instance} {failure.text}", failure.reason
+        if most_common := (failed - old_failures).most_common(1):
+            failure = most_common[0][0]
+            failed_at, text, reason = now, f"{instance} {failure.text}", failure.reason
         else:
-            at, text, reason = before.last_error, before.failed_by, before.failure_reason
-        return msgspec.structs.replace(counts, last_error=at, failed_by=text, failure_reason=reason)
+            failed_at, text, reason = last_report.last_error, last_report.failed_by, last_report.failure_reason
+        return msgspec.structs.replace(counts, last_error=failed_at, failed_by=text, failure_reason=reason)
 
 
 def _connect_failed(error: str = "") -> _Failure:
@@ -236,31 +240,31 @@ def _classify(code: int, origin: str) -> _Failure:
 
 def _failure_counts(http: HttpCounters) -> Counter[_Failure]:
     """Count the failed requests by kind of failure. Rejected requests are not failures."""
-    found: Counter[_Failure] = Counter()
+    failures: Counter[_Failure] = Counter()
     for (_, code, origin), count in http.requests.items():
         if origin not in REJECTION_ORIGINS and (code >= 500 or code == 0):
-            found[_classify(code, origin)] += count
+            failures[_classify(code, origin)] += count
     for (_, status, origin), count in http.grpc_calls.items():
         if origin == "app" and status in FAILED_GRPC:
-            found[_Failure(GRPC_ERROR, f"answered with the gRPC status {status}")] += count
-    return found
+            failures[_Failure(GRPC_ERROR, f"answered with the gRPC status {status}")] += count
+    return failures
 
 
 def merged(reports: Iterable[Iterable[CallerCounts]]) -> tuple[CallerCounts, ...]:
     """Merge the counts of several processes or upstreams."""
-    found: dict[tuple[str, str], CallerCounts] = {}
+    totals: dict[tuple[str, str], CallerCounts] = {}
     for report in reports:
         for counts in report:
             key = (counts.source, counts.destination)
-            previous = found.get(key)
-            found[key] = counts if previous is None else _sum(previous, counts)
-    return tuple(found.values())
+            previous = totals.get(key)
+            totals[key] = counts if previous is None else _sum(previous, counts)
+    return tuple(totals.values())
 
 
 def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
-    latest = first if first.last_refusal >= second.last_refusal else second
-    failed = first if first.last_error >= second.last_error else second
-    audited = first if first.last_audited >= second.last_audited else second
+    last_refused = first if first.last_refusal >= second.last_refusal else second
+    last_failed = first if first.last_error >= second.last_error else second
+    last_audited = first if first.last_audited >= second.last_audited else second
     return msgspec.structs.replace(
         first,
         protocol=first.protocol if first.latency or not second.latency else second.protocol,
@@ -272,19 +276,19 @@ def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
         if first.latency and second.latency
         else first.latency or second.latency,
         last_call=max(first.last_call, second.last_call),
-        last_refusal=latest.last_refusal,
-        refused_by=latest.refused_by,
-        refusal_cause=latest.refusal_cause,
+        last_refusal=last_refused.last_refusal,
+        refused_by=last_refused.refused_by,
+        refusal_cause=last_refused.refusal_cause,
         audited=first.audited + second.audited,
-        last_audited=audited.last_audited,
-        audited_by=audited.audited_by,
+        last_audited=last_audited.last_audited,
+        audited_by=last_audited.audited_by,
         requests=merge_requests((first.requests, second.requests)),
-        last_error=failed.last_error,
-        failed_by=failed.failed_by,
-        failure_reason=failed.failure_reason,
+        last_error=last_failed.last_error,
+        failed_by=last_failed.failed_by,
+        failure_reason=last_failed.failure_reason,
     )
 
 
 def ended(counts: Iterable[CallerCounts]) -> tuple[CallerCounts, ...]:
-    """Return the counts of a process that has exited, with no calls active."""
+    """Return the counts of a process that has exited, with its active calls set to 0."""
     return tuple(msgspec.structs.replace(count, active=0) for count in counts)

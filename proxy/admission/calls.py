@@ -42,7 +42,7 @@ class InboundCalls:
         self.was_called = False
         """Whether a stream has ever arrived. Until then, an external service has no traffic to report."""
         self.external_services: dict[str, InboundCalls] = {}
-        """For a terminating gateway: the admission of each external service, by lowercase name."""
+        """For a terminating gateway: the calls to each external service, by lowercase name."""
         self._config = config
         self._mode = config.mode
         self._metrics = metrics
@@ -89,15 +89,15 @@ class InboundCalls:
         """Admit or reject a stream that a peer opened."""
         self.was_called = True
         identity, service = session.identity, self.service
-        probed = probed_service(stream.service)
+        probe_target = probed_service(stream.service)
         if (
             self.external_services
-            and (found := self.external_services.get((probed or stream.service).lower())) is not None
+            and (external := self.external_services.get((probe_target or stream.service).lower())) is not None
         ):
-            found.admit_stream(session, stream)
+            external.admit_stream(session, stream)
             return
-        if probed:
-            service.tasks.spawn(self._respond_to_probe(stream, identity, probed))
+        if probe_target:
+            service.tasks.spawn(self._respond_to_probe(stream, identity, probe_target))
             return
         if (rejection := self._rejection(identity, stream.service)) is not None:
             code, text = rejection
@@ -141,10 +141,10 @@ class InboundCalls:
 
     def _rejection(self, identity: Identity, service: str) -> tuple[int, str] | None:
         """Return the code and message for a call that must be rejected, and record the rejection."""
-        found = self._check(identity, service)
-        if found is None:
+        rejection = self._check(identity, service)
+        if rejection is None:
             return None
-        code, text, decision = found
+        code, text, decision = rejection
         if decision is not None and self.service.authorizer.in_audit_mode:
             if not self.service.authorizer.needs_http(decision):  # otherwise each request is audited
                 self.service.authorizer.audit(identity, decision)
@@ -158,7 +158,9 @@ class InboundCalls:
         return code, text
 
     def _check(self, identity: Identity, service: str) -> tuple[int, str, Decision | None] | None:
-        """Return the code and message of a rejection, and the decision if intentions caused it; None to admit."""
+        """Return None if a call may be admitted. Otherwise return the rejection's code and message, and the decision
+        if intentions caused it.
+        """
         config = self._config
         me = config.self
         if not config.ready or me is None:
@@ -215,20 +217,20 @@ class InboundCalls:
         mode_changed, self._mode = self._mode != self._config.mode, self._config.mode
         for call in list(self.live.all):
             decision = self.service.authorizer.authorize(call.identity)
-            before, call.decision = call.decision, decision
+            previous, call.decision = call.decision, decision
             if not decision.allowed and not self.service.authorizer.in_audit_mode:
                 self._terminate(call, decision.reason)
             elif call.http and (
-                mode_changed or (decision.permissions and decision.permissions != before.permissions)
+                mode_changed or (decision.permissions and decision.permissions != previous.permissions)
             ):
                 sources.add((call.identity.service, call.identity.instance))
-            elif not call.http and decision.permissions and decision.permissions != before.permissions:
+            elif not call.http and decision.permissions and decision.permissions != previous.permissions:
                 self._terminate(call, f"its requests cannot be authorized: {decision.reason}")
         http = self.service.existing_http
-        if sources and http is not None and (ended := http.manager.recheck(sources)):
-            self._metrics.count("lictor_cut_total", ended, direction="inbound", reason="denied")
+        if sources and http is not None and (ended_count := http.manager.recheck(sources)):
+            self._metrics.count("lictor_cut_total", ended_count, direction="inbound", reason="denied")
             services = ", ".join(sorted({service for service, _ in sources}))
-            text = f"ended {ended} requests from {services}: the updated permissions do not allow them"
+            text = f"ended {ended_count} requests from {services}: the updated permissions do not allow them"
             self._log.warning("requests ended by permissions", text)
 
     def _terminate(self, call: Call, reason: str) -> None:

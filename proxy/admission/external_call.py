@@ -16,9 +16,10 @@ from raftstate.model.identity import Identity
 
 
 class ExternalHttpCall(Call):
-    """A call without a connection of its own: its requests use the service's pools.
+    """A call that has no connection of its own, because its requests use the service's pools.
 
-    It is accepted only once the service is known to be reachable, so that its caller can try another gateway.
+    The call is accepted only once the service is known to be reachable. Until then, the caller can still try another
+    gateway.
     """
 
     def __init__(
@@ -41,9 +42,9 @@ class ExternalHttpCall(Call):
         if http.cluster.is_connected():
             self._accept(http)
         else:
-            early = EarlyBuffer(self._stream)
-            self._stream.peer = early
-            self._preconnecting = self._service.tasks.spawn(self._preconnect(http, early))
+            buffer = EarlyBuffer(self._stream)
+            self._stream.peer = buffer
+            self._preconnecting = self._service.tasks.spawn(self._preconnect(http, buffer))
 
     async def _preconnect(self, http: ExternalHttp, early: EarlyBuffer) -> None:
         try:

@@ -51,7 +51,10 @@ class AppHttp:
         self._detect(client, on_detected, app)
 
     def _detect(self, client: Client, on_detected: Callable[[bool], None], app: Channel | None = None) -> None:
-        """Pass ``on_detected`` whether the client speaks HTTP/2. ``app`` is aborted if the client is lost first."""
+        """Detect whether the client speaks HTTP/2, and call ``on_detected`` with the result.
+
+        If the client disconnects first, ``app`` is aborted.
+        """
         channel = client.channel
 
         def handle_detected(http2: bool) -> None:

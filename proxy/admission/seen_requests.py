@@ -14,7 +14,7 @@ PATH_MAX: Final = 512
 
 
 class RequestRecorder:
-    """When each request was last seen."""
+    """Records when each combination of calling service, method and path was last seen."""
 
     def __init__(self) -> None:
         self._last_seen: dict[str, dict[tuple[str, str], float]] = {}

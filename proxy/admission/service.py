@@ -56,7 +56,7 @@ class AppService:
         self.apps: set[AppChannel] = set()
         """Open connections to the cluster. Some outlive their calls until the app closes its side."""
         self.memory = MemoryBudget()
-        """Set before the first call, as are ``tracer`` and ``mirrors``."""
+        """Set before the first call, like ``tracer`` and ``mirrors``."""
         self.tracer: Tracer | None = None
         self.mirrors: Mirrors | None = None
         self.existing_http: AppHttp | None = None
@@ -156,14 +156,14 @@ class AppService:
         """Which part of the configuration cannot be applied, and why; empty if there is no error."""
         me = self._config.self
         if self._config.limiter is None or me is None or not me.local_port or me.protocol in HTTP_PROTOCOLS:
-            return ""  # without a port, it is a gateway or accepts no calls
+            return ""  # an instance without a port is a gateway, or accepts no calls
         return f"rate limits are not applied: {me.service_id} has protocol {me.protocol}; set http, http2 or grpc"
 
     def diagnose(self, source: str) -> str:
         """Describe the problem with the responses that the service ``source`` gets; empty if there is none."""
         counters = self.traffic.requests.get(source)
-        found = self.cluster.diagnose(counters.requests) if counters is not None else ""
-        return found or self.traffic.last_bad_response(source)
+        problem = self.cluster.diagnose(counters.requests) if counters is not None else ""
+        return problem or self.traffic.last_bad_response(source)
 
     def mirrored(self) -> tuple[MirrorCounts, ...]:
         """Return the outcomes of mirrored requests, by service."""

@@ -34,7 +34,7 @@ class InboundTraffic:
         self._config = config
         self._metrics = metrics
         self._bad_responses: dict[str, tuple[int, str]] = {}
-        """By calling service: its request count at the app's last invalid response, and the error."""
+        """For each calling service: its request count when the app last sent an invalid response, and the error."""
         self._log = LimitedLog(log)
 
     @property
@@ -91,7 +91,7 @@ class InboundTraffic:
             yield from counters.failures.streaks(counters.latency_count, time.time(), INBOUND, source, self._service)
 
     def report(self, abandoned: Mapping[str, int]) -> tuple[CallerCounts, ...]:
-        """Return the counts by calling service. ``abandoned``: requests in flight whose caller has given up."""
+        """Return the counts by calling service. ``abandoned`` counts requests in flight whose caller has given up."""
         me = self._config.self
         if me is None:
             return ()

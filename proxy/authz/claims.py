@@ -15,12 +15,12 @@ SPACE_SEPARATED_CLAIMS: Final = ("scope", "scp")
 
 def claim_at(claims: Mapping[str, Any], path: Sequence[str]) -> Any:
     """Return the claim at a path of names; None if it is missing."""
-    found: Any = claims
+    value: Any = claims
     for name in path:
-        if not isinstance(found, Mapping) or name not in found:
+        if not isinstance(value, Mapping) or name not in value:
             return None
-        found = found[name]
-    return found
+        value = value[name]
+    return value
 
 
 def _text(value: Any) -> str:

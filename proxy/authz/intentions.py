@@ -46,7 +46,7 @@ class Decision:
     by_path: bool = False
     """Whether a permission matches on paths, so that the request must be forwarded with its path normalized."""
     ambiguous: bool = False
-    """Whether the request is denied because apps differ in how they read its path."""
+    """Whether the request is denied because apps interpret its path in different ways."""
 
     @property
     def jwt_error(self) -> str:
@@ -88,7 +88,8 @@ class _Rule:
     def jwt_for(self, permission: CompiledPermission, request: Request) -> tuple[JwtRequirement, ...]:
         """Return the JWT requirements for a request that ``permission`` allows.
 
-        Most apps run their GET handler for HEAD, so HEAD also needs what GET needs, unless the permission names it.
+        Most apps run their GET handler for HEAD. A HEAD request must therefore also meet the requirements for GET,
+        unless the permission lists HEAD explicitly.
         """
         if not self.by_jwt:
             return ()
@@ -101,8 +102,10 @@ class _Rule:
     def _requirements_up_to(
         self, last: CompiledPermission | None, request: Request, requirements: tuple[JwtRequirement, ...]
     ) -> tuple[JwtRequirement, ...]:
-        """Add the requirements of ``last``, and of the earlier permissions that match only some interpretations of
-        the request. Otherwise ``/;x/admin`` would skip the permission for ``/admin`` and its JWT.
+        """Add the JWT requirements of ``last``, and of each earlier permission that matches some interpretation of
+        the request.
+
+        Otherwise ``/;x/admin`` would bypass the permission for ``/admin``, and its JWT requirement.
         """
         for permission in self.permissions:
             if permission is last or permission.may_require_jwt(request):
@@ -147,9 +150,9 @@ class Policy:
     def decide_request(self, source: Identity, service: str, instance: str, request: Request) -> Decision:
         """Authorize an HTTP request by the first matching permission; deny it if none matches.
 
-        If the intention has permissions, the decision carries them. If one matches on paths, the path was normalized
-        as described in :mod:`proxy.authz.request`, and must be forwarded in that form. If one matches on methods, the
-        methods in method-override headers must be allowed too.
+        If the intention has permissions, the decision includes them. If any permission matches on paths, the path is
+        normalized as described in :mod:`proxy.authz.request`, and must be forwarded in that form. If any permission
+        matches on methods, the methods in method-override headers must be allowed too.
         """
         rule = self._find(source, service, instance)
         if rule is None:
@@ -209,9 +212,9 @@ class Policy:
         last = self._last_query
         if last is not None and last[0] is source and last[1] == service and last[2] == instance:
             return self._last_rule  # consecutive requests often come from the same caller
-        found = self._look_up(source, service, instance)
-        self._last_query, self._last_rule = (source, service, instance), found
-        return found
+        rule = self._look_up(source, service, instance)
+        self._last_query, self._last_rule = (source, service, instance), rule
+        return rule
 
     def _look_up(self, source: Identity, service: str, instance: str) -> _Rule | None:
         rules = self._rules
@@ -233,17 +236,17 @@ def compile_policy(
 ) -> Policy:
     """Compile ``intentions``; ``default_allow`` applies when none matches.
 
-    ``verifier`` verifies the JWTs that intentions require; without it, no JWT is accepted. Invalid input denies: an
-    intention without a valid action, or a permission that cannot be compiled. The state machine stores one intention
-    per pair of sides; if there were two, the stricter one would apply.
+    ``verifier`` verifies the JWTs that intentions require; without it, no JWT is accepted. An intention without a
+    valid action denies calls, and so does a permission that cannot be compiled. The state machine stores one
+    intention per source and destination; if there were two, the stricter one would apply.
     """
     rules: dict[SideKey, dict[SideKey, _Rule]] = {}
     for intention in intentions:
         rule = _compile(intention)
         by_source = rules.setdefault(_key(intention.destination_name, intention.destination_service), {})
         key = _key(intention.source_name, intention.source_service)
-        other = by_source.get(key)
-        if other is None or rule.strictness < other.strictness:
+        existing = by_source.get(key)
+        if existing is None or rule.strictness < existing.strictness:
             by_source[key] = rule
     return Policy(
         rules, default_allow, verifier or JwtVerifier(unavailable_reason="JWT verification is not available here")
@@ -310,10 +313,10 @@ def _compile(intention: Intention) -> _Rule:
 def _compile_jwt_only(intention: Intention, jwt: JwtRequirement, label: str) -> _Rule:
     """Return the decisions of an intention that allows every request with a valid JWT."""
     permissions = (Permission(ALLOW_JWT, jwt=jwt),)
-    accepted = Decision(True, intention, f"matched intention: ALLOW {label}: each request needs a JWT", permissions)
+    connection = Decision(True, intention, f"matched intention: ALLOW {label}: each request needs a JWT", permissions)
     denied = Decision(
         False, intention, f"matched intention: {label}: denied: it needs an HTTP request with a token", permissions
     )
     # No permission matches on the path, so it is forwarded unchanged.
     allowed = Decision(True, intention, f"matched intention: ALLOW {label}")
-    return _Rule(accepted, denied, (), allowed, denied, denied, denied, denied, requirements=(jwt,))
+    return _Rule(connection, denied, (), allowed, denied, denied, denied, denied, requirements=(jwt,))

@@ -17,7 +17,7 @@ TOKEN_BYTES_MAX = 16 * 1024
 RSA_ALGORITHMS = ("RS256", "RS384", "RS512", "PS256", "PS384", "PS512")
 EC_ALGORITHMS = {"secp256r1": "ES256", "secp384r1": "ES384", "secp521r1": "ES512"}
 OKP_ALGORITHMS = "EdDSA"
-"""Algorithms by key type. Only asymmetric ones are accepted: never HMAC, and never ``none``."""
+"""The algorithms for each key type. Only asymmetric ones are accepted: never HMAC, and never ``none``."""
 _SKIP_CLAIM_CHECKS: Any = dict.fromkeys(
     ("verify_exp", "verify_nbf", "verify_iat", "verify_aud", "verify_iss", "verify_sub", "verify_jti"), False
 )
@@ -78,13 +78,13 @@ def _signing_key(member: Any) -> SigningKey | None:
 
     if not isinstance(member, dict) or member.get("use") not in (None, "sig"):
         return None
-    public = {name: value for name, value in member.items() if name not in JWK_PRIVATE_MEMBERS}
+    public_fields = {name: value for name, value in member.items() if name not in JWK_PRIVATE_MEMBERS}
     try:
-        found = jwt.PyJWK(public)
+        jwk = jwt.PyJWK(public_fields)
     except (jwt.PyJWTError, TypeError, AttributeError, ValueError, KeyError):
         return None
-    algorithms = _algorithms(found)
-    return SigningKey(found.key_id or "", algorithms, found.key, public) if algorithms else None
+    algorithms = _algorithms(jwk)
+    return SigningKey(jwk.key_id or "", algorithms, jwk.key, public_fields) if algorithms else None
 
 
 def _algorithms(found: Any) -> tuple[str, ...]:
@@ -105,14 +105,14 @@ def claims_of(token: bytes) -> dict[str, Any]:
     if len(token) > TOKEN_BYTES_MAX:
         raise BadSignature(f"the token is longer than {TOKEN_BYTES_MAX} bytes")
     try:
-        found: dict[str, Any] = jwt.decode(token, options={"verify_signature": False} | _SKIP_CLAIM_CHECKS)
+        claims: dict[str, Any] = jwt.decode(token, options={"verify_signature": False} | _SKIP_CLAIM_CHECKS)
     except (jwt.PyJWTError, ValueError, RecursionError):
         raise BadSignature("the token is not a valid JWT") from None
-    return found
+    return claims
 
 
 def key_id_of(token: bytes) -> str:
-    """Return the ID of the key that a well-formed token names, shortened; empty if it names none."""
+    """Return the key ID (``kid``) of a well-formed token, truncated to 200 characters; empty if it has none."""
     import jwt
 
     return str(jwt.get_unverified_header(token).get("kid") or "")[:200]
@@ -135,15 +135,15 @@ def verified_claims(token: bytes, keys: Sequence[SigningKey]) -> dict[str, Any]:
     if "crit" in header:
         raise BadSignature("the token requires unsupported extensions (crit)")
     candidates = [key for key in keys if not id or key.id in ("", id)]
-    for item in candidates:
-        if algorithm in item.algorithms:
+    for candidate in candidates:
+        if algorithm in candidate.algorithms:
             try:
-                found: dict[str, Any] = jwt.decode(
-                    token, item.key, algorithms=[algorithm], options=_SKIP_CLAIM_CHECKS
+                claims: dict[str, Any] = jwt.decode(
+                    token, candidate.key, algorithms=[algorithm], options=_SKIP_CLAIM_CHECKS
                 )
             except (jwt.PyJWTError, ValueError, TypeError, RecursionError):
                 continue  # try the next key
-            return found
+            return claims
     if id and not candidates:
         text = f"the token is signed by a key that its issuer does not publish (key id {id[:80]!r})"
         raise BadSignature(text, unknown_key=True)

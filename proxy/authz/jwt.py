@@ -97,7 +97,7 @@ class _Provider:
         self._keys: list[SigningKey] = []
         self._has_accepted = False
         self._previous: _Provider | None = None
-        """The last version that accepted a token. It only explains rejections, and never admits a request."""
+        """The last version of this provider that accepted a token. It is used only to explain rejections."""
         self._changed_at = 0.0
         self.key_error = config.problem
         if config.key_set:
@@ -115,7 +115,7 @@ class _Provider:
             self._previous, self._changed_at = replaced._previous, replaced._changed_at
 
     def previously_accepted(self, request: Request) -> bool:
-        """Whether a request's token is valid for the version of the provider before a recent change."""
+        """Whether the provider changed recently, and its previous version accepts the request's token."""
         previous = self._previous
         if previous is None:
             return False
@@ -135,17 +135,20 @@ class _Provider:
 
         Raises JwtRejected if the request has several.
         """
-        found = b""
+        result = b""
         for location in self.locations:
             for token in location.find(request):
-                if found and found != token:
+                if result and result != token:
                     raise JwtRejected("the request has several tokens: send one", _AMBIGUOUS)
-                found = token
+                result = token
                 locations.append(location)
-        return found
+        return result
 
     def verified(self, token: bytes, *, in_flight: bool) -> _Verified:
-        """Verify a token. Raises JwtRejected. ``in_flight`` means that it was valid when its request began."""
+        """Verify a token. Raises JwtRejected.
+
+        With ``in_flight``, the validity period is not checked, because the token was valid when its request began.
+        """
         now = self._clock()
         verified = self._cache.get(token)
         if verified is None:
@@ -178,8 +181,10 @@ class _Provider:
         try:
             issuer = claims_of(token).get("iss")
             if config.issuer and issuer != config.issuer:
-                found = f"{str(issuer)[:200]!r}" if issuer else "missing"
-                raise JwtRejected(f"the token's issuer is {found}, but must be {config.issuer!r}", _WRONG_ISSUER)
+                actual_issuer = f"{str(issuer)[:200]!r}" if issuer else "missing"
+                raise JwtRejected(
+                    f"the token's issuer is {actual_issuer}, but must be {config.issuer!r}", _WRONG_ISSUER
+                )
             if not self._keys:
                 reason = self.key_error or "they have not been fetched yet"
                 text = f"cannot verify the token: its issuer's keys are unavailable: {reason}"
@@ -209,17 +214,17 @@ class _Provider:
     def _claim_headers(self, token: bytes, claims: dict[str, Any]) -> list[Field]:
         """Return the claim headers for a token."""
         forwarding = self.config.forwarding
-        added: list[Field] = []
+        headers: list[Field] = []
         if forwarding.header_name:
             payload = token.split(b".")[1]
             if forwarding.pad_forward_payload_header:
                 payload += b"=" * (-len(payload) % 4)
-            added.append((forwarding.header_name.lower().encode(), payload))
+            headers.append((forwarding.header_name.lower().encode(), payload))
         for header in forwarding.claim_headers:
             value = as_header(claim_at(claims, header.path))
             if value:
-                added.append((header.name.lower().encode(), value))
-        return added
+                headers.append((header.name.lower().encode(), value))
+        return headers
 
     def claim_header_names(self) -> set[bytes]:
         """Return the names of the claim headers, with ``_`` replaced by ``-``."""
@@ -236,8 +241,8 @@ def _time_claim(claims: dict[str, Any], name: str, default: float) -> float:
 
 
 def _format_time(seconds: float) -> str:
-    rendered = datetime.datetime.fromtimestamp(min(max(seconds, 0.0), 253402300799.0), datetime.UTC)
-    return rendered.strftime("%Y-%m-%d %H:%M:%S UTC")
+    moment = datetime.datetime.fromtimestamp(min(max(seconds, 0.0), 253402300799.0), datetime.UTC)
+    return moment.strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 def _no_clock() -> float:
@@ -250,9 +255,9 @@ class JwtVerifier:
     def __init__(
         self, clock: Callable[[], float] = _no_clock, *, unavailable_reason: str = "", assumes_valid: bool = False
     ) -> None:
-        """``unavailable_reason``: why no token can be verified.
+        """If ``unavailable_reason`` is set, every token is rejected with that reason.
 
-        ``assumes_valid``: skip verification, so that the rest of the policy can be evaluated.
+        ``assumes_valid`` skips verification, so that the rest of the policy can be evaluated.
         """
         self._clock = clock
         self.unavailable_reason = unavailable_reason
@@ -261,17 +266,17 @@ class JwtVerifier:
         self.claim_header_names: frozenset[bytes] = frozenset()
         """The claim headers, which callers must not set."""
         self.on_unknown_key: Callable[[], None] | None = None
-        """Called when a provider's keys should be refreshed; :meth:`unknown_keys` returns which."""
+        """Called when a provider's keys should be refreshed. :meth:`unknown_keys` returns those providers."""
         self._unknown: set[str] = set()
         self._refreshes = KeyRefreshes(clock)
 
     def set_providers(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Replace the providers. Unchanged ones keep their cached tokens."""
-        before, self._providers = self._providers, {}
+        old_providers, self._providers = self._providers, {}
         names: set[bytes] = set()
         for provider in providers:
             config = replace(provider, refreshes=0)
-            existing = before.get(config.name)
+            existing = old_providers.get(config.name)
             if existing is None or existing.config != config:
                 replacement = _Provider(config, self._clock)
                 if existing is not None:
@@ -284,8 +289,8 @@ class JwtVerifier:
 
     def unknown_keys(self) -> tuple[str, ...]:
         """Return the providers that saw a token with an unknown key since the last call."""
-        found, self._unknown = tuple(self._unknown), set()
-        return found
+        providers, self._unknown = tuple(self._unknown), set()
+        return providers
 
     def verify(self, request: Request, requirements: Sequence[JwtRequirement]) -> HeadEdit:
         """Verify a request's token, and return the edits to apply to the request. Raises JwtRejected.
@@ -307,33 +312,33 @@ class JwtVerifier:
 
     def _verify_any(self, request: Request, requirement: JwtRequirement, edit: HeadEdit) -> _Verified | None:
         rejection: JwtRejected | None = None
-        unknown: tuple[UnknownKey, ...] = ()
-        for use in requirement.providers:
+        unknown_keys: tuple[UnknownKey, ...] = ()
+        for reference in requirement.providers:
             try:
-                found = self._verify_with(request, use, edit)
+                verified = self._verify_with(request, reference, edit)
             except JwtRejected as error:
                 if error.unknown_key is not None and not request.in_flight:
-                    unknown = (*unknown, (use.name, error.unknown_key))
-                    self._request_refresh(use.name)
+                    unknown_keys = (*unknown_keys, (reference.name, error.unknown_key))
+                    self._request_refresh(reference.name)
                 if rejection is None or error.stage > rejection.stage:
                     rejection = error
                 continue
-            return found
+            return verified
         if rejection is None:
             rejection = JwtRejected("no JWT provider is specified", _UNVERIFIED, UNAVAILABLE)
         if rejection.stage == _MISSING and requirement.allow_missing:
             return None
-        if unknown and rejection.stage == _UNVERIFIED:
-            rejection.wait = self._refreshes.wait_for(unknown)
+        if unknown_keys and rejection.stage == _UNVERIFIED:
+            rejection.wait = self._refreshes.wait_for(unknown_keys)
         if rejection.stage != _CLAIMS and rejection.wait is None and not request.in_flight:
             rejection.changed_provider = self._changed_provider(request, requirement)
         raise rejection
 
     def _changed_provider(self, request: Request, requirement: JwtRequirement) -> str:
-        for use in requirement.providers:
-            provider = self._providers.get(use.name)
+        for reference in requirement.providers:
+            provider = self._providers.get(reference.name)
             if provider is not None and provider.previously_accepted(request):
-                return use.name
+                return reference.name
         return ""
 
     def _request_refresh(self, provider: str) -> None:
@@ -351,8 +356,8 @@ class JwtVerifier:
         if not token:
             raise JwtRejected(f"this request needs a token: send {provider.locations[0].describe()}", _MISSING)
         verified = provider.verified(token, in_flight=request.in_flight)
-        if use.verify_claims and (failed := claims_error(use, verified.claims)):
-            raise JwtRejected(failed, _CLAIMS, FORBIDDEN)
+        if use.verify_claims and (error := claims_error(use, verified.claims)):
+            raise JwtRejected(error, _CLAIMS, FORBIDDEN)
         for location in locations:
             if not location.forward:
                 location.remove(request, edit)

@@ -32,8 +32,8 @@ class HeadEdit:
             headers = headers.replacing(name, values)
         for names, _ in self.claims:
             headers = headers.without(names)
-        for _, added in self.claims:
-            headers = headers.plus(added)
+        for _, claim_headers in self.claims:
+            headers = headers.plus(claim_headers)
         return headers
 
     def target(self, target: bytes) -> bytes:
@@ -41,8 +41,8 @@ class HeadEdit:
         path, mark, query = target.partition(b"?")
         if not mark or not self.parameters:
             return target
-        kept = [part for part in query.split(b"&") if _parameter_name(part) not in self.parameters]
-        return path + mark + b"&".join(kept) if kept else path
+        parts = [part for part in query.split(b"&") if _parameter_name(part) not in self.parameters]
+        return path + mark + b"&".join(parts) if parts else path
 
 
 class TokenLocation:
@@ -73,23 +73,23 @@ class TokenLocation:
         """Return the tokens that a request carries in this location."""
         if self.kind == "parameter":
             return self._in_query(request.target)
-        found: list[bytes] = []
+        tokens: list[bytes] = []
         if self.kind == "cookie":
             for value in request.headers.values(b"cookie"):
-                found += [part[1] for part in _cookies(value) if part[0] == self.name]
+                tokens += [part[1] for part in _cookies(value) if part[0] == self.name]
         else:
             size = len(self.prefix)
             for value in request.headers.values(self.name):
                 if value[:size].lower() == self.prefix:
-                    found.append(value[size:].strip())
-        return [item for item in found if item]
+                    tokens.append(value[size:].strip())
+        return [item for item in tokens if item]
 
     def _in_query(self, target: str) -> list[bytes]:
         if "?" not in target:
             return []
         parts = target.partition("?")[2].encode("latin-1").split(b"&")
-        found = [unquote_to_bytes(part.partition(b"=")[2]) for part in parts if _parameter_name(part) == self.name]
-        return [item for item in found if item]
+        tokens = [unquote_to_bytes(part.partition(b"=")[2]) for part in parts if _parameter_name(part) == self.name]
+        return [item for item in tokens if item]
 
     def remove(self, request: Request, edit: HeadEdit) -> None:
         """Add the removal of the token to the edits."""
@@ -97,23 +97,23 @@ class TokenLocation:
             edit.parameters.append(self.name)
             return
         name = b"cookie" if self.kind == "cookie" else self.name
-        replaced = edit.replaced.setdefault(name, {})
+        replacements = edit.replaced.setdefault(name, {})
         for value in request.headers.values(name):
             if self.kind == "cookie":
-                parts = replaced.get(value, value).split(b";")
-                replaced[value] = b";".join(
+                parts = replacements.get(value, value).split(b";")
+                replacements[value] = b";".join(
                     [part for part in parts if part.partition(b"=")[0].strip() != self.name]
                 ).strip()
             elif value[: len(self.prefix)].lower() == self.prefix:
-                replaced[value] = b""
+                replacements[value] = b""
 
 
 def _cookies(value: bytes) -> list[Field]:
-    found: list[Field] = []
+    cookies: list[Field] = []
     for part in value.split(b";"):
         name, _, text = part.partition(b"=")
-        found.append((name.strip(), text.strip().strip(b'"')))
-    return found
+        cookies.append((name.strip(), text.strip().strip(b'"')))
+    return cookies
 
 
 def _parameter_name(part: bytes) -> bytes:

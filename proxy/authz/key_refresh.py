@@ -1,8 +1,8 @@
 """Decides whether a request whose JWT is signed by an unknown key waits for the keys to be fetched again.
 
 An issuer may sign with a key as soon as it has published it (OpenID Connect Core, section 10.1.1). Anyone can send
-a JWT with an unknown key, so the number of waiting requests is limited, and a key that a refresh did not find is not
-waited for again for a while.
+a JWT with an unknown key, so the number of waiting requests is limited. If a refresh does not find a key, requests
+with that key are rejected immediately for a while.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class KeyRefreshes:
         self._versions: dict[str, tuple[int, str]] = {}
         self._absent_until: dict[UnknownKey, float] = {}
         self.listeners: set[Callable[[], None]] = set()
-        """One for each waiting request. They are called when the providers change."""
+        """One callback for each waiting request. They are called when the providers change."""
 
     def set_providers(self, providers: Sequence[SidecarJwtProvider]) -> None:
         """Replace the providers."""
@@ -42,10 +42,10 @@ class KeyRefreshes:
         return self._versions.get(provider)
 
     def wait_for(self, keys: Sequence[UnknownKey]) -> KeyWait | None:
-        """Return the wait for a request with these unknown keys; None if it must be rejected immediately."""
+        """Return a `KeyWait` for a request with these unknown keys; None if it must be rejected immediately."""
         now = self._clock()
-        awaited = [key for key in keys if key[0] in self._versions and self._absent_until.get(key, 0.0) <= now]
-        return KeyWait(self, awaited) if awaited and len(self.listeners) < WAITING_MAX else None
+        keys_to_await = [key for key in keys if key[0] in self._versions and self._absent_until.get(key, 0.0) <= now]
+        return KeyWait(self, keys_to_await) if keys_to_await and len(self.listeners) < WAITING_MAX else None
 
     def record_wait_ended(self, key: UnknownKey) -> None:
         """Record that the wait for a key has ended. If the key is still unknown, it is cached as absent."""

@@ -1,13 +1,14 @@
 """Compiled L7 permissions, which are matched against HTTP requests.
 
-Source: ``Permissions`` of Consul's service-intentions configuration entry. Where Consul is silent:
+Source: ``Permissions`` of Consul's service-intentions configuration entry. Where Consul's documentation is silent:
 
-- A header that occurs several times satisfies a condition of an ``allow`` only if each value does, and that of a
-  ``deny`` if any does: whichever value the app uses, it fails closed.
+- If a header occurs several times, an ``allow`` matches only if all values match, and a ``deny`` matches if any
+  value does. This fails closed, whichever value the app uses.
 - A comma-separated value also counts as several values wherever that restricts access (RFC 9110, section 5.3).
-- ``invert`` does not match an absent header in an ``allow``, as in Consul, and does in a ``deny``: it fails closed.
+- With ``invert``, an absent header does not match an ``allow``, as in Consul, but it does match a ``deny``. This
+  also fails closed.
 - ``path_prefix`` is a plain string prefix, as in Consul: ``/admin`` covers ``/administrator``.
-- An ``allow`` covers a CONNECT only if it names that method: no permission sees what the tunnel carries.
+- An ``allow`` covers a CONNECT only if it lists that method, because permissions cannot inspect the tunnel.
 """
 
 from __future__ import annotations
@@ -39,10 +40,10 @@ class CompiledPermission:
     requirements: tuple[JwtRequirement, ...] = ()
     """The JWT requirements for the requests that it allows."""
     loose_conditions: tuple[Condition, ...] = ()
-    """Its conditions in a looser form that matches any interpretation of a request. Set only if it requires a JWT."""
+    """Looser conditions that match if any interpretation of a request does. Set only if a JWT is required."""
 
     def may_require_jwt(self, request: Request) -> bool:
-        """Return whether it has JWT requirements, and an app may read the request as one that it matches."""
+        """Return whether the permission requires a JWT and matches some interpretation of the request."""
         if not self.requirements or (self.methods and request.method not in self.methods):
             return False
         for condition in self.loose_conditions:  # noqa: SIM110  (a generator would cost more)
@@ -78,8 +79,10 @@ def compile_permission(permission: Permission, intention_jwt: JwtRequirement | N
     methods = frozenset(method.upper() for method in permission.http.methods)
     if not (allow and requirements):
         return CompiledPermission(allow, methods, conditions)
-    loose = _conditions(permission.http, match_all=False, allow=True)
-    return CompiledPermission(allow, methods, conditions, requirements=requirements, loose_conditions=loose)
+    loose_conditions = _conditions(permission.http, match_all=False, allow=True)
+    return CompiledPermission(
+        allow, methods, conditions, requirements=requirements, loose_conditions=loose_conditions
+    )
 
 
 def check_permission(permission: Permission) -> str:
@@ -94,10 +97,10 @@ def _conditions(http: HTTPMatch, *, match_all: bool, allow: bool) -> tuple[Condi
 
 
 def _path_condition(http: HTTPMatch, *, match_all: bool) -> Condition | None:
-    """``match_all``: all interpretations of a path must match, rather than any one."""
-    provided = [name for name in ("path_exact", "path_prefix", "path_regex") if getattr(http, name)]
-    if len(provided) > 1:
-        raise InvalidPermission(f"only one of {', '.join(provided)} can be set")
+    """Compile the path match. With ``match_all``, all interpretations of a path must match, not just one."""
+    set_fields = [name for name in ("path_exact", "path_prefix", "path_regex") if getattr(http, name)]
+    if len(set_fields) > 1:
+        raise InvalidPermission(f"only one of {', '.join(set_fields)} can be set")
     if http.path_exact:
         exact = http.path_exact if http.path_exact == "*" else _rule_path(http.path_exact)
         if match_all or ";" in exact:
@@ -128,12 +131,12 @@ def _rule_path(path: str) -> str:
     """Decode a rule's path in the same way as request paths."""
     escaped = "".join(c if " " < c < "\x7f" else "".join(f"%{byte:02X}" for byte in c.encode()) for c in path)
     try:
-        matched, _ = normalize_path(escaped)
+        decoded, _ = normalize_path(escaped)
     except AmbiguousPath as error:
         raise InvalidPermission(f"path {path!r} can never match: {error}") from error
     if "//" in path or any(segment in (".", "..") for segment in path.split("/")):
         raise InvalidPermission(f"path {path!r} can never match: write it without // and dot segments")
-    return matched
+    return decoded
 
 
 def _with_elements(values: list[bytes]) -> list[bytes]:
@@ -161,7 +164,8 @@ def _header_condition(match: HeaderMatch, *, match_all: bool, allow: bool) -> Co
         )
     test = value_test(match)
     combine = all if match_all else any
-    by_element = match_all is invert  # a match can only restrict access
+    # Split comma-separated values only if a matching element would restrict access.
+    by_element = match_all is invert
 
     def condition(request: Request) -> bool:
         values = request.values(name)

@@ -8,7 +8,7 @@ from raftstate.model.traffic import Refusal
 
 
 def refusal_of(decision: Decision | None, request: str, source: str, destination: str) -> Refusal:
-    """Return why a call was denied, as a reason code and a sentence. ``request``: method and path."""
+    """Return why a call was denied, as a reason code and a sentence. ``request`` is the method and path."""
     if decision is None:
         return Refusal()
     intention = decision.intention

@@ -8,11 +8,11 @@ A permission can be enforced only if the sidecar and the app agree on what a pat
    the app sees the path that was authorized.
 3. A path that apps are known to interpret in different ways is *ambiguous* and never permitted: an escaped slash,
    backslash or control character, a bare backslash or ``#``, a broken escape, escapes that do not decode to UTF-8,
-   a dot, slash or backslash escaped twice, a dot segment with a parameter (``/..;x/``), one that climbs above the
-   root, a byte that is not ASCII.
-4. A segment's parameters (what follows a ``;`` in it) are part of the path to some apps, and not to others. Where
-   there are any, an ``allow`` must cover both forms, and a ``deny`` covers either; a rule that contains a ``;``
-   matches the path literally.
+   a dot, slash or backslash escaped twice, a dot segment with a parameter (``/..;x/``), a ``..`` that climbs above
+   the root, or a byte that is not ASCII.
+4. A segment's parameters (what follows a ``;`` in it) are part of the path to some apps, and not to others. If a
+   path has parameters, an ``allow`` must match it both with and without them, and a ``deny`` need only match one
+   form. A rule that contains a ``;`` matches the path literally.
 
 These rules apply only where a permission matches on paths. Otherwise a path is forwarded unchanged. The mesh entry
 relaxes them: ``KEEP_UNCHANGED`` forwards a path with escaped slashes if every interpretation is allowed, and
@@ -59,9 +59,9 @@ class AmbiguousPath(ValueError):
 
 
 def plain_path_length(target: str) -> i64:
-    """Return the length of a target's path if it is certainly normalized, as nearly all are; otherwise 0.
+    """Return the length of a target's path if it is already normalized, as nearly all are; 0 if it may not be.
 
-    Such a path has no escapes or parameters, and no segment that starts with a dot or, except for the last, is empty.
+    Such a path has no escapes or parameters. None of its segments starts with a dot, and only the last may be empty.
     """
     size: i64 = len(target)
     if size == 0 or ord(target[0]) != ord("/"):
@@ -97,7 +97,7 @@ def normalize_path(path: str) -> tuple[str, str]:
         raise AmbiguousPath(_HAS_ESCAPED_SLASH)
     segments: list[str] = []
     pieces = [piece for piece in encoded.split("/") if piece]
-    directory = not pieces or encoded.endswith("/") or pieces[-1] in (".", "..")
+    is_directory = not pieces or encoded.endswith("/") or pieces[-1] in (".", "..")
     for piece in pieces:
         if piece == "..":
             if not segments:
@@ -107,7 +107,7 @@ def normalize_path(path: str) -> tuple[str, str]:
             raise AmbiguousPath("path has a dot segment with a parameter")
         elif piece != ".":
             segments.append(piece)
-    encoded = "/" + "/".join(segments) + ("/" if directory and segments else "")
+    encoded = "/" + "/".join(segments) + ("/" if is_directory and segments else "")
     try:
         decoded = unquote_to_bytes(encoded).decode()
     except UnicodeDecodeError as error:
@@ -147,7 +147,7 @@ class Request:
         self.in_flight = False
         """Whether the request is being authorized again while in flight. Its token may have expired meanwhile."""
         self.normalization: RequestNormalization | None = None
-        """The mesh's settings. Set it before the path is first read."""
+        """The mesh's normalization settings. Set this before the path is first read."""
         self._other_paths: tuple[str, ...] = ()
         self._matched: str | None = None
         self._bare = ""
@@ -204,7 +204,7 @@ class Request:
             self._matched = _literal(path)
 
     def read_as(self, method: str, path: str | None = None) -> Request:
-        """Return the request with another method and, unless None, exactly this decoded path."""
+        """Return a copy of the request with another method. ``path``, if given, is used as the decoded path."""
         other = Request(method, self.target, self.headers)
         other.normalization, other._matched = self.normalization, path
         return other

@@ -1,7 +1,7 @@
 """TLS connections to and from other proxies, before it is known what they carry.
 
-That is either a mux session with another Lictor proxy, or one call of a non-Lictor peer such as Envoy or Consul's
-built-in proxy.
+A connection carries either a mux session with another Lictor proxy, or a single call with a non-Lictor peer such as
+Envoy or Consul's built-in proxy.
 """
 
 from __future__ import annotations
@@ -54,8 +54,8 @@ class PeerChannel(SocketChannel):
         self.joined = True
         if isinstance(self.transport, TlsTransport):
             self.transport.keep_alive()
-        early, self.early = self.early, []
-        for data in early:
+        chunks, self.early = self.early, []
+        for data in chunks:
             super().data_received(data)
         if self.early_eof:
             super().eof_received()
@@ -75,7 +75,7 @@ class PeerChannel(SocketChannel):
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class NonMuxChannel(PeerChannel):
-    """An outgoing connection to a peer without mux, which needs one per app connection."""
+    """An outgoing connection to a peer without mux. Each app connection needs a separate one."""
 
     def __init__(self) -> None:
         super().__init__()

@@ -1,7 +1,7 @@
 """Relaying bytes between a socket and another channel.
 
-A :class:`SocketChannel` is an asyncio protocol on a TCP or TLS connection. Two of them, or one and a mux stream,
-joined by :func:`proxy.net.channel.join`, are a relay: each event goes straight to the other side.
+A :class:`SocketChannel` is an asyncio protocol on a TCP or TLS connection. :func:`proxy.net.channel.join` joins it to
+another socket channel or to a mux stream. Together they form a relay: each event goes straight to the other side.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class SocketChannel(ChannelProtocol):
         if self._closing:
             return
         self._closing = True
-        # Send a reset, so that the other side does not mistake truncated data for complete.
+        # Send a reset, so that the other side does not mistake truncated data for a complete stream.
         if isinstance(self.transport, TcpTransport):
             self.transport.reset()
             return

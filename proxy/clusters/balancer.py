@@ -3,8 +3,8 @@
 healthy    none of the instance's checks is critical in the catalog
 ejected    calls from this proxy to the instance failed recently; it is skipped until its ejection time ends
 avoided    the instance recently rejected a call by policy; it is used only when no other is left
-panic      too few instances are healthy and not ejected, so both are ignored (neither a faulty check nor a local
-           failure may take a service down)
+panic      too few instances are healthy and not ejected, so health and ejections are ignored (a faulty check or a
+           local failure must not take a service down)
 """
 
 from __future__ import annotations
@@ -63,8 +63,10 @@ class BalancerOptions(NamedTuple):
 
     policy: str = LEAST_REQUEST
     panic_threshold: float = 0.0
-    """Health is ignored when the share of healthy instances is at or below this (0 means none is healthy).
-    Ejections are ignored likewise, by the share of instances that are healthy and not ejected."""
+    """Health is ignored when the share of healthy instances is at or below this; with 0, only when none is healthy.
+
+    Ejections are ignored when the share of instances that are healthy and not ejected is at or below this.
+    """
     failures_to_eject: int = 1
     base_ejection_s: float = 1.0
     """The first ejection time. It doubles with each ejection, or grows linearly with a passive health check."""
@@ -114,7 +116,7 @@ class Balancer:
         self._random = random
         self._healthy: list[Instance] = []
         self._degraded_until = 0.0
-        """Latest end of an ejection or avoidance; before it, pick() examines each instance."""
+        """When the last ejection or avoidance ends. Until then, pick() examines each instance."""
         self._slow_start_until = 0.0
         self._equal_weights = True
         """Whether all instances have the same weight."""
@@ -127,14 +129,14 @@ class Balancer:
 
         An endpoint that is the same object as before costs almost nothing.
         """
-        before, self._endpoints = self._endpoints, endpoints
-        first = not self.instances
-        changes = difference(before, endpoints)
-        if len(self.instances) != len(before):  # duplicate keys: examine all instances
-            changes = [(0, len(before), endpoints)]
+        old_endpoints, self._endpoints = self._endpoints, endpoints
+        is_initial = not self.instances
+        changes = difference(old_endpoints, endpoints)
+        if len(self.instances) != len(old_endpoints):  # duplicate keys: examine all instances
+            changes = [(0, len(old_endpoints), endpoints)]
         detached: dict[Key, Instance] = {}
         for at, removed_count, _ in changes:
-            for endpoint in before[at : at + removed_count]:
+            for endpoint in old_endpoints[at : at + removed_count]:
                 removed = self.instances.pop(key_of(endpoint), None)
                 if removed is not None:
                     detached[removed.key] = removed
@@ -144,7 +146,7 @@ class Balancer:
                 instance = detached.pop(key, None) or self.instances.get(key)
                 if instance is None:
                     # Instances in the initial list skip slow start.
-                    instance = Instance(endpoint, self, float("-inf") if first else now)
+                    instance = Instance(endpoint, self, float("-inf") if is_initial else now)
                     self._slow_start_until = max(self._slow_start_until, instance.since + self.options.slow_start_s)
                     self._table = None
                 elif endpoint.healthy and not instance.endpoint.healthy:
@@ -217,17 +219,17 @@ class Balancer:
     def _available_instances(self, usable: list[Instance], now: float) -> list[Instance]:
         """Return the instances to use while some are ejected or avoided."""
         options = self.options
-        working = [i for i in usable if i.ejected_until <= now]
+        available = [i for i in usable if i.ejected_until <= now]
         if options.panic_threshold:
             remaining = sum(1 for instance in self._healthy if instance.ejected_until <= now)
             if remaining <= options.panic_threshold * len(self.instances):
-                working = usable
-        if not working and usable:
+                available = usable
+        if not available and usable:
             if not options.passive_health_check:
                 # All instances appear unreachable: use the one whose ejection ends first.
                 return [min(usable, key=lambda i: (i.ejected_until, i.active))]
-            working = usable  # they accept connections: spread the load instead of sending all to one
-        return [i for i in working if i.avoid_until <= now] or working
+            available = usable  # they accept connections: spread the load instead of sending all to one
+        return [i for i in available if i.avoid_until <= now] or available
 
     def succeeded(self, instance: Instance) -> None:
         """Record that the instance accepted a connection."""
@@ -317,9 +319,9 @@ class Balancer:
         The table holds all instances, so only keys of unusable ones are remapped.
         """
         options = self.options
-        wanted = (options.policy, options.ring_size_min, options.ring_size_max)
-        if self._table is None or self._table_options != wanted:
-            self._table_options = wanted
+        table_options = (options.policy, options.ring_size_min, options.ring_size_max)
+        if self._table is None or self._table_options != table_options:
+            self._table_options = table_options
             members = [(i, "|".join(map(str, i.key)), max(1, i.endpoint.weight)) for i in self.instances.values()]
             members.sort(key=lambda member: member[1])
             if options.policy == RING_HASH:
@@ -328,8 +330,8 @@ class Balancer:
                 self._table = Maglev(members)
         if len(usable) == len(self.instances):
             return self._table.find(hashed, _any)
-        chosen = set(map(id, usable))
-        return self._table.find(hashed, lambda instance: id(instance) in chosen)
+        usable_ids = set(map(id, usable))
+        return self._table.find(hashed, lambda instance: id(instance) in usable_ids)
 
     def _nearest(self, usable: list[Instance]) -> list[Instance]:
         """Return the nearest usable instances. The fewer nearby ones are usable, the more calls spill over."""
@@ -339,13 +341,13 @@ class Balancer:
             levels.append(lambda endpoint: endpoint.node == node)
         if zone:
             levels.append(lambda endpoint: endpoint.zone == zone)
-        for within in levels:
-            near = [i for i in usable if within(i.endpoint)]
+        for is_near in levels:
+            near = [i for i in usable if is_near(i.endpoint)]
             if not near:
                 continue
             if len(near) == len(usable):
                 return near
-            total = sum(1 for endpoint in self.instances.values() if within(endpoint.endpoint))
+            total = sum(1 for instance in self.instances.values() if is_near(instance.endpoint))
             share = OVERPROVISIONING_FACTOR * len(near) / total
             if share >= 1 or self._random() < share:
                 return near
@@ -365,32 +367,34 @@ class Balancer:
             weights = [self._weight(i, slow_start_now) for i in usable]
         else:
             weights = [max(1, i.endpoint.weight) for i in usable]
-        at = self._random() * sum(weights)
+        position = self._random() * sum(weights)
         for instance, weight in zip(usable, weights, strict=True):
-            at -= weight
-            if at < 0:
+            position -= weight
+            if position < 0:
                 return instance
         return usable[-1]
 
     def _least_loaded(self, usable: list[Instance], first: Instance, slow_start_now: float | None) -> Instance:
         """Return the least loaded of ``choice_count`` instances, including ``first``.
 
-        They are drawn by weight and compared by active calls per unit of weight. The next call itself is not counted:
-        that would apply the weight twice and leave an idle light instance without calls.
+        They are drawn by weight and compared by active calls per unit of weight. The new call is not counted, because
+        that would apply the weight twice, and an idle instance with a low weight would get no calls.
         """
-        chosen = [first]
+        candidates = [first]
         remaining = [i for i in usable if i is not first]
-        while remaining and len(chosen) < self.options.choice_count:
+        while remaining and len(candidates) < self.options.choice_count:
             candidate = self._pick_weighted(remaining, slow_start_now)
             remaining.remove(candidate)
-            chosen.append(candidate)
+            candidates.append(candidate)
         if slow_start_now is None:
-            return min(chosen, key=lambda i: i.active / max(1, i.endpoint.weight))
-        return min(chosen, key=lambda i: i.active / self._weight(i, slow_start_now))
+            return min(candidates, key=lambda i: i.active / max(1, i.endpoint.weight))
+        return min(candidates, key=lambda i: i.active / self._weight(i, slow_start_now))
 
     def _round_robin(self, usable: list[Instance], slow_start_now: float | None) -> Instance:
-        """Return the next instance by smooth weighted round robin: in sum(weights) picks each gets its weight, evenly
-        spread."""
+        """Return the next instance by smooth weighted round robin.
+
+        In every sum(weights) picks, each instance is picked as often as its weight, at evenly spread positions.
+        """
         total = 0.0
         for instance in usable:
             weight = (

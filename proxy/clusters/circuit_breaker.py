@@ -27,7 +27,7 @@ class CircuitBreaker:
     """Tracks the usage of one cluster's limits, across all HTTP versions."""
 
     def __init__(self, cluster: Cluster, service: str = "") -> None:
-        """``service``: if set, count only the requests for this service at a gateway's listener."""
+        """If ``service`` is set, only the requests for that service at a gateway's listener are counted."""
         self._cluster = cluster
         self._service = service
         self.retries: RetryBudget = RetryBudget() if service else cluster.retries
@@ -35,9 +35,9 @@ class CircuitBreaker:
         self.pending = 0
         """Requests that wait for a slot, or for their connection to be established."""
         self.slots_in_use = 0
-        """Connections that each serve one request, as those of HTTP/1.1 do."""
+        """The number of connections that serve one request at a time, as in HTTP/1.1."""
         self.displaceable: dict[DisplaceableRequest, None] = {}
-        """Pending requests of half-closed clients, which may have disconnected. Evicted when the queue is full."""
+        """Pending requests of half-closed clients, which may be gone. They are evicted when the queue is full."""
         self._queue: dict[QueuedRequest, None] = {}
         self._admitting = False
 

@@ -38,7 +38,7 @@ class Cluster:
         """Handles the events of the connections to instances."""
         self.options = OutboundOptions(HttpOptions(service=name))
         self.by_service = False
-        """Whether limits count for each service separately, as they do at a gateway's listener."""
+        """Whether limits apply to each service separately, as they do at a gateway's listener."""
         self.overrides: dict[str, OutboundOptions] = {}
         """At a gateway's listener: the services whose limits differ from ``options``."""
         self.balancer = Balancer(random.random)

@@ -17,7 +17,7 @@ from proxy.mux.session import MuxSession
 from proxy.net.channel import Channel, Data
 
 IDLE_MAX: Final = 256
-"""Maximum idle streams per instance. HTTP/2 clients finish many requests at once, and then start as many."""
+"""Maximum idle streams per instance. HTTP/2 clients often finish many requests at once, then start many more."""
 IDLE_TIMEOUT_S = 60.0
 """How long a stream is kept without a request."""
 ACCEPT_TIMEOUT_S = 10.0
@@ -53,13 +53,13 @@ class Http1Pool(Http1Source):
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.idle: dict[Key, list[tuple[float, UpstreamConnection]]] = {}
-        """By instance: when each stream became idle, oldest first."""
+        """The idle connections to each instance, oldest first, each with the time at which it became idle."""
         self.accept_timeout_s = ACCEPT_TIMEOUT_S
         self.opening: dict[_StreamEvents, float] = {}
         """Deadlines of streams that no sidecar has accepted yet, the earliest first."""
 
     def pop_idle(self, key: Key) -> UpstreamConnection | None:
-        """Return the idle stream that was used last."""
+        """Remove and return the most recently used idle connection, if there is one."""
         idle = self.idle.get(key)
         while idle:
             _, server = idle.pop()
@@ -70,7 +70,7 @@ class Http1Pool(Http1Source):
         return None
 
     def put_idle(self, instance: Instance, server: UpstreamConnection) -> None:
-        """Keep a connection for a later request, or close it; close those that have been idle for too long."""
+        """Keep a connection for reuse if possible, and close those that have been idle for too long."""
         if is_retiring(server.channel) or instance.key not in self.cluster.keys:
             server.close()
             return
@@ -134,15 +134,15 @@ class Http1Pool(Http1Source):
                 entry[1].close()
 
     def sweep(self) -> None:
-        """Close what has been idle for too long. Called every half minute."""
-        stale = monotonic() - IDLE_TIMEOUT_S
+        """Close the connections that have been idle for too long. Called periodically."""
+        cutoff = monotonic() - IDLE_TIMEOUT_S
         for key, idle in list(self.idle.items()):
-            while idle and (idle[0][0] < stale or idle[0][1].lost):
+            while idle and (idle[0][0] < cutoff or idle[0][1].lost):
                 idle.pop(0)[1].close()
             if not idle:
                 del self.idle[key]
 
-    # ResponseHandler of the idle streams: one that ends is skipped by pop_idle
+    # ResponseHandler for idle streams. If one of them ends, pop_idle skips it.
 
     def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
         """Do nothing; see :meth:`response_output`."""

@@ -56,7 +56,8 @@ class StreamedRequest(ExchangeOwner):
         parser = self._parser
         if parser is None:
             return
-        if not self._method:  # the first write has the whole head, whose method or target llhttp may not know
+        if not self._method:
+            # The first write has the whole head. llhttp may reject its method or target, so parse a placeholder.
             line, _, rest = bytes(data).partition(b"\r\n")
             self._method, self._target = line.split(b" ")[:2]
             data = b"POST / HTTP/1.1\r\n" + rest
@@ -121,10 +122,10 @@ class StreamedRequest(ExchangeOwner):
         if exchange.server is not None and exchange.to_server:
             pump(exchange, exchange.to_server, None, 0, self._connection, exchange.server_stream_id)
         self._connection.flush()
-        waiting = sum([len(part.data) for part in exchange.to_server]) > STREAM_WINDOW_BYTES
-        if waiting is not self._full and server is not None and not server.lost:
-            self._full = waiting
-            if waiting:
+        is_full = sum([len(part.data) for part in exchange.to_server]) > STREAM_WINDOW_BYTES
+        if is_full is not self._full and server is not None and not server.lost:
+            self._full = is_full
+            if is_full:
                 server.pause_reading()
             else:
                 server.resume_reading()
@@ -134,12 +135,12 @@ class StreamedRequest(ExchangeOwner):
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         fields = message.fields[1:]
         if status >= 200 and status not in (204, 304) and not self._is_head:
-            sized = message.value(b"content-length") != b""
-            self._chunked = not end and (not sized or message.value(b"trailer") != b"")  # trailers need chunks
+            has_length = message.value(b"content-length") != b""
+            self._chunked = not end and (not has_length or message.value(b"trailer") != b"")  # trailers need chunks
             if self._chunked:
                 fields = [field for field in fields if field[0] != b"content-length"]
                 fields.append((b"transfer-encoding", b"chunked"))
-            elif not sized:
+            elif not has_length:
                 fields.append((b"content-length", b"0"))
         self._respond(b"HTTP/1.1 %d %b%b\r\n\r\n" % (status, reason_phrase(status), Headers(fields).block()), end=end)
 

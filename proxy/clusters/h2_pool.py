@@ -68,7 +68,7 @@ class Http2Pool(Http2Source):
         self._awaiting_settings: dict[Http2UpstreamConnection, asyncio.Future[None]] = {}
         """Connections waiting for the peer's SETTINGS frame.
 
-        Each future completes when it arrives or the connection closes.
+        Each future completes when the frame arrives or the connection closes.
         """
 
     # Connections
@@ -98,16 +98,16 @@ class Http2Pool(Http2Source):
         cluster = self.cluster
         counts = [
             len(connections)
-            for to, connections in self._connections.items()
-            if not cluster.by_service or to.service == key.service
+            for other_key, connections in self._connections.items()
+            if not cluster.by_service or other_key.service == key.service
         ]
         return sum(counts) >= cluster.overrides.get(key.service, cluster.options).connections_max
 
     def stream_ended(self) -> None:
         """Wake the requests that are waiting for a free stream."""
         if self._waiting:
-            waiting, self._waiting = self._waiting, []
-            for waiter in waiting:
+            waiters, self._waiting = self._waiting, []
+            for waiter in waiters:
                 _resolve(waiter)
 
     def release_unused(self, server: Upstream) -> None:
@@ -122,7 +122,7 @@ class Http2Pool(Http2Source):
         return False
 
     def _retire(self, key: Key, connection: Http2UpstreamConnection) -> None:
-        """Open no more streams on a connection; it ends with its last one."""
+        """Open no more streams on a connection. It closes when its last stream ends."""
         self._connections[key].remove(connection)
         connection.drain()
         self.stream_ended()
@@ -182,15 +182,18 @@ class Http2Pool(Http2Source):
         return None
 
     async def _wait_for_settings(self, connection: Http2UpstreamConnection) -> None:
-        """Wait for the peer's stream limit, because it may close the connection if that is exceeded. Raises
-        :class:`~proxy.errors.ConnectFailed`."""
+        """Wait for the peer's SETTINGS frame, because the peer may close the connection if its stream limit is
+        exceeded. Raises :class:`~proxy.errors.ConnectFailed`.
+        """
         await self._awaiting_settings[connection]
         del self._awaiting_settings[connection]
         if connection.closed:
             raise ConnectFailed("lost", connection.failure or "it closed the connection immediately")
 
     def _new(self, key: Key, streams_before_settings: int = 0) -> Http2UpstreamConnection:
-        """Return a new connection. If ``streams_before_settings`` is 0, await :meth:`_wait_for_settings`."""
+        """Return a new connection. If ``streams_before_settings`` is 0, the caller must await
+        :meth:`_wait_for_settings`.
+        """
         settings_received = None if streams_before_settings else asyncio.get_running_loop().create_future()
         connection = Http2UpstreamConnection(
             linger_s=self.cluster.options.http.linger_s,
@@ -206,10 +209,10 @@ class Http2Pool(Http2Source):
         return connection
 
     def _ended(self, key: Key, connection: Http2UpstreamConnection, error: Exception | None) -> None:
-        """Forget a connection.
+        """Remove a connection that has ended.
 
-        Report its instance if it accepted the connection but never responded. Refused requests are reported
-        separately.
+        If its instance accepted the connection but never responded, report the instance as unreachable. Refused
+        requests are reported separately.
         """
         self._opening.pop(connection, None)
         if (settings_received := self._awaiting_settings.get(connection)) is not None:
@@ -241,14 +244,11 @@ class Http2Pool(Http2Source):
             connection.terminate(StreamClosed("the instance did not accept in time"))
 
     def sweep(self) -> None:
-        """Close connections that have been idle for too long, or whose session is ending.
-
-        Called every half minute.
-        """
-        stale = asyncio.get_running_loop().time() - IDLE_TIMEOUT_S
+        """Close connections that have been idle for too long, or whose session is ending. Called periodically."""
+        cutoff = asyncio.get_running_loop().time() - IDLE_TIMEOUT_S
         for key, connections in list(self._connections.items()):
             for connection in list(connections):
-                idle = not connection.exchanges and 0 < connection.idle_since < stale
+                idle = not connection.exchanges and 0 < connection.idle_since < cutoff
                 if is_retiring(connection.endpoint.channel) or idle:
                     self._retire(key, connection)
             if not connections and key not in self._connecting:

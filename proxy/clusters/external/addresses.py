@@ -39,9 +39,8 @@ class HostAddresses:
     """The addresses of one host and port. They are refreshed in the background, so only the first call waits."""
 
     def __init__(self, host: str, port: int, tasks: Tasks, mesh_addresses: MeshAddresses | None) -> None:
-        """If ``mesh_addresses`` is not given, internal addresses are allowed.
-
-        That is for hosts set by the gateway's own flags.
+        """If ``mesh_addresses`` is None, internal addresses are allowed. This is used for hosts that are set by the
+        gateway's own flags.
         """
         self.host, self.port = host, port
         literal = numeric_address(host, port)
@@ -67,9 +66,9 @@ class HostAddresses:
             self._start_query()
 
     async def resolve(self, *, refresh: bool = False) -> list[Address]:
-        """Return the addresses; ``refresh``: ignore the cached ones. Raises OSError."""
-        queries = not self.is_literal and (refresh or not self.cached)
-        if queries and (error := await asyncio.shield(self._start_query())) is not None:
+        """Return the addresses. With ``refresh``, query DNS even if some are cached. Raises OSError."""
+        needs_query = not self.is_literal and (refresh or not self.cached)
+        if needs_query and (error := await asyncio.shield(self._start_query())) is not None:
             raise OSError(error.errno or errno.EIO, error.strerror or str(error))
         return self.cached
 
@@ -87,8 +86,8 @@ class HostAddresses:
 
         Only a later answer counts, because some names resolve differently on every query.
         """
-        response, address = self.cached, connected.address
-        return lambda: self.cached is not response and address not in self.cached
+        answer, address = self.cached, connected.address
+        return lambda: self.cached is not answer and address not in self.cached
 
     def _start_query(self) -> asyncio.Task[OSError | None]:
         if self._query is None or self._query.done():
@@ -99,8 +98,8 @@ class HostAddresses:
         """Query DNS, and return the error if there is one. Cached addresses are kept only if DNS is unreachable."""
         ttl_s = 0.0
         try:
-            found, ttl_s = await resolve_with_ttl(self.host, self.port)
-            self.cached = self._external_only(found)
+            addresses, ttl_s = await resolve_with_ttl(self.host, self.port)
+            self.cached = self._external_only(addresses)
         except (NameNotFound, InternalAddress) as error:
             self.cached = []
             return error
@@ -148,8 +147,8 @@ class HostAddresses:
 
     async def _connect_to_new(self, tried: list[Address]) -> Connected:
         """Resolve the name again and try its new addresses: the server may have failed over within the TTL."""
-        new = [address for address in await self.resolve(refresh=True) if address not in tried]
-        return await race(map(_connect, interleave(new)), ATTEMPT_DELAY_S, Connected.close)
+        new_addresses = [address for address in await self.resolve(refresh=True) if address not in tried]
+        return await race(map(_connect, interleave(new_addresses)), ATTEMPT_DELAY_S, Connected.close)
 
 
 async def _connect(address: Address) -> Connected:

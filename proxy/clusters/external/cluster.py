@@ -23,8 +23,8 @@ SPARE_TTL_S = 5.0
 class ExternalCluster(Cluster):
     """Provides the pools with connections to an external service's endpoints.
 
-    The connector tries endpoints in parallel, so the one that accepts may not be the one that was asked for. Its
-    connection is then kept as a *spare*, and the endpoint is picked next.
+    The connector tries endpoints in parallel, so the endpoint that accepts may not be the requested one. In that
+    case, the connection is kept as a *spare*, and the balancer picks its endpoint next.
     """
 
     def __init__(self, connector: ExternalConnector, tasks: Tasks, memory: MemoryBudget, metrics: Metrics) -> None:
@@ -35,10 +35,10 @@ class ExternalCluster(Cluster):
         self._connector, self._metrics = connector, metrics
         self._channels: set[ExternalChannel] = set()
         self._spares: dict[ExternalChannel, tuple[Key, float]] = {}
-        """With their endpoint and when they expire, the oldest first."""
+        """The spare connections, oldest first, each with its endpoint and expiry time."""
         self._spec = connector.spec
         self._authorities: dict[Key, bytes] = {}
-        """Cached for ``_spec``."""
+        """The ``Host`` header for each endpoint, cached until ``_spec`` changes."""
         self._closed = False
 
     def authority(self, instance: Instance) -> bytes:
@@ -70,10 +70,10 @@ class ExternalCluster(Cluster):
             if key == instance.key and _is_usable(channel):
                 del self._spares[channel]
                 return channel
-        accepted, channel = await self._open(instance)
-        if accepted.key == instance.key:
+        winner, channel = await self._open(instance)
+        if winner.key == instance.key:
             return channel
-        self._keep_spare(accepted, channel)
+        self._keep_spare(winner, channel)
         raise ConnectFailed("overtaken", f"{instance.key.instance} does not accept connections")
 
     async def _open(self, first: Instance | None) -> tuple[Instance, ExternalChannel]:
@@ -111,7 +111,7 @@ class ExternalCluster(Cluster):
         self._spares.clear()
         for channel in list(self._channels):
             channel.terminate("the gateway no longer serves this external service")
-            channel.transport.abort()  # one that is closing may wait for a server that reads nothing
+            channel.transport.abort()  # a graceful close could wait forever for a server that does not read
 
 
 def _is_usable(channel: ExternalChannel) -> bool:

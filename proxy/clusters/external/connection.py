@@ -29,14 +29,16 @@ class PendingConnection(TransportProtocol):
         self._ended = False
         """Whether the caller has half-closed the connection."""
         self._received = asyncio.Event()
-        """Set when the caller has sent more."""
+        """Set when the caller has sent more data."""
         self.task: asyncio.Task[None] | None = None
         """The task that connects."""
         app.transport = cast(Transport, self)
 
     async def read_sni(self, *, required: bool) -> str:
-        """Return the SNI in the caller's TLS ClientHello; empty if there is none. Unless it is ``required``, wait
-        only :data:`SNI_TIMEOUT_S`."""
+        """Return the SNI in the caller's TLS ClientHello; empty if there is none.
+
+        Unless the SNI is ``required``, wait at most :data:`SNI_TIMEOUT_S`.
+        """
         try:
             async with asyncio.timeout(None if required else SNI_TIMEOUT_S):
                 while (name := sni_of(b"".join(self._buffered))) is None and not self._ended:
@@ -90,10 +92,10 @@ class PendingConnection(TransportProtocol):
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Buffer what the caller sends."""
-        before = self._size
+        previous_size = self._size
         self._buffered.append(bytes(data))
         self._size += len(data)
-        if before <= READ_LIMIT_BYTES < self._size:
+        if previous_size <= READ_LIMIT_BYTES < self._size:
             self._app.pause_writing()
         self._received.set()
 

@@ -52,13 +52,13 @@ class ExternalConnector:
 
     def update(self, spec: ExternalService) -> None:
         """Apply the service's configuration."""
-        before, self.spec = self.spec, spec
-        if (spec.tls, spec.protocol) != (before.tls, before.protocol):
+        previous, self.spec = self.spec, spec
+        if (spec.tls, spec.protocol) != (previous.tls, previous.protocol):
             self.tls = None
             if spec.tls is not None:
                 self.tls = TlsOrigination(spec.name, spec.tls, spec.protocol, self._tasks, self._tls_loaded)
             self.status.reset(tls=spec.tls is not None)
-        if spec.endpoints != before.endpoints:
+        if spec.endpoints != previous.endpoints:
             self.endpoints.update(spec.endpoints, self.poller.now())
             self.status.set_endpoints(spec.endpoints)
 
@@ -89,10 +89,10 @@ class ExternalConnector:
             if self.tls is not None:
                 await self.tls.context()
             sni = await pending.read_sni(required=not self.endpoints.hosts) if self.spec.by_name else ""
-            selected = self.endpoints.match(sni) if sni else None
-            if selected is None and not self.endpoints.hosts:
+            sni_host = self.endpoints.match(sni) if sni else None
+            if sni_host is None and not self.endpoints.hosts:
                 raise OSError(self.endpoints.unavailable_reason(sni))
-            await self._connect_to(pending, selected)
+            await self._connect_to(pending, sni_host)
         except OSError as error:
             self._log.warning("call", f"{self.spec.name} cannot be reached: {error}")
             pending.fail(error)
@@ -145,7 +145,7 @@ class ExternalConnector:
         return dialed
 
     async def _connect_to_any(self, pending: PendingConnection, first: Instance | None) -> _Dialed:
-        """Race TCP connections to the endpoints; if TLS fails with the winner, repeat without it."""
+        """Race TCP connections to the endpoints. If the winner's TLS handshake fails, race the others again."""
         excluded: set[Key] = set()
         while True:
             started: list[Instance] = []
@@ -170,13 +170,15 @@ class ExternalConnector:
     def _attempts(
         self, first: Instance | None, excluded: set[Key], started: list[Instance]
     ) -> Iterator[Coroutine[Any, Any, _Dialed]]:
-        """Yield an attempt for ``first``, then for each other endpoint in the balancer's order, and append its
-        instance to ``started``."""
-        tried, balancer = set(excluded), self.endpoints.balancer
+        """Yield an attempt for ``first``, then for each other endpoint in the balancer's order.
+
+        The instance of each attempt is appended to ``started``.
+        """
+        tried_keys, balancer = set(excluded), self.endpoints.balancer
         first = balancer.find(first.key) if first is not None else None
-        while (instance := first or balancer.pick(self.poller.now(), tried)) is not None:
+        while (instance := first or balancer.pick(self.poller.now(), tried_keys)) is not None:
             first = None
-            tried.add(instance.key)
+            tried_keys.add(instance.key)
             started.append(instance)
             yield self._dial(self.endpoints.hosts[instance.key], instance)
 
@@ -206,14 +208,14 @@ class ExternalConnector:
         name, server = tls.server_name(host.host), host_port(host.host, host.port)
         session = sessions.session(server)
         try:
-            established = await pending.use_tls(dialed.connected, context, name, session)
+            ssl_object = await pending.use_tls(dialed.connected, context, name, session)
         except ssl.SSLError:
             if session is None:
                 raise
             sessions.forget(server)  # the server may not support resumption
             dialed = dialed._replace(connected=await host.connect())
-            established = await pending.use_tls(dialed.connected, context, name, None)
-        sessions.connected(server, established)
+            ssl_object = await pending.use_tls(dialed.connected, context, name, None)
+        sessions.connected(server, ssl_object)
         return dialed
 
     def _explain(self, error: OSError, host: Host) -> OSError:

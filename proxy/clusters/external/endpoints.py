@@ -13,11 +13,13 @@ from raftstate.model.sidecar import Endpoint, Key, key_of
 
 NO_ENDPOINTS = "it has no instance in the catalog, and no Destination in its service-defaults"
 WILDCARD_HOSTS_MAX = 1000
-"""Hosts that matched a wildcard, whose addresses are cached."""
+"""How many hosts that matched a wildcard have their addresses cached."""
 
 
 class ExternalEndpoints:
-    """Hosts, balanced and ejected like mesh instances, and wildcards, which callers select by TLS SNI."""
+    """A service's hosts and wildcards. Hosts are balanced and ejected like mesh instances. A caller selects a host
+    that matches a wildcard through TLS SNI.
+    """
 
     def __init__(self, service: str, new_host: HostFactory) -> None:
         self.balancer = Balancer(random.random, BalancerOptions(policy=ROUND_ROBIN))
@@ -52,7 +54,7 @@ class ExternalEndpoints:
         )
 
     def match(self, sni: str) -> Host | None:
-        """Return the host that a caller's SNI selects: an exact match, else one below a wildcard."""
+        """Return the host that a caller's SNI selects. An exact match takes precedence over a wildcard."""
         for host in self.hosts.values():
             if _normalized(host.host) == sni:
                 return host
@@ -62,7 +64,7 @@ class ExternalEndpoints:
         return None
 
     def _wildcard_host(self, name: str, port: int) -> Host:
-        """Return a host below a wildcard. It is resolved on demand, not in the background."""
+        """Return a host that matches a wildcard. It is resolved on demand, not in the background."""
         host = self._matched.pop((name, port), None)
         if host is None or not host.is_fresh:
             host = self._new_host(name, port)
@@ -91,7 +93,7 @@ def authority(spec: ExternalService, host: str, port: int) -> bytes:
     elif spec.tls is not None and spec.tls.sni:
         host = spec.tls.sni
     elif all(is_ip(endpoint.host) for endpoint in spec.endpoints):
-        return b""  # no name is known, and the caller's may be the right one
+        return b""  # no hostname is known, and the caller's Host may be correct
     return host_port(host, port).removesuffix(":80" if spec.tls is None else ":443").encode()
 
 

@@ -39,7 +39,9 @@ async def probe_host(host: Host, tls: TlsOrigination | None, poller: Poller) -> 
 
 
 async def _probe_tls(host: Host, tls: TlsOrigination, poller: Poller) -> tuple[tuple[str, ...], float]:
-    """Complete a handshake. In TLS 1.3 a server rejects a missing client certificate only afterwards."""
+    """Complete a handshake and wait briefly, because a TLS 1.3 server rejects a missing client certificate only after
+    the handshake.
+    """
     protocol = _ProbeProtocol()
     transport = await _handshake(host, protocol, await tls.context(), tls.server_name(host.host), poller)
     certificate = transport.get_extra_info("ssl_object").getpeercert()
@@ -81,11 +83,11 @@ async def _handshake(
 def diagnose_responses(responses: Mapping[tuple[str, int, str], int], hosts: Sequence[str], *, tls: bool) -> str:
     """Return a hint if all responses suggest that the server expects TLS, or does not serve the rewritten ``hosts``.
 
-    ``responses``: counts by method, status and origin.
+    ``responses`` has the counts by method, status and origin.
     """
     statuses = {status for _, status, origin in responses if origin == "app"}
-    invalid = any(origin == "app-down" and status != 503 for _, status, origin in responses)
-    if not tls and not statuses and invalid:
+    has_invalid = any(origin == "app-down" and status != 503 for _, status, origin in responses)
+    if not tls and not statuses and has_invalid:
         return "sends no valid response to plain HTTP: if it expects TLS, set SNI for it in the gateway's entry"
     if not hosts or not statuses or not statuses <= UNKNOWN_HOST_STATUSES:
         return ""

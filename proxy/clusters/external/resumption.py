@@ -26,8 +26,11 @@ class _Handshake:
 
 
 class TlsSessions:
-    """The sessions of one TLS context, one for each server. A resumed handshake presents no certificate,
-    so a session expires no later than the certificate from its full handshake."""
+    """The sessions of one TLS context, one for each server.
+
+    The server presents no certificate in a resumed handshake, so a session expires no later than the certificate from
+    its full handshake.
+    """
 
     def __init__(self) -> None:
         self._handshakes: dict[str, _Handshake] = {}

@@ -1,4 +1,4 @@
-"""What a terminating gateway reports about one external service, and when it probes it. Pure."""
+"""The status that a terminating gateway reports for one external service, and the schedule of its probes. Pure."""
 
 from __future__ import annotations
 

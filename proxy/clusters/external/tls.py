@@ -70,7 +70,7 @@ def _load_client_certificate(context: ssl.SSLContext, tls: ExternalTls) -> None:
 
 
 def explain_failure(error: OSError, name: str, tls: ExternalTls | None) -> str:
-    """Return why a connection failed, and what to do. ``name``: what the certificate must match."""
+    """Return why a connection failed, and what to do. ``name`` is the name that the certificate must match."""
     if tls is None or not isinstance(error, ssl.SSLError):
         return error.strerror or str(error) or "timed out"
     if isinstance(error, ssl.SSLCertVerificationError):
@@ -80,7 +80,7 @@ def explain_failure(error: OSError, name: str, tls: ExternalTls | None) -> str:
     advice = f"it rejects {tls.cert_file}" if tls.cert_file else "set CertFile and KeyFile"
     if "CERTIFICATE_REQUIRED" in code or "BAD_CERTIFICATE" in code:
         return f"it requires a client certificate: {advice} ({reason})"
-    if "HANDSHAKE_FAILURE" in code:  # TLS 1.2 has this one alert for both
+    if "HANDSHAKE_FAILURE" in code:  # TLS 1.2 uses the same alert for both causes
         return f"it shares no cipher or TLS version with the gateway, or requires a client certificate ({reason})"
     if "WRONG_VERSION" in code or "HTTP_REQUEST" in code or "RECORD" in code:
         return f"it does not speak TLS at this port ({reason})"
@@ -104,7 +104,7 @@ def _explain_verification(error: ssl.SSLCertVerificationError, name: str, tls: E
 
 
 def names_and_expiry(certificate: Mapping[str, Any]) -> tuple[tuple[str, ...], float]:
-    """Return the names in a verified certificate, as Python's ``ssl`` gives it, and when it expires."""
+    """Return the names and expiry time of a verified certificate, given the result of ``getpeercert()``."""
     names = tuple(str(value) for _, value in certificate.get("subjectAltName", ()))
     return names, float(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
 
@@ -121,17 +121,19 @@ def describe_certificate(der: bytes) -> str:
 
 
 def sni_of(hello: bytes) -> str | None:
-    """Return the lowercase SNI in the first bytes of a connection; empty if there is none or they are not TLS,
-    None if more bytes are needed."""
-    wanted = bytes_needed(hello)
-    if len(hello) < wanted:
-        return None  # a caller that sends single bytes costs no more than others
-    if wanted == 1:
+    """Return the lowercase SNI in the first bytes of a connection.
+
+    The result is empty if the bytes are not TLS or have no SNI, and None if more bytes are needed.
+    """
+    needed_bytes = bytes_needed(hello)
+    if len(hello) < needed_bytes:
+        return None  # do not parse yet, or a caller that sends one byte at a time would be expensive
+    if needed_bytes == 1:
         return ""
-    found = [""]
+    sni = [""]
 
     def on_sni(_: ssl.SSLObject, name: str | None, __: ssl.SSLContext) -> int:
-        found[0] = (name or "").lower().rstrip(".")
+        sni[0] = (name or "").lower().rstrip(".")
         return ssl.ALERT_DESCRIPTION_UNRECOGNIZED_NAME
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -144,7 +146,7 @@ def sni_of(hello: bytes) -> str | None:
         return None
     except ssl.SSLError:
         pass  # expected: the callback aborts the handshake
-    return found[0]
+    return sni[0]
 
 
 def unverified_context() -> ssl.SSLContext:

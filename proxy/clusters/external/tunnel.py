@@ -109,7 +109,10 @@ class TunneledHost:
 
 
 def read_credentials(proxy: ForwardProxy) -> bytes:
-    """Return ``USER:PASSWORD``, or nothing. The file is read each time, so that it can be rotated. Raises OSError."""
+    """Return ``USER:PASSWORD``; empty if there are no credentials. Raises OSError.
+
+    The file is read each time, so that the credentials can be rotated.
+    """
     path = proxy.credentials_file
     if not path:
         return proxy.credentials.encode()
@@ -141,12 +144,12 @@ async def _read_head(sock: socket.socket) -> bytes:
     """Read a response head and nothing after it: in protocols such as SMTP, the server speaks first."""
     head = b""
     while len(head) < RESPONSE_BYTES_MAX:
-        waiting = await _peek(sock)
-        if not waiting:
+        data = await _peek(sock)
+        if not data:
             raise OSError("it closed the connection without a response")
-        if (end := _END_OF_HEAD.search(head + waiting)) is not None:
+        if (end := _END_OF_HEAD.search(head + data)) is not None:
             return head + sock.recv(end.end() - len(head))
-        head += sock.recv(len(waiting))
+        head += sock.recv(len(data))
     raise OSError(f"its response head is larger than {RESPONSE_BYTES_MAX} bytes")
 
 
@@ -162,9 +165,9 @@ async def _peek(sock: socket.socket) -> bytes:
 
 
 def _status(head: bytes) -> int:
-    if (found := _STATUS_LINE.match(head)) is None:
+    if (match := _STATUS_LINE.match(head)) is None:
         raise OSError("its response is not HTTP; check the proxy's port")
-    return int(found[1])
+    return int(match[1])
 
 
 def _advice(status: int, *, authenticated: bool) -> str:
