@@ -147,11 +147,11 @@ class TranslatedRequest(Upstream):
     # ResponseHandler: called by the upstream connection
 
     def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
-        """Leave the head as it is: the client's connection runs the filters."""
+        """Leave the head unchanged, because the client's connection runs the filters."""
         return True
 
     def response_output(self, server: UpstreamConnection, pieces: list[bytes]) -> None:
-        """Handle part of the response: the heads that the connection holds, and pieces of the body."""
+        """Forward any response heads that the connection has parsed, and these pieces of the body."""
         if server is not self.server:
             return
         if server.informational:
@@ -163,7 +163,7 @@ class TranslatedRequest(Upstream):
             self._last_piece = body  # response_complete follows at once
 
     def response_complete(self, server: UpstreamConnection) -> None:
-        """Handle the end of the response. The connection is returned first, so that the next request can use it."""
+        """Handle the end of the response. The connection goes back to the pool first, ready for the next request."""
         if server is not self.server:
             return
         head, trailers = server.head, server.trailers

@@ -1,12 +1,12 @@
-"""Consistent hashing: a key keeps its instance while others come and go. Pure.
+"""Consistent hashing: a key stays with its instance when other instances are added or removed. Pure.
 
 Ring: each instance has points on a circle, and a key belongs to the next point (Karger et al., 1997). An instance's
-points depend only on that instance, so a new one takes its share and moves no other keys. Only when the ring would
-exceed its size limit are the points of all instances halved.
+points depend only on that instance, so a new instance takes over its share of the keys and no other key moves. The
+exception is a ring that would exceed its size limit: every instance then gets half as many points.
 
 Maglev: the instances take turns to claim the next free table slot in their own permutation (Eisenbud et al., 2016,
-section 3.4). It is more even, and moves a few more keys. Resizing the table moves nearly all keys, so one size serves
-almost every service.
+section 3.4). It spreads keys more evenly than the ring, but moves slightly more keys when instances change. Resizing
+the table moves nearly all keys, so one size serves almost every service.
 """
 
 from __future__ import annotations
@@ -22,10 +22,13 @@ T = TypeVar("T")
 RING_POINTS_MAX = 65_536
 """Hard limit on a ring's size, because it is built on the event loop."""
 _MEMBER_BITS = 16
-"""Lowest bits of a point: the index of its member."""
+"""The number of low bits in a point that hold the index of its member."""
 _MEMBER_MASK = (1 << _MEMBER_BITS) - 1
 _TABLE_SIZES = (16_381, 65_537)
-"""Primes. The smallest with ten slots per instance is used; with equal weights, shares differ by one slot."""
+"""Maglev table sizes, which must be prime.
+
+The smallest size that gives each instance ten slots is used. With equal weights, shares differ by at most one slot.
+"""
 
 
 def hash_of(text: bytes) -> int:
@@ -53,7 +56,7 @@ class Ring(Generic[T]):
         self._members = [member for member, _, _ in members]
 
     def find(self, hashed: int, usable: Callable[[T], bool]) -> T | None:
-        """Return the first usable member at or after the hash, around the circle; None when there is none."""
+        """Return the first usable member at or after the hash, wrapping around the ring; None if none is usable."""
         points, members = self._points, self._members
         start = bisect_left(points, hashed & ~_MEMBER_MASK)
         unusable: set[int] = set()
@@ -71,12 +74,14 @@ class Ring(Generic[T]):
 
 @lru_cache(maxsize=1024)
 def _points(name: str, count: int) -> tuple[int, ...]:
-    """Return an instance's points in order, their lowest bits zero. A smaller count gives a subset of a larger
-    one's."""
-    found: list[int] = []
+    """Return an instance's points, sorted and with their member bits cleared.
+
+    Increasing ``count`` only adds points; the existing ones stay in place.
+    """
+    points: list[int] = []
     for number in range(0, count, 8):
-        found += struct.unpack("<8Q", blake2b(f"{name}_{number}".encode()).digest())
-    return tuple(sorted(point & ~_MEMBER_MASK for point in found[:count]))
+        points += struct.unpack("<8Q", blake2b(f"{name}_{number}".encode()).digest())
+    return tuple(sorted(point & ~_MEMBER_MASK for point in points[:count]))
 
 
 class Maglev(Generic[T]):
@@ -88,12 +93,12 @@ class Maglev(Generic[T]):
         table = self._table = [-1] * (size if members else 0)
         if not members:
             return
-        offsets, skips, heaviest = [], [], max(weight for _, _, weight in members) or 1
+        offsets, skips, max_weight = [], [], max(weight for _, _, weight in members) or 1
         for _, name, _ in members:
             hashed = hash_of(name.encode())
             offsets.append((hashed >> 32) % size)
             skips.append((hashed & 0xFFFFFFFF) % (size - 1) + 1)
-        shares = [max(weight, 1) / heaviest for _, _, weight in members]
+        shares = [max(weight, 1) / max_weight for _, _, weight in members]
         credits = [0.0] * len(members)
         filled = 0
         while filled < size:

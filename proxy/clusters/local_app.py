@@ -22,7 +22,7 @@ class ServiceCluster(Protocol):
         """Whether the service is part of the mesh, and so may learn its callers' identities."""
 
     def unavailable(self) -> str:
-        """Return why no call should be admitted; empty if calls may be."""
+        """Return the reason why the service cannot accept calls; empty if it can."""
 
     def connect(self, channel: AppChannel) -> None:
         """Start connecting; ``channel`` gets the outcome."""
@@ -73,7 +73,7 @@ class LocalAppCluster:
         await probe_port(*self._address())
 
     def diagnose(self, responses: Mapping[tuple[str, int, str], int]) -> str:
-        """Return an empty string: requests reach the app unchanged, so its statuses imply no misconfiguration."""
+        """Return an empty string. Requests reach the app unchanged, so its errors do not point to our settings."""
         return ""
 
 

@@ -22,7 +22,7 @@ from raftstate.model.plan import HTTP_PROTOCOLS, Plan, ResolverNode, target_id
 from raftstate.model.sidecar import Endpoint, SidecarSelf, SidecarUpstream, drains_after_deregistration, key_of
 
 LOCAL_APP_OPTIONS = BalancerOptions(enforced_share=0.0, server_errors_to_eject=0)
-"""For an upstream that is our own app: there is no other instance to prefer."""
+"""Disables ejection for an upstream that is the local app, because there is no other instance to use."""
 
 
 class MeshCluster(Cluster):
@@ -44,9 +44,9 @@ class MeshCluster(Cluster):
     def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> set[Key]:
         """Apply a new configuration; return the instances that no longer exist.
 
-        The result excludes instances that are only out of use after a change of plan or service, so that their calls
-        in flight can finish. They are returned later if the agent reports them as deregistered. It also excludes
-        gateways that drain after deregistration.
+        An instance that still exists, but is unused because the routing plan or the service changed, is not returned,
+        so that its calls in flight can finish. It is returned later if the agent reports it as deregistered. Gateways
+        that drain after deregistration are not returned either.
         """
         before, self._spec = self._spec, spec
         self._source = me.service if me is not None else ""
@@ -59,15 +59,17 @@ class MeshCluster(Cluster):
         changed = changed_items(self._endpoints, endpoints)
         self._endpoints = endpoints
         self._configure_balancers(list(changed), me)
-        gone = {key_of(endpoint) for endpoint in (spec.deregistered if spec is not None else ())}
+        removed_keys = {key_of(endpoint) for endpoint in (spec.deregistered if spec is not None else ())}
         for id, current in changed.items():
-            gone.update(self._update_target(id, current, before))
+            removed_keys.update(self._update_target(id, current, before))
         self.balancer = self.balancers[next(iter(endpoints))] if endpoints else Balancer(random.random)
         self.keys = frozenset().union(*[balancer.instances for balancer in self.balancers.values()])
-        return {key for key in gone - self.keys if not (key.gateway and drains_after_deregistration(key.instance))}
+        return {
+            key for key in removed_keys - self.keys if not (key.gateway and drains_after_deregistration(key.instance))
+        }
 
     def _configure_balancers(self, changed: list[str], me: SidecarSelf | None) -> None:
-        """Give new targets a balancer, and new options to those whose resolver or settings have changed."""
+        """Create balancers for new targets, and update the options of those whose resolver or settings changed."""
         spec = self._spec
         is_local_app = spec is not None and spec.loopback_port != 0
         settings_key = (spec.config, spec.overrides, spec.protocol, is_local_app, me) if spec is not None else None
@@ -94,16 +96,18 @@ class MeshCluster(Cluster):
     def _update_target(
         self, id: str, endpoints: tuple[Endpoint, ...] | None, before: SidecarUpstream | None
     ) -> list[Key]:
-        """Give a target its endpoints, or remove it; return its instances that no longer exist."""
+        """Set a target's endpoints, or remove the target if they are None; return instances that no longer exist."""
         spec = self._spec
         if endpoints is None:
-            removed = self.balancers.pop(id)
-            return list(removed.instances) if spec is None or not spec.service else []
-        left = [instance.key for instance in self.balancers[id].update(endpoints, monotonic())]
+            balancer = self.balancers.pop(id)
+            return list(balancer.instances) if spec is None or not spec.service else []
+        removed_keys = [instance.key for instance in self.balancers[id].update(endpoints, monotonic())]
         if spec is None or spec.error or (before is not None and before.loopback_port):
             return []
         old_plan, plan = before.plan if before is not None else None, _plan_of(spec)
-        return left if old_plan is None or plan is None or old_plan.targets.get(id) == plan.targets[id] else []
+        return (
+            removed_keys if old_plan is None or plan is None or old_plan.targets.get(id) == plan.targets[id] else []
+        )
 
     def ready_session(self, instance: Instance) -> MuxSession | None:
         return self.sessions.ready(instance.key)
@@ -128,7 +132,7 @@ class MeshCluster(Cluster):
 
 
 def _limits_config(spec: SidecarUpstream) -> dict[str, object]:
-    """Return the settings that contain an upstream's limits. A gateway's TCP listener uses its service's."""
+    """Return the settings that contain an upstream's limits. A gateway's TCP listener uses its target's override."""
     if spec.protocol not in HTTP_PROTOCOLS and spec.plan is not None:
         for target in spec.plan.targets.values():
             return spec.overrides.get(target.service, spec.config)

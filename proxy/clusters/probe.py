@@ -31,8 +31,8 @@ async def probe_instances(
     leaf: Leaf, roots: Sequence[str], callees: Sequence[Endpoint], revoked: Revoked = _NONE_REVOKED
 ) -> tuple[ProbeResult, ...]:
     """Probe each instance. ``roots`` is the trust bundle in PEM format."""
-    wanted = callees[:PROBE_TARGETS_MAX]
-    return tuple(await asyncio.gather(*(probe_instance(leaf, roots, item, time.time(), revoked) for item in wanted)))
+    targets = callees[:PROBE_TARGETS_MAX]
+    return tuple(await asyncio.gather(*(probe_instance(leaf, roots, item, time.time(), revoked) for item in targets)))
 
 
 async def probe_instance(
@@ -61,7 +61,7 @@ async def probe_instance(
 async def _call(
     leaf: Leaf, roots: Sequence[str], callee: Endpoint, now_s: float, revoked: Revoked
 ) -> tuple[str, str]:
-    """Return the cause of a failure and its message; empty if the call would be accepted."""
+    """Make the probe call; return the cause of its failure and a message. An empty cause means no failure."""
     material = await asyncio.to_thread(build_material, leaf, roots)
     if now_s < material.not_before_s:
         return "certificate", "the caller's own certificate is not valid yet, according to its host's clock"
@@ -89,7 +89,7 @@ async def _call(
     if code == frames.NORMAL and text:
         return "unusable-answer", text
     if code == frames.NORMAL or (code == frames.WRONG_SERVICE and probe_name(callee.service) in text):
-        return "", ""  # or a sidecar of an older release, which does not support probes
+        return "", ""  # WRONG_SERVICE comes from a sidecar of an older release, which does not support probes
     return frames.CODE_NAMES.get(code, "lost"), text
 
 

@@ -1,8 +1,8 @@
 """Connections to other proxies: a few long-lived mux sessions to Lictor peers, or one TLS connection per call.
 
 The negotiated application protocol (ALPN) shows which kind a peer needs. A session belongs to the pair (our current
-identity, the endpoint's identity). When our leaf is renewed, sessions made with the old one accept no new streams and
-close with their last one.
+identity, the endpoint's identity). When our leaf is renewed, sessions made with the old leaf accept no new streams,
+and close when their last stream ends.
 
 Connections to a non-Lictor peer, such as Envoy, use TLS session resumption
 (:mod:`proxy.identity.resumption`). Everywhere else in this module, "session" means a mux session.
@@ -46,7 +46,7 @@ MAX_PENDING_DIALS = 1024
 RECENTLY_USED_S = 60.0
 """A session used this recently is replaced proactively when it stops accepting streams."""
 NO_MUX_TTL_S = 60.0
-"""How long to remember that a peer does not support mux, and so not offer it in ALPN."""
+"""How long to remember that a peer does not support mux. During that time, mux is not offered to it in ALPN."""
 
 
 class _Peer:
@@ -62,7 +62,7 @@ class _Peer:
 
 
 def _close_unclaimed(dial: asyncio.Task[MuxSession | NonMuxChannel | ConnectFailed]) -> None:
-    """Close a connection to a peer without mux, which only the cancelled call that dialed it could have used."""
+    """Close a non-mux connection whose call was cancelled while dialing. No other call can use it."""
     if not dial.cancelled() and dial.exception() is None and isinstance(result := dial.result(), NonMuxChannel):
         result.abort()
 
@@ -102,10 +102,10 @@ class SessionPool:
         Sessions that are no longer allowed are closed, and no earlier TLS session is resumed.
         """
         self._session_cache.clear()
-        renew: list[Key] = []
+        keys_to_reconnect: list[Key] = []
         if material is not self._material:
             if material is not None:
-                renew = [
+                keys_to_reconnect = [
                     key
                     for key, peer in self._peers.items()
                     if any(item.idle_s < RECENTLY_USED_S for item in peer.sessions)
@@ -119,8 +119,8 @@ class SessionPool:
         for channel, (_, handshake) in list(self._non_mux.items()):
             if failure := self._peer_error(handshake):
                 channel.terminate(failure)
-        if renew and material is not None and not revoked.reason(material.identity):
-            self._tasks.spawn(self._preconnect(renew, material))
+        if keys_to_reconnect and material is not None and not revoked.reason(material.identity):
+            self._tasks.spawn(self._preconnect(keys_to_reconnect, material))
 
     async def _preconnect(self, keys: list[Key], material: TlsMaterial) -> None:
         """Reopen sessions to recently used endpoints, one at a time so that calls have priority."""
@@ -191,7 +191,7 @@ class SessionPool:
                 is_dialer = True
             else:
                 task, is_dialer = peer.dialing, False
-            # Shared with other calls, so it is not cancelled with this one.
+            # Other calls share the dial, so cancelling this call must not cancel it.
             try:
                 await asyncio.wait([task])
             except asyncio.CancelledError:
@@ -208,8 +208,8 @@ class SessionPool:
                     del result, task  # break the reference cycle through the traceback
             if isinstance(result, MuxSession):
                 if result.closed:
-                    # In TLS 1.3 the server rejects a client's certificate after the handshake. Dialing again would
-                    # never end.
+                    # In TLS 1.3 the server rejects a client's certificate after the handshake. Redialing would loop
+                    # forever.
                     text = f"{key.address}:{key.port} closed the session immediately"
                     raise ConnectFailed("lost", text)
                 if result.core.can_open:
@@ -346,8 +346,8 @@ class SessionPool:
     def _check(self, handshake: HandshakeResult, hop: NextHop) -> Validity:
         """Verify the peer, and return the validity period of its chain.
 
-        Raises :class:`BadCertificate` unless it is the expected next hop, not revoked, and currently trusted. Any of
-        this may have changed during the handshake, and a resumed handshake has verified nothing.
+        Raises :class:`BadCertificate` unless the peer is the expected next hop, not revoked, and currently trusted.
+        Any of this may have changed during the handshake, and a resumed handshake has verified nothing.
         """
         check_peer(handshake.identity, self._trust_domain, self._revoked)
         check_expected(handshake.identity, hop.service, hop.instance)
@@ -378,7 +378,7 @@ class SessionPool:
                     session.close(frames.NORMAL, "idle")
 
     def drain(self, reason: str) -> None:
-        """Open no more streams; sessions end with their last one."""
+        """Open no more streams. Each session closes when its last stream ends."""
         self._retire_all(reason)
 
     def close(self) -> None:
@@ -391,7 +391,7 @@ class SessionPool:
             channel.abort()
 
     def describe(self) -> list[dict[str, object]]:
-        """Return the sessions as builtins, for the admin endpoint."""
+        """Return the sessions as JSON-compatible values, for the admin endpoint."""
         return [
             {
                 "address": f"{key.address}:{key.port}",

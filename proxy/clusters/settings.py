@@ -37,8 +37,10 @@ _KNOWN = _NUMBERS | _NESTED.keys() | {"load_balancer", "locality", "protocol"}
 
 
 class UpstreamSettings:
-    """Settings in an upstream's ``config``, with defaults. For invalid or unknown ones see
-    :func:`ignored_settings`."""
+    """The settings in an upstream's ``config``, with defaults.
+
+    :func:`ignored_settings` lists those that are invalid or unknown.
+    """
 
     def __init__(self, config: Mapping[str, object], me: SidecarSelf | None, *, http: bool = False) -> None:
         """``http``: whether calls are HTTP requests, whose responses feed outlier detection."""
@@ -81,28 +83,30 @@ class UpstreamSettings:
 
 
 def ignored_settings(config: Mapping[str, object]) -> list[str]:
-    """Return the settings in an upstream's ``config`` that have no effect, with the reasons: registrations are not
-    validated."""
-    found = _unknown(config, _KNOWN, "") + _non_numeric(config, _NUMBERS, "")
-    if "panic_threshold" in config and not found and number(config["panic_threshold"], 0.0) > 1:
-        found.append(f"panic_threshold: {config['panic_threshold']!r} must be between 0 and 1")
+    """Return the settings in an upstream's ``config`` that have no effect, each with the reason.
+
+    Such settings can reach the proxy because registrations are not validated.
+    """
+    problems = _unknown(config, _KNOWN, "") + _non_numeric(config, _NUMBERS, "")
+    if "panic_threshold" in config and not problems and number(config["panic_threshold"], 0.0) > 1:
+        problems.append(f"panic_threshold: {config['panic_threshold']!r} must be between 0 and 1")
     for key, known in _NESTED.items():
         part = config.get(key, {})
         if not isinstance(part, Mapping):
-            found.append(f"{key}: it must be an object")
+            problems.append(f"{key}: it must be an object")
             continue
-        found += _unknown(part, known, f"{key}.") + _non_numeric(part, known - _PASSIVE_TIMES, f"{key}.")
+        problems += _unknown(part, known, f"{key}.") + _non_numeric(part, known - _PASSIVE_TIMES, f"{key}.")
         for name in sorted(_PASSIVE_TIMES & known & part.keys()):
             value = part[name]
             try:
                 input_duration_s(value if isinstance(value, str | int | float) else str(value))
             except ValueError as error:
-                found.append(f"{key}.{name}: {error}")
+                problems.append(f"{key}.{name}: {error}")
     if (policy := config.get("load_balancer")) and policy not in POLICIES:
-        found.append(f"load_balancer: {policy!r} must be one of {', '.join(POLICIES)}")
+        problems.append(f"load_balancer: {policy!r} must be one of {', '.join(POLICIES)}")
     if (locality := config.get("locality")) and locality not in ("node", "zone"):
-        found.append(f"locality: {locality!r} must be node or zone")
-    return found
+        problems.append(f"locality: {locality!r} must be node or zone")
+    return problems
 
 
 def _unknown(part: Mapping[str, object], known: AbstractSet[str], prefix: str) -> list[str]:
@@ -121,8 +125,8 @@ def _non_numeric(part: Mapping[str, object], names: AbstractSet[str], prefix: st
 def resolvers_by_target(plan: Plan | None) -> dict[str, ResolverNode]:
     """Map each target to its resolver, or to a resolver that fails over to it."""
     nodes = [node for node in plan.nodes.values() if isinstance(node, ResolverNode)] if plan is not None else []
-    failing_over = {target: node for node in reversed(nodes) for target in node.failover}
-    return failing_over | {node.target: node for node in nodes}
+    by_failover_target = {target: node for node in reversed(nodes) for target in node.failover}
+    return by_failover_target | {node.target: node for node in nodes}
 
 
 def _outlier_detection(options: BalancerOptions, passive: Mapping[str, object], *, http: bool) -> BalancerOptions:
@@ -160,11 +164,14 @@ def number(value: object, default: float) -> float:
 
 
 def http_options(name: str, config: Mapping[str, object]) -> OutboundOptions:
-    """Read an upstream's ``config``: ``request_timeout_ms``, ``try_timeout_ms``, ``max_attempts`` and, under
-    ``limits``, ``max_connections``, ``max_concurrent_requests`` and ``max_pending_requests`` (Consul's names where it
-    has one)."""
-    provided = config.get("limits")
-    limits: Mapping[str, object] = provided if isinstance(provided, Mapping) else {}
+    """Return the HTTP options in an upstream's ``config``.
+
+    The keys are ``request_timeout_ms``, ``try_timeout_ms``, ``max_attempts`` and, under ``limits``,
+    ``max_connections``, ``max_concurrent_requests`` and ``max_pending_requests``. Settings that Consul also has use
+    Consul's names.
+    """
+    raw_limits = config.get("limits")
+    limits: Mapping[str, object] = raw_limits if isinstance(raw_limits, Mapping) else {}
     return OutboundOptions(
         http=HttpOptions(
             service=name,

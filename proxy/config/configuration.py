@@ -91,14 +91,14 @@ class Configuration:
 
     def missing(self) -> list[str]:
         """Return the missing sections, for an error message."""
-        known = {
+        sections = {
             "registration": self.self,
             "leaf certificate": self.material,
             "intentions": self.policy,
             "revocations": self.revocations,
             "a new registration": self.registered or None,
         }
-        return [name for name, value in known.items() if value is None]
+        return [name for name, value in sections.items() if value is None]
 
     def apply(self, update: SidecarUpdate) -> set[str]:
         """Apply one update; return the sections that actually changed."""
@@ -129,7 +129,7 @@ class Configuration:
         return changed
 
     def _apply_policy(self, source: SidecarUpdate | ExternalService, default_allow: bool | None) -> set[str]:
-        """Apply the sections common to local and external services; return those that changed."""
+        """Apply the sections that local and external services share; return the sections that changed."""
         changed: set[str] = set()
         new_default = default_allow not in (None, self.default_allow)
         if new_default:
@@ -145,9 +145,9 @@ class Configuration:
         return changed
 
     def _update_claim_headers(self, *, from_intentions: bool = True) -> set[str]:
-        at_gateways = self.trust.claim_headers if self.trust is not None else ()
-        verified_here = self.jwt_verifier.claim_header_names if from_intentions else frozenset()
-        self.claim_headers = verified_here | {folded(name.encode()) for name in at_gateways}
+        gateway_headers = self.trust.claim_headers if self.trust is not None else ()
+        own_headers = self.jwt_verifier.claim_header_names if from_intentions else frozenset()
+        self.claim_headers = own_headers | {folded(name.encode()) for name in gateway_headers}
         return {JWT}
 
     def set_registered(self, registered: bool) -> set[str]:

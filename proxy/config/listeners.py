@@ -47,7 +47,7 @@ class IngressListenerSpec:
 
 @dataclass(frozen=True)
 class Ipv6SocketSpec:
-    """The second socket of a gateway port, for IPv6 only. The port works without it."""
+    """The IPv6-only second socket of a gateway port. The port still serves IPv4 if this one cannot be bound."""
 
     name: str
     port: int
@@ -69,14 +69,14 @@ class ListenerSpecs:
     local: list[LocalListenerSpec] = field(default_factory=list)
     ingress: list[IngressListenerSpec] = field(default_factory=list)
     mirror_targets: dict[str, str] = field(default_factory=dict)
-    """Upstreams without a listener, which only receive mirrored requests: their names by service."""
+    """By service, the names of the upstreams that have no listener and only receive mirrored requests."""
 
     def ingress_by_port(self) -> dict[int, list[IngressListenerSpec]]:
         """Return the ingress listeners that share each port."""
-        found: dict[int, list[IngressListenerSpec]] = {}
+        by_port: dict[int, list[IngressListenerSpec]] = {}
         for spec in self.ingress:
-            found.setdefault(spec.port, []).append(spec)
-        return found
+            by_port.setdefault(spec.port, []).append(spec)
+        return by_port
 
     def sockets(self) -> list[ListenerSpec]:
         """Return one listener for each socket. A shared port has the name of its first listener."""

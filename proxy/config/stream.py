@@ -21,16 +21,16 @@ async def apply_updates_until(
 
     Errors from ``apply`` propagate.
     """
-    applying = tasks.spawn(_apply_all(updates, apply))
-    waiting = tasks.spawn(drained.wait())
+    apply_task = tasks.spawn(_apply_all(updates, apply))
+    drain_task = tasks.spawn(drained.wait())
     try:
-        await asyncio.wait([applying, waiting], return_when=asyncio.FIRST_COMPLETED)
-        if applying.done() and not drained.is_set():
-            applying.result()
+        await asyncio.wait([apply_task, drain_task], return_when=asyncio.FIRST_COMPLETED)
+        if apply_task.done() and not drained.is_set():
+            apply_task.result()
             log.warning("the configuration stream ended; continuing with the last known configuration")
             await drained.wait()
     finally:
-        applying.cancel()
+        apply_task.cancel()
 
 
 async def _apply_all(

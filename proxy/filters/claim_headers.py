@@ -15,7 +15,7 @@ class ClaimHeadersFilter(Filter):
     """Removes the claim headers that the caller is not trusted to send."""
 
     def __init__(self, names: frozenset[bytes], gateways: dict[str, frozenset[bytes]]) -> None:
-        """``gateways``: the claim headers that each gateway sets, by its name in lower case."""
+        """``gateways``: the claim headers that each gateway sets, keyed by the gateway's name in lower case."""
         self._from_others = HeaderNames(names)
         self._from_gateways = {gateway: HeaderNames(names - own) for gateway, own in gateways.items()}
 

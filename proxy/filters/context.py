@@ -42,7 +42,7 @@ class IngressSettings:
     """The responses to pending HTTP-01 challenges, by path."""
     hostname: str = ""
     port_hostnames: Hostnames | None = None
-    """The hostnames of all listeners on its port, if there are several."""
+    """The hostnames of all listeners on the same port, if there are several."""
     route_history: RouteHistory | None = None
 
 
@@ -58,7 +58,7 @@ class FilterContext:
     authorizer: RequestAuthorizer | None = None
     """Set if the clients are mesh services, whose requests need an intention."""
     exposed: Callable[[str], bool] | None = None
-    """Set at a port without mTLS: whether a path is exposed there."""
+    """Returns whether a path is exposed. Set only at a port without mTLS."""
     router: Router | None = None
     """Set if requests are routed to the mesh."""
     has_routes: bool = False

@@ -52,10 +52,10 @@ class FaultFilter(Filter):
         return None
 
     def on_request(self, exchange: Exchange) -> LocalReply | Pause | None:
-        picked = self.pick(exchange.request(), exchange.client.identity.service)
-        if picked is None:
+        choice = self.pick(exchange.request(), exchange.client.identity.service)
+        if choice is None:
             return None
-        return Pause(asyncio.sleep(picked.fault.delay_s, picked.reply)) if picked.fault.delay_s else picked.reply
+        return Pause(asyncio.sleep(choice.fault.delay_s, choice.reply)) if choice.fault.delay_s else choice.reply
 
 
 def build(context: FilterContext) -> Filter | None:

@@ -22,7 +22,7 @@ from proxy.router.subrequest import Subrequest, SubrequestFailed, Subrequests
 from raftstate.model.gateway_filters import ForwardAuth
 
 _CREDENTIALS: Final = (b"authorization", b"cookie")
-"""The service needs these from the client even if it replaces them."""
+"""Never stripped as identity headers: the authentication service needs the client's values, even to replace them."""
 _NOT_FORWARDED: Final = HeaderNames(
     (
         b"expect", b"te", b"trailer", b"range", b"accept-encoding", b"forwarded", b"x-real-ip",
@@ -37,7 +37,7 @@ _AMBIGUOUS_METHOD: Final = LocalReply(400, BAD_REQUEST, "this route does not acc
 
 
 class ForwardAuthFilter(Filter):
-    """Removes identity headers from all of a listener's requests, and authenticates those whose route asks for it."""
+    """Removes identity headers from every request, and authenticates a request if its route requires that."""
 
     def __init__(self, subrequests: Subrequests, identity_headers: HeaderNames) -> None:
         self._subrequests = subrequests
@@ -126,8 +126,8 @@ def _relayed(response: Subrequest) -> LocalReply:
 
 def build(context: FilterContext) -> Filter | None:
     """Return the filter if a route has forward authentication."""
-    used = [item for item in context.route_filters if isinstance(item, ForwardAuth)]
-    if not used or context.router is None:
+    auth_settings = [item for item in context.route_filters if isinstance(item, ForwardAuth)]
+    if not auth_settings or context.router is None:
         return None
-    names = {folded(name.encode()) for item in used for name in item.copy_headers}
+    names = {folded(name.encode()) for item in auth_settings for name in item.copy_headers}
     return ForwardAuthFilter(Subrequests(context.router), HeaderNames(names.difference(_CREDENTIALS)))

@@ -1,8 +1,7 @@
 """Sanitizes requests from outside the mesh, and tells the app who the client is.
 
-Apps may trust a gateway's forwarding headers, so any that the client sent are removed. Those
-from a trusted proxy are kept. The host is normalized before anything is matched, so that the router and the app see
-the same host.
+Apps may trust a gateway's forwarding headers, so any that the client sent are removed, unless the client is a trusted
+proxy. The host is normalized before anything is matched, so that the router and the app see the same host.
 
 Sources: RFC 9110 (7.2 Host, 7.4 and 15.5.20 misdirected requests), RFC 9113 (9.1.2).
 """
@@ -68,12 +67,12 @@ class ForwardedHeadersFilter(Filter):
         except BadRequest as error:
             return error.reply()
         headers = exchange.headers.without(FORWARDING_HEADERS)
-        added = (
+        added_headers = (
             _with_trusted_headers(client, exchange.headers) if client.is_trusted_proxy else client.forwarding_headers
         )
         if client.host != received.authority:
             headers = headers.with_host(client.host)
-        exchange.headers = headers.plus(added)
+        exchange.headers = headers.plus(added_headers)
         return None
 
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
@@ -97,7 +96,7 @@ def _with_trusted_headers(client: IngressClient, received: Headers) -> Headers:
 
 
 def _build_forwarding_headers(client: IngressClient, authority: bytes, address: str, scheme: bytes) -> None:
-    """Validate the host and build the forwarding headers, which the client's next requests are likely to share."""
+    """Validate the host, build the forwarding headers, and cache them for the client's next requests."""
     host = normalized_host(authority)
     if not client.serves(host):
         raise BadRequest(421, "this connection was made for another host")

@@ -76,7 +76,7 @@ class TextResponse(BinaryResponse):
     def __init__(self) -> None:
         super().__init__()
         self._rest = b""
-        """An incomplete prefix, or the last bytes of a frame so far, which do not fill a base64 group."""
+        """Bytes held back: an incomplete frame prefix, or trailing bytes that do not fill a base64 group yet."""
         self._remaining = 0
         """Bytes of the current frame that are not encoded yet."""
 
@@ -105,15 +105,15 @@ class GrpcWebFilter(Filter):
         if exchange.route is None or not exchange.route.grpc_web or exchange.method != b"POST":
             return
         headers = exchange.headers
-        found = _CONTENT_TYPE.fullmatch((headers.first(b"content-type") or b"").lower())
-        if found is None:
+        match = _CONTENT_TYPE.fullmatch((headers.first(b"content-type") or b"").lower())
+        if match is None:
             return
-        fields = [(b"content-type", b"application/grpc" + (found[2] or b"")), (b"te", b"trailers")]
+        fields = [(b"content-type", b"application/grpc" + (match[2] or b"")), (b"te", b"trailers")]
         exchange.headers = headers.without(_REPLACED).plus(headers_of(fields))
         exchange.trailers_in_body = True
         exchange.keep_trailers = False
-        exchange.request_transform = Base64Request() if found[1] else _Unchanged()
-        is_text = found[1] is not None or _TEXT in (headers.first(b"accept") or b"")
+        exchange.request_transform = Base64Request() if match[1] else _Unchanged()
+        is_text = match[1] is not None or _TEXT in (headers.first(b"accept") or b"")
         exchange.set_filter_state(self, _TEXT if is_text else _BINARY)
 
     def on_response(self, exchange: Exchange, response: ResponseHead) -> None:
@@ -130,7 +130,7 @@ class GrpcWebFilter(Filter):
 
 
 class _Unchanged(BodyTransform):
-    """A binary request loses only its ``Content-Length``, which gRPC does not use."""
+    """Passes a binary request body through. Only ``Content-Length`` is removed, because gRPC does not use it."""
 
     def convert(self, data: bytes, *, more: bool) -> bytes:
         return data

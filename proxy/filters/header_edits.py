@@ -9,7 +9,7 @@ from proxy.message.head import ResponseHead
 
 
 class HeaderEditsFilter(Filter):
-    """Applies the route's header edits. Those for responses apply to local replies too."""
+    """Applies the route's header edits. Response edits also apply to local replies."""
 
     def on_request(self, exchange: Exchange) -> None:
         if exchange.route is not None:

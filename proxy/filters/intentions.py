@@ -1,6 +1,6 @@
 """Enforces intentions on each request from the mesh, including the JWTs that they require.
 
-Where permissions apply, trailers are dropped. If they match on paths, the normalized path is forwarded.
+Where permissions apply, trailers are dropped. If the permissions match on paths, the normalized path is forwarded.
 """
 
 from __future__ import annotations
@@ -52,12 +52,14 @@ class IntentionsFilter(Filter):
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Authorize again. If permissions now match on paths, the app must have received the normalized target."""
-        request, sent = exchange.verified, exchange.authorized_target
+        request, sent_target = exchange.verified, exchange.authorized_target
         if request is None:
             return None
         request.in_flight = True
         decision = self._authorizer.authorize_request(exchange.client.identity, request)
-        if not decision.allowed or (decision.by_path and _forwarded_target(sent, request, decision) != sent):
+        if not decision.allowed or (
+            decision.by_path and _forwarded_target(sent_target, request, decision) != sent_target
+        ):
             return self._denial(exchange)
         exchange.keep_trailers = False
         return None

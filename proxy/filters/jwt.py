@@ -45,7 +45,10 @@ class JwtFilter(Filter):
         return None
 
     def _verify_other_methods(self, exchange: Exchange) -> None:
-        """Require the JWT for each method that the app might run. Only the request's own route may edit it."""
+        """Verify the JWT requirements that would apply if the app ran the request as another method.
+
+        Only the request's own route may edit the request, so the edits for those requirements are discarded.
+        """
         routing = self._router.routing if self._router is not None else None
         if routing is not None and routing.by_method and (required := routing.jwt_of_other_methods(exchange)):
             self._tokens.verify(exchange.request(), required)

@@ -20,15 +20,15 @@ _MISDIRECTED: Final = LocalReply(
 
 
 class MisdirectedFilter(Filter):
-    """Keeps a listener from serving the hosts of the others on its port."""
+    """Keeps a listener from serving hosts that belong to other listeners on its port."""
 
     def __init__(self, own: str, hostnames: Hostnames) -> None:
         self._own = own
         self._hostnames = hostnames
 
     def on_request(self, exchange: Exchange) -> LocalReply | None:
-        found = self._hostnames.match_authority(exchange.received.authority)
-        return None if found is None or found == self._own else _MISDIRECTED
+        hostname = self._hostnames.match_authority(exchange.received.authority)
+        return None if hostname is None or hostname == self._own else _MISDIRECTED
 
 
 def build(context: FilterContext) -> Filter | None:

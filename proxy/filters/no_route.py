@@ -23,11 +23,11 @@ class NoRouteFilter(Filter):
     def on_request(self, exchange: Exchange) -> LocalReply | None:
         if exchange.route is None or exchange.route.service:
             return None
-        former = self._history.former_route(exchange, time.monotonic()) if self._history is not None else ""
-        if not former:
+        former_route = self._history.former_route(exchange, time.monotonic()) if self._history is not None else ""
+        if not former_route:
             return _NOT_FOUND
         reply = LocalReply(404, NO_ROUTE, _NOT_FOUND.message)
-        reply.entry = ("http-route", former)
+        reply.entry = ("http-route", former_route)
         return reply
 
 

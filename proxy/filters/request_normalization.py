@@ -48,17 +48,21 @@ class RequestNormalizationFilter(Filter):
             if self._underscores != DROP_HEADER:
                 return _UNDERSCORE
             exchange.headers = exchange.headers.without_underscores()
-        sent, mark, query = exchange.target.partition(b"?")
-        path = _BACKSLASH.sub(rb"\\", _SLASH.sub(b"/", sent)) if self._escaped_slashes and b"%" in sent else sent
-        unescaped = path != sent
+        raw_path, mark, query = exchange.target.partition(b"?")
+        path = (
+            _BACKSLASH.sub(rb"\\", _SLASH.sub(b"/", raw_path))
+            if self._escaped_slashes and b"%" in raw_path
+            else raw_path
+        )
+        had_escaped_slash = path != raw_path
         if self._merge_slashes and b"//" in path:
             path = _SLASHES.sub(b"/", path)
-        if unescaped and self._escaped_slashes != UNESCAPE_AND_FORWARD:
+        if had_escaped_slash and self._escaped_slashes != UNESCAPE_AND_FORWARD:
             if self._escaped_slashes != UNESCAPE_AND_REDIRECT or exchange.received.grpc:
                 return _ESCAPED_SLASH
             location = b"/" + path.lstrip(b"/\\") + mark + query  # with two slashes it would name another host
             return LocalReply(307, REDIRECT, location.decode("latin-1"), headers_of([(b"location", location)]), b"")
-        if path != sent:
+        if path != raw_path:
             exchange.target = path + mark + query
         return None
 

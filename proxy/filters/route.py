@@ -1,7 +1,8 @@
 """Selects the request's route. The later filters and the router follow its settings.
 
-At a gateway, a path is forwarded as it was sent if it selects the same rule, and stays inside that rule's prefix,
-however an app interprets it. Any other path is normalized, or rejected if it has no single normalized form.
+Apps interpret some paths in different ways. A gateway forwards a path unchanged if every interpretation selects the
+same rule and stays inside that rule's prefix. Any other path is normalized, or rejected if it has no single
+normalized form.
 """
 
 from __future__ import annotations
@@ -65,11 +66,11 @@ def _normalize_if_needed(routing: Routing, exchange: Exchange) -> str:
     if path == "*":
         return ""
     try:
-        normal = normalize_path(path)[1]
+        normalized_path = normalize_path(path)[1]
     except AmbiguousPath as error:
         return "" if routing.selects_one_rule(exchange) else str(error)
-    if normal != path and not routing.selects_one_rule(exchange):
-        exchange.target = (normal + mark + query).encode("latin-1")
+    if normalized_path != path and not routing.selects_one_rule(exchange):
+        exchange.target = (normalized_path + mark + query).encode("latin-1")
     return ""
 
 

@@ -1,4 +1,4 @@
-"""The client of a downstream connection, as its listener knows it."""
+"""What a listener knows about the client of a downstream connection."""
 
 from __future__ import annotations
 

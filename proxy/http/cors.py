@@ -47,11 +47,11 @@ class CorsPolicy:
         if self._any_origin:
             return bool(origin) and not (self._credentials and origin == b"null")
         scheme, host, port = _parts(origin)
-        for allowed_scheme, allowed, allowed_port in self._origins:
-            if allowed.startswith(b"*"):
-                matches = host.endswith(allowed[1:]) and _HOSTNAME.fullmatch(host) is not None
+        for allowed_scheme, allowed_host, allowed_port in self._origins:
+            if allowed_host.startswith(b"*"):
+                matches = host.endswith(allowed_host[1:]) and _HOSTNAME.fullmatch(host) is not None
             else:
-                matches = host == allowed
+                matches = host == allowed_host
             if matches and scheme == allowed_scheme and port == allowed_port:
                 return True
         return False
@@ -80,7 +80,7 @@ class CorsPolicy:
         exposed = self._exposed
         if self._credentials:
             fields.append((b"access-control-allow-credentials", b"true"))
-            if exposed == b"*":  # with credentials, browsers treat it as a literal header name
+            if exposed == b"*":  # with credentials, browsers treat "*" as a literal header name
                 exposed = b", ".join(sorted({field[0] for field in headers.fields()}))
         if exposed:
             fields.append((b"access-control-expose-headers", exposed))

@@ -19,10 +19,15 @@ METHODS = frozenset({
     "ORDERPATCH", "PATCH", "POST", "PROPFIND", "PROPPATCH", "PURGE", "PUT", "QUERY", "REBIND", "REPORT", "SEARCH",
     "TRACE", "UNBIND", "UNCHECKOUT", "UNLINK", "UNLOCK", "UPDATE", "UPDATEREDIRECTREF", "VERSION-CONTROL",
 })  # fmt: skip
-"""Methods counted by name (IANA's registry, and ``PURGE``). Callers choose methods, so all others count as
-``other``."""
+"""The methods that are counted by name: IANA's registry, and ``PURGE``.
+
+The rest count as ``other``, because a caller can send any number of different methods.
+"""
 GRPC_METHODS_MAX = 256
-"""gRPC methods counted by name for each pair of services; callers choose them, so further ones count as ``other``."""
+"""How many gRPC methods are counted by name for each pair of services.
+
+The rest count as ``other``, because a caller can send any number of different names.
+"""
 GRPC_METHOD_BYTES_MAX = 256
 
 

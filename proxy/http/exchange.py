@@ -74,7 +74,7 @@ class Exchange(RequestView):
         self.instance = ""
         """The instance of the last attempt."""
         self.verified: Request | None = None
-        """The request as intentions or a route's JWT check saw it: with its token, and the token's claims."""
+        """The request as checked by intentions or a route's JWT requirement, including its token and claims."""
         self.authorized_target = b""
         """The request target that intentions allowed."""
         self.counted_client: str | None = None
@@ -102,7 +102,7 @@ class Exchange(RequestView):
         self.upgrade = head.upgrade
 
     def request(self) -> Request:
-        """Return the request as policies see it: the verified one if there is one, else with the edits so far."""
+        """Return the request for policy checks: :attr:`verified` if set, otherwise the request as edited so far."""
         return self.verified or Request(self.method_name, self.target.decode("latin-1"), self.headers)
 
     def record_attempt(self, key: Key) -> None:

@@ -21,7 +21,7 @@ log = logging.getLogger("lictor.proxy.http")
 SWEEP_S_MIN: Final = 0.02
 """Shortest interval between checks of deadlines."""
 SWEEP_S_PER_CONNECTION: Final = 1e-5
-"""Added to that interval for each connection. For example, 10,000 are checked every 120 ms, which takes 2 ms."""
+"""Added to that interval for each connection. With 10,000 of them, a check runs every 120 ms and takes 2 ms."""
 
 
 class DownstreamConnection(Protocol):
@@ -38,8 +38,9 @@ class DownstreamConnection(Protocol):
         """Re-evaluate the requests in flight against the filters; return how many were ended."""
 
     def waiting_for_client(self, since: float) -> bool:
-        """Whether a request that began before ``since`` is blocked on its client, which has yet to send a
-        fixed-length body or to read the response.
+        """Whether a request that began before ``since`` is blocked on its client.
+
+        It is blocked if the client has yet to send a fixed-length body or to read the response.
         """
 
     def bytes_moved(self) -> int:
@@ -62,7 +63,7 @@ class ConnectionManager:
         self, options: HttpOptions, pipeline: Pipeline = NO_FILTERS, memory: MemoryBudget | None = None
     ) -> None:
         self.options = options
-        """A change applies to new connections; request and dial timeouts also apply to new requests on open ones."""
+        """Changes apply to new connections. Request and dial timeouts also apply to new requests on existing ones."""
         self.pipeline = pipeline
         """A change applies to new requests."""
         self.memory = memory or MemoryBudget()
@@ -96,12 +97,12 @@ class ConnectionManager:
 
     def recheck(self, sources: Container[tuple[str, str]]) -> int:
         """Re-evaluate the requests in flight from these (service, instance) pairs; return how many were ended."""
-        ended = 0
+        ended_count = 0
         for connection in list(self.connections):
             identity = connection.client.identity
             if (identity.service, identity.instance) in sources:
-                ended += connection.recheck()
-        return ended
+                ended_count += connection.recheck()
+        return ended_count
 
     def drain(self) -> None:
         """Close idle connections, and the others after their requests in flight."""

@@ -12,7 +12,7 @@ RESPONSE_HEADERS_MAX: Final = 1024
 HEADER_COUNT_ALLOWANCE: Final = 16
 """Allowance for headers that the previous proxy added, such as ``Via`` and those of a route.
 
-A message that it accepted must be accepted here too.
+A message that the previous proxy accepted must be accepted here too.
 """
 HEAD_BYTES_ALLOWANCE: Final = 4096
 
@@ -30,25 +30,25 @@ class HttpOptions:
     """The same limit for a response; beyond it the reply is a 502."""
     response_header_count_max: int = RESPONSE_HEADERS_MAX
     head_timeout_s: float = 30.0
-    """Time from the first byte of a request to the end of its head; then 408."""
+    """Timeout from the first byte of a request to the end of its head. It causes a 408."""
     settings_timeout_s: float = 10.0
     """HTTP/2: timeout for exchanging and acknowledging SETTINGS, after which the connection is closed."""
     idle_timeout_s: float = 3600.0
-    """Time between requests of a connection; then it is closed."""
+    """How long a connection may be idle between requests before it is closed."""
     response_timeout_s: float = 0.0
     """Timeout from the end of a request to the end of its response. It causes a 504, or aborts a started response."""
     stream_idle_timeout_s: float = 0.0
     """Idle timeout of a request in flight, unless its route sets one. It has the same effect as the timeout above."""
     dial_timeout_s: float = 5.0
     linger_s: float = 2.0
-    """Time that a peer has to end a connection which we are closing."""
+    """How long to wait for the peer to close its side of a connection that we are closing."""
     half_close_timeout_s: float = 10.0
     """How long a started response may stall after the client has half-closed.
 
     The client is then considered gone, even if the app ignores the half-close.
     """
     streams_max: int = 128
-    """HTTP/2: concurrent streams of a connection."""
+    """HTTP/2: maximum concurrent streams per connection."""
     resets_max: int = 200
     """HTTP/2: a client is disconnected once it has reset more than this many streams, and more than half of those it
     opened (CVE-2023-44487)."""
@@ -71,9 +71,12 @@ class OutboundOptions:
     that is safe."""
     attempts_max: int = 3
     requests_max: int = 10_000
-    """Requests in flight; further ones get a 503 immediately."""
+    """Maximum requests in flight; further ones get a 503 immediately."""
     pending_max: int = 1_000
-    """Requests that wait for a connection; further ones get a 503 immediately."""
+    """Maximum requests waiting for a connection; further ones get a 503 immediately."""
     connections_max: int = 20_000
-    """Connections in use to instances; further requests wait for one. HTTP/1.1 needs one for each request in flight.
-    HTTP/2 shares them, and may always have one to each instance."""
+    """Maximum connections in use to instances; further requests wait for a free connection.
+
+    HTTP/1.1 needs one for each request in flight. HTTP/2 requests share connections, and may always have one
+    connection to each instance.
+    """

@@ -53,9 +53,9 @@ class PassiveHttpCounter:
         self._method = ""
         """The method of the last request; empty before the first one."""
         self._method_prefix = b""
-        """The prefix of a request with this method."""
+        """The bytes with which a request with this method starts."""
         self._waiting = False
-        """Whether its response has not started yet."""
+        """Whether the last request is still waiting for its response to start."""
         self._started_at = 0.0
 
     def request(self, data: Data) -> bool:
@@ -149,7 +149,7 @@ class PassiveHttp2Counter:
         """gRPC streams whose response has started."""
         self._last = 0
         self._block = b""
-        """The incomplete header block. Its stream ID and END_STREAM flag are kept with it."""
+        """The incomplete header block. ``_block_info`` holds its stream ID and END_STREAM flag."""
         self._block_info = (0, False)
 
     def request(self, data: Data) -> bool:
@@ -256,7 +256,7 @@ class _Frames:
 
     def split(self, data: Data) -> list[tuple[int, int, int, bytes]] | None:
         """Return type, flags, stream and payload of the frames that carry heads or end streams; None if too long."""
-        found: list[tuple[int, int, int, bytes]] = []
+        frames: list[tuple[int, int, int, bytes]] = []
         if self._rest:
             data = self._rest + bytes(data)
             self._rest = b""
@@ -264,16 +264,16 @@ class _Frames:
         while at + _FRAME_HEADER_BYTES <= size:
             head = bytes(data[at : at + _FRAME_HEADER_BYTES])
             length, kind = head[0] << 16 | head[1] << 8 | head[2], head[3]
-            after = at + _FRAME_HEADER_BYTES + length
+            frame_end = at + _FRAME_HEADER_BYTES + length
             if kind in (HEADERS, CONTINUATION, RST_STREAM):
                 if length > HEAD_BYTES_MAX:
                     return None
-                if after > size:
+                if frame_end > size:
                     break
                 stream = (head[5] & 127) << 24 | head[6] << 16 | head[7] << 8 | head[8]
-                found.append((kind, head[4], stream, bytes(data[at + _FRAME_HEADER_BYTES : after])))
-            at = after
+                frames.append((kind, head[4], stream, bytes(data[at + _FRAME_HEADER_BYTES : frame_end])))
+            at = frame_end
         self._skip = max(0, at - size)
         if at < size:
             self._rest = bytes(data[at:])
-        return found
+        return frames

@@ -21,7 +21,7 @@ class Timeouts:
         self._request_s = request_s
         self._attempt_s = attempt_s
         self.attempt_covers_body = False
-        """Whether the per-attempt timeout runs until its response is complete."""
+        """Whether the per-attempt timeout also covers the response body."""
         self.idle_s = idle_s
         self.active_at = now
         """When either side last sent something."""

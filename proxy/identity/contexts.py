@@ -30,7 +30,7 @@ from raftstate.model.certificates import Leaf
 from raftstate.model.identity import Identity
 
 _CLIENT_ALPN: Final = {(True, False): (ALPN,), (True, True): (ALPN, "h2"), (False, False): (), (False, True): ("h2",)}
-"""The protocols of each of :attr:`TlsMaterial.clients`."""
+"""The ALPN protocols that each context in :attr:`TlsMaterial.clients` offers, under the same keys."""
 
 
 class TlsMaterial(NamedTuple):
@@ -137,7 +137,7 @@ def _context(protocol: int, path: str, roots_pem: Sequence[str], alpn: Sequence[
     context.verify_mode = ssl.CERT_REQUIRED
     context.options |= ssl.OP_NO_TICKET  # in TLS 1.3, this selects stateful tickets
     if protocol == ssl.PROTOCOL_TLS_SERVER:
-        context.num_tickets = 1  # each resumed connection gets another one
+        context.num_tickets = 1  # each resumed connection gets a new ticket
     _prefer_short_keys(context)
     context.load_verify_locations(cadata="\n".join(roots_pem))
     context.load_cert_chain(path)
@@ -152,8 +152,8 @@ def _prefer_short_keys(context: Any) -> None:
     It uses less CPU than AES-256, OpenSSL's default.
     """
     if hasattr(context, "set_ciphersuites"):
-        allowed = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] == "TLSv1.3"]
-        context.set_ciphersuites(":".join(sorted(allowed, key=lambda name: "AES_128_GCM" not in name)))
+        suites = [cipher["name"] for cipher in context.get_ciphers() if cipher["protocol"] == "TLSv1.3"]
+        context.set_ciphersuites(":".join(sorted(suites, key=lambda name: "AES_128_GCM" not in name)))
 
 
 def handshake_result(ssl_object: ssl.SSLObject | ssl.SSLSocket, presented: Sequence[bytes] = ()) -> HandshakeResult:

@@ -36,7 +36,7 @@ HTTP_ALPN: Final = ("h2", "http/1.1")
 _VERSIONS: Final = {"TLSv1_2": ssl.TLSVersion.TLSv1_2, "TLSv1_3": ssl.TLSVersion.TLSv1_3}
 FILE_BYTES_MAX: Final = 1 << 20
 EXPIRY_WARNING_S: Final = 7 * 86_400.0
-"""How long before expiry a certificate should have been renewed; for short-lived ones, a third of their lifetime."""
+"""How long before a certificate expires to start warning. Capped at a third of the certificate's lifetime."""
 
 
 class BadIngressCertificate(ProxyError):
@@ -79,12 +79,12 @@ class IngressTlsObject(ssl.SSLObject):
 def _general_names(certificate: x509.Certificate) -> list[str]:
     """Return a certificate's subject alternative names, each with its type as OpenSSL prints it."""
     try:
-        found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        san = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         return []
-    names = [f"DNS:{name}" for name in found.get_values_for_type(x509.DNSName)]
-    names += [f"URI:{name}" for name in found.get_values_for_type(x509.UniformResourceIdentifier)]
-    names += [f"email:{name}" for name in found.get_values_for_type(x509.RFC822Name)]
+    names = [f"DNS:{name}" for name in san.get_values_for_type(x509.DNSName)]
+    names += [f"URI:{name}" for name in san.get_values_for_type(x509.UniformResourceIdentifier)]
+    names += [f"email:{name}" for name in san.get_values_for_type(x509.RFC822Name)]
     return [name.replace(",", "\\,") for name in names]
 
 
@@ -158,12 +158,12 @@ class _Loaded:
 def names_of(certificate: x509.Certificate) -> frozenset[str]:
     """Return the host names and addresses that a certificate is for, in lower case."""
     try:
-        found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        san = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
         subject = certificate.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
         return frozenset(str(item.value).lower() for item in subject)
-    names = [name.lower() for name in found.get_values_for_type(x509.DNSName)]
-    return frozenset((*names, *map(str, found.get_values_for_type(x509.IPAddress))))
+    names = [name.lower() for name in san.get_values_for_type(x509.DNSName)]
+    return frozenset((*names, *map(str, san.get_values_for_type(x509.IPAddress))))
 
 
 def _context(tls: ListenerTls, alpn: Sequence[str]) -> ssl.SSLContext:
@@ -172,7 +172,7 @@ def _context(tls: ListenerTls, alpn: Sequence[str]) -> ssl.SSLContext:
     context.minimum_version = _VERSIONS.get(tls.min_version, ssl.TLSVersion.TLSv1_2)
     context.maximum_version = _VERSIONS.get(tls.max_version, ssl.TLSVersion.TLSv1_3)
     context.options |= ssl.OP_NO_RENEGOTIATION | ssl.OP_NO_COMPRESSION | ssl.OP_CIPHER_SERVER_PREFERENCE
-    context.num_tickets = 1  # each resumed connection gets another one
+    context.num_tickets = 1  # each resumed connection gets a new ticket
     if tls.cipher_suites:
         context.set_ciphers(":".join(openssl_names(tls.cipher_suites)))
     if alpn:
@@ -201,7 +201,7 @@ def _request_client_certificates(context: ssl.SSLContext, validation: ClientVali
 
 
 class IngressCertificates:
-    """The certificates of one listener. Connections use those that were current when they began."""
+    """The certificates of one listener. A connection keeps using the set that was current when it began."""
 
     def __init__(
         self,
@@ -217,7 +217,7 @@ class IngressCertificates:
         """
         self._tls, self._alpn, self._ticket_keys = tls, tuple(alpn), ticket_keys
         self._files = self._failed_stamps = self._stamps()
-        """The file stamps as loaded, and as of the last failed reload."""
+        """The file stamps when the certificates were loaded, and when a reload last failed."""
         self.errors: list[str] = []
         """Why certificates were skipped."""
         self._file_errors: dict[str, str] = {}
@@ -238,7 +238,7 @@ class IngressCertificates:
         }
         self._served = list(self._loaded.values())
         self._index_by_name = {
-            name: at for at, served in reversed(list(enumerate(self._served))) for name in served.names
+            name: at for at, cert in reversed(list(enumerate(self._served))) for name in cert.names
         }
         self._alternatives = _alternatives(self._served)
         self._combined: dict[tuple[_Loaded, ...], ssl.SSLContext] = {}
@@ -248,19 +248,19 @@ class IngressCertificates:
         """Encrypt session tickets with these keys. Earlier tickets are no longer accepted."""
         if keys != self._ticket_keys:
             self._ticket_keys = keys
-            for served in self._served:
-                share_tickets(served.context, keys)
+            for cert in self._served:
+                share_tickets(cert.context, keys)
 
     def _still_valid(self, after: IngressCertificates) -> dict[ListenerCertificate, _Loaded]:
-        """Return the loaded certificates that ``after`` would load the same way."""
+        """Return the loaded certificates that the new set ``after`` can reuse: same settings, and unchanged files."""
         settings = [(replace(item._tls, certificates=()), item._alpn, item._ticket_keys) for item in (self, after)]
-        written = {path for path, stamp in after._files.items() if self._files.get(path) != stamp}
-        if settings[0] != settings[1] or _ca_file(self._tls) in written:
+        changed_paths = {path for path, stamp in after._files.items() if self._files.get(path) != stamp}
+        if settings[0] != settings[1] or _ca_file(self._tls) in changed_paths:
             return {}
         return {
-            item: served
-            for item, served in self._loaded.items()
-            if not (item.from_files and (item.certificate in written or item.private_key in written))
+            item: cert
+            for item, cert in self._loaded.items()
+            if not (item.from_files and (item.certificate in changed_paths or item.private_key in changed_paths))
         }
 
     @property
@@ -270,31 +270,27 @@ class IngressCertificates:
 
     @property
     def expiries(self) -> list[tuple[str, float]]:
-        """A name and the Unix expiry time of each certificate, except those that the agent renews."""
-        return [
-            (min(served.names, default=""), served.not_after_s) for served in self._served if not served.auto_renewed
-        ]
+        """One hostname and the Unix expiry time of each certificate, except those that the agent renews."""
+        return [(min(cert.names, default=""), cert.not_after_s) for cert in self._served if not cert.auto_renewed]
 
     @property
     def lifetimes(self) -> list[tuple[str, float]]:
         """Like `expiries`, with the length of each validity period in seconds."""
-        return [
-            (min(served.names, default=""), served.lifetime_s) for served in self._served if not served.auto_renewed
-        ]
+        return [(min(cert.names, default=""), cert.lifetime_s) for cert in self._served if not cert.auto_renewed]
 
     def files(self) -> list[CertificateFile]:
         """Return the state of the certificates that are read from files."""
-        loaded = [
-            CertificateFile(item.certificate, tuple(sorted(served.names)), served.not_after_s)
-            for item, served in self._loaded.items()
+        loaded_files = [
+            CertificateFile(item.certificate, tuple(sorted(cert.names)), cert.not_after_s)
+            for item, cert in self._loaded.items()
             if item.from_files
         ]
-        return loaded + [CertificateFile(path, error=error) for path, error in self._file_errors.items()]
+        return loaded_files + [CertificateFile(path, error=error) for path, error in self._file_errors.items()]
 
     def index_for(self, name: str) -> int:
         """Return the index of the certificate for ``name``: the first exact match, else a wildcard match, else 0."""
-        found = self._index_by_name.get(name)
-        return found if found is not None else self._index_by_name.get("*." + name.partition(".")[2], 0)
+        index = self._index_by_name.get(name)
+        return index if index is not None else self._index_by_name.get("*." + name.partition(".")[2], 0)
 
     def choose(self, connection: Any, name: str | None) -> None:
         """Select a connection's certificate by its SNI."""
@@ -364,16 +360,19 @@ class IngressCertificates:
 
 
 def _alternatives(certificates: Sequence[_Loaded]) -> dict[str, list[_Loaded]]:
-    """Return, by name, the certificates whose key type no earlier certificate for that name has."""
+    """Return each name's alternatives to its first certificate: one certificate for each other key type."""
     by_name: dict[str, dict[x509.ObjectIdentifier, _Loaded]] = {}
     for certificate in certificates:
         for name in certificate.names:
             by_name.setdefault(name, {}).setdefault(certificate.key_type, certificate)
-    return {name: list(found.values())[1:] for name, found in by_name.items() if len(found) > 1}
+    return {name: list(by_key_type.values())[1:] for name, by_key_type in by_name.items() if len(by_key_type) > 1}
 
 
 class _Selector:
-    """The SNI callback of all of a listener's contexts, which outlive the set that they were loaded for."""
+    """The SNI callback shared by a listener's contexts.
+
+    Later certificate sets reuse contexts, so the callback always selects from the newest set.
+    """
 
     def __init__(self, certificates: IngressCertificates) -> None:
         self.certificates = certificates

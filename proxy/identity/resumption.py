@@ -21,18 +21,20 @@ from raftstate.model.sidecar import Key
 SESSIONS_PER_PEER: Final = 32
 """Maximum cached sessions per instance, and maximum open connections that may still provide one.
 
-With fewer, short parallel calls would find none.
+With a lower limit, short parallel calls would find no session to resume.
 """
 MAX_PEERS: Final = 32
-"""Instances for which sessions are kept; the least recently dialed is dropped first. A session takes about 8 KiB, so
-all of them take 8 MiB at most."""
+"""Maximum instances for which sessions are kept; the least recently dialed is dropped first.
+
+A session takes about 8 KiB, so the cache takes at most 8 MiB.
+"""
 MAX_AGE_S: Final = 1800.0
 """How long after a full handshake the sessions derived from it may be resumed."""
 TICKETLESS_CONNECTIONS_MAX: Final = 3
 """Stop expecting tickets from a peer after this many consecutive connections had none, or failed to resume."""
 
 MAX_SERVER_SESSIONS: Final = 1000
-"""Sessions that a server context holds for its peers, at about 10 KiB each."""
+"""Maximum sessions that a server context holds for its peers, at about 10 KiB each."""
 
 
 class ServerContext:
@@ -54,7 +56,7 @@ class ServerContext:
         self._created_at = clock()
 
     def current(self) -> ssl.SSLContext:
-        """Return the context for the next handshake. Raises OSError when a new one is due and cannot be made."""
+        """Return the context for the next handshake. Raises OSError if it is due for renewal and that fails."""
         context, now_s = self._context, self._clock()
         if (
             context is None
@@ -173,8 +175,8 @@ class SessionCache:
                 return cached
         for source in reversed(peer.live):
             if source.received:
-                fresh = self._read(peer, source, peer.live.pop(source))
-                return fresh if fresh is not None and self._usable(fresh) else None
+                live_session = self._read(peer, source, peer.live.pop(source))
+                return live_session if live_session is not None and self._usable(live_session) else None
         return None
 
     def failed(self, cache_key: CacheKey) -> None:

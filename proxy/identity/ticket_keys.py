@@ -74,5 +74,5 @@ def _control() -> Callable[..., int] | None:
         return None
     control.argtypes = (ctypes.c_void_p, ctypes.c_int, ctypes.c_long, ctypes.c_char_p)
     control.restype = ctypes.c_long
-    found: Callable[..., int] = control
-    return found
+    typed_control: Callable[..., int] = control
+    return typed_control

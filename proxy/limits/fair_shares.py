@@ -17,7 +17,11 @@ def client_of(address: str) -> str:
 
 
 class FairShares:
-    """A client may hold as many units as remain free: half of the total if it is alone, and less otherwise."""
+    """Shares a fixed number of units among clients.
+
+    A client may hold at most as many units as are still free. A lone client can therefore get half of the total, and
+    each of several clients gets less.
+    """
 
     def __init__(self, total: int) -> None:
         self.total = total
@@ -29,19 +33,19 @@ class FairShares:
 
         ``is_proxy``: the client is a proxy for many others, and is limited only by the total.
         """
-        own = self.by_client.get(client, 0)
-        if self.in_use >= self.total or (own >= max(1, self.total - self.in_use) and not is_proxy):
+        client_units = self.by_client.get(client, 0)
+        if self.in_use >= self.total or (client_units >= max(1, self.total - self.in_use) and not is_proxy):
             return False
-        self.by_client[client] = own + 1
+        self.by_client[client] = client_units + 1
         self.in_use += 1
         return True
 
     def release(self, client: str) -> None:
         """Release one unit."""
         self.in_use -= 1
-        left = self.by_client.get(client, 0) - 1
-        if left > 0:
-            self.by_client[client] = left
+        remaining = self.by_client.get(client, 0) - 1
+        if remaining > 0:
+            self.by_client[client] = remaining
         else:
             self.by_client.pop(client, None)
 

@@ -70,7 +70,7 @@ def matches_any_path(conditions: Conditions, request: Request) -> bool:
 
 
 def _key_of(value: bytes) -> str:
-    """Return the bucket key for a value: its hash, because it may be secret and arbitrarily long."""
+    """Return the bucket key for a value. The key is a hash, because the value may be secret and arbitrarily long."""
     return blake2b(value, digest_size=12).hexdigest() if value else ""
 
 
@@ -108,7 +108,10 @@ class _Limit:
         self._header = limit.header.lower().encode()
 
     def keys(self, request: Request, caller: str, client: str) -> list[str]:
-        """Return the keys of a request's buckets. An app may read any value of a repeated header, so each counts."""
+        """Return the keys of a request's buckets.
+
+        Each value of a repeated header gets a key, because the app may read any of them.
+        """
         per = self._limit.per
         if not per:
             return [""]
@@ -146,7 +149,7 @@ class _Limit:
 
     def demands(self, elapsed_s: float) -> list[Demand]:
         """Return the demand since the last report, given the seconds that have passed."""
-        found = []
+        demands = []
         for key, bucket in self.buckets.items():
             if not bucket.requested and not bucket.previous_demand:
                 continue
@@ -155,10 +158,10 @@ class _Limit:
             bucket.previous_demand = requested if requested >= DEMAND_MIN else 0.0
             if bucket.previous_demand:
                 admitted_s, burst_s = bucket.admitted / self.per_second, self.burst / self.per_second
-                found.append(Demand(self.id, key, round(requested, 4), round(admitted_s, 4), round(burst_s, 4)))
+                demands.append(Demand(self.id, key, round(requested, 4), round(admitted_s, 4), round(burst_s, 4)))
             bucket.requested = bucket.admitted = 0
-        found.sort(key=attrgetter("requested"), reverse=True)
-        return found[:DEMANDS_MAX]
+        demands.sort(key=attrgetter("requested"), reverse=True)
+        return demands[:DEMANDS_MAX]
 
 
 def _describe(limit: RequestLimit, shared: bool) -> str:
@@ -184,15 +187,15 @@ def _matching(limits: list[_Limit], interpretations: list[Interpretation] | None
         return limits[:1] if first_only else limits
     if not interpretations:
         return limits
-    found: list[_Limit] = []
+    matching_limits: list[_Limit] = []
     for interpretation in interpretations:
         for limit in limits:
             if limit.conditions.always or limit.conditions.matches_any(interpretation):
-                if limit not in found:
-                    found.append(limit)
+                if limit not in matching_limits:
+                    matching_limits.append(limit)
                 if first_only:
                     break
-    return found
+    return matching_limits
 
 
 class RequestLimiter:
@@ -219,8 +222,8 @@ class RequestLimiter:
         always from the same clock.
         """
         interpretations = self._interpretations(request) if self._by_request else None
-        counted: list[tuple[_Limit, _Bucket, str]] = []
-        exceeded: _Limit | None = None
+        buckets: list[tuple[_Limit, _Bucket, str]] = []
+        exceeded_limit: _Limit | None = None
         longest_wait_s = 0.0
         for first_only, limits in self._entries:
             for limit in _matching(limits, interpretations, first_only):
@@ -230,36 +233,42 @@ class RequestLimiter:
                 for key in keys:
                     bucket = limit.bucket(key, now)
                     bucket.requested += 1
-                    counted.append((limit, bucket, key))
-        for limit, bucket, key in counted:
+                    buckets.append((limit, bucket, key))
+        for limit, bucket, key in buckets:
             excess = bucket.used + 1.0 - limit.burst
             if excess > _ROUNDING:
                 wait_s = excess / max(limit.rate(key), _ROUNDING)
-                if exceeded is None or wait_s > longest_wait_s:
-                    exceeded, longest_wait_s = limit, wait_s
-        if exceeded is not None:
+                if exceeded_limit is None or wait_s > longest_wait_s:
+                    exceeded_limit, longest_wait_s = limit, wait_s
+        if exceeded_limit is not None:
             retry_after = headers_of([(b"retry-after", b"%d" % ceil(min(longest_wait_s, WAIT_S_MAX)))])
-            reply = LocalReply(429, RATE_LIMIT, exceeded.text, retry_after)
-            reply.entry = exceeded.entry
+            reply = LocalReply(429, RATE_LIMIT, exceeded_limit.text, retry_after)
+            reply.entry = exceeded_limit.entry
             return reply
-        for _, bucket, _ in counted:
+        for _, bucket, _ in buckets:
             bucket.used += 1.0
             bucket.admitted += 1
         return None
 
     def _interpretations(self, request: Request) -> list[Interpretation]:
-        """The app may receive the path unnormalized, so the limits for all of its interpretations apply."""
+        """Return every way in which the app may interpret a request; empty if there are too many.
+
+        The app may receive the path unnormalized, so the limits for all of its interpretations apply.
+        """
         target = request.target.encode("latin-1")
-        sent = DecodedRequest(RequestView(request.method.encode("latin-1"), target, request.headers))
+        raw_request = DecodedRequest(RequestView(request.method.encode("latin-1"), target, request.headers))
         overrides = overriding_methods(request.method, request.headers) if self._by_method else []
         if len(overrides) > OVERRIDES_MAX:
             return []
         if self._by_method and (request.method == "HEAD" or "HEAD" in overrides):
             overrides.append("GET")  # most apps run their GET handler for HEAD
         try:
-            interpretations = [[normalized_request(request)], *other_interpretations(sent, by_values=self._by_values)]
+            interpretations = [
+                [normalized_request(request)],
+                *other_interpretations(raw_request, by_values=self._by_values),
+            ]
             for method in overrides:
-                interpretations += interpretations_as(method, sent, by_values=self._by_values)
+                interpretations += interpretations_as(method, raw_request, by_values=self._by_values)
         except TooManyInterpretations:
             return []
         return interpretations
@@ -268,10 +277,10 @@ class RequestLimiter:
         """Return the demand on the shared limits since the last call."""
         elapsed_s = max(now - self._reported_at, 0.1) if self._reported_at else 1.0
         self._reported_at = now
-        found: list[Demand] = []
+        demands: list[Demand] = []
         for limit in self._shared:
-            found += limit.demands(elapsed_s)
-        return tuple(found)
+            demands += limit.demands(elapsed_s)
+        return tuple(demands)
 
     def share(self, shares: Iterable[LimitShare]) -> None:
         """Apply this proxy's shares. A key without a share gets the full limit."""

@@ -106,19 +106,19 @@ class ExposedPaths:
     def update(self) -> None:
         """Open and close listeners to match the configuration."""
         me = self._config.self
-        wanted: dict[tuple[str, int], list[ExposedPath]] = {}
+        paths_by_address: dict[tuple[str, int], list[ExposedPath]] = {}
         for item in me.exposed if me is not None else ():
-            wanted.setdefault((_host(me), item.listener_port), []).append(item)
+            paths_by_address.setdefault((_host(me), item.listener_port), []).append(item)
         for address, listener in list(self._listeners.items()):
-            if address not in wanted or listener.target != _target(wanted[address][0]):
+            if address not in paths_by_address or listener.target != _target(paths_by_address[address][0]):
                 del self._listeners[address]
                 listener.drain()
                 self._service.tasks.spawn(listener.http.close())
-        for address, paths in wanted.items():
+        for address, paths in paths_by_address.items():
             if address in self._listeners or self._open(address, paths[0]):
                 self._listeners[address].configure()
                 self._listeners[address].expose(frozenset(path.path for path in paths))
-        self._failed &= wanted.keys()
+        self._failed &= paths_by_address.keys()
         self._sockets.keep(
             "exposed", {host_port(*address): listener.sock for address, listener in self._listeners.items()}
         )

@@ -72,7 +72,7 @@ class HttpAppConnection(SocketChannel):
 
     @property
     def instance(self) -> None:
-        """The connection itself has no instance."""
+        """Always None, because an instance is chosen for each request, not for the connection."""
         return None
 
     @property

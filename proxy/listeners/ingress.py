@@ -76,8 +76,8 @@ class IngressListener:
     @property
     def certificate_error(self) -> str:
         """What is wrong with the listener's certificates; empty if nothing is."""
-        found = self.certificates.warnings(time.time()) if self.certificates is not None else ()
-        return f"listener {self.upstream.name}: {'; '.join(found)}" if found else ""
+        warnings = self.certificates.warnings(time.time()) if self.certificates is not None else ()
+        return f"listener {self.upstream.name}: {'; '.join(warnings)}" if warnings else ""
 
     def tick(self) -> None:
         """Reload changed certificate files, rotate ticket keys, and close slow connections. Called every second."""
@@ -190,7 +190,7 @@ class IngressListener:
 
     @property
     def busy(self) -> bool:
-        """Whether there are clients."""
+        """Whether any client is connected or in a handshake."""
         return bool(self._handshaking or self.upstream.connections)
 
     def close(self) -> None:
@@ -198,7 +198,7 @@ class IngressListener:
         self._abort_overdue(float("inf"))
 
     def record_rejection(self, reason: str, detail: str = "") -> None:
-        """Count and log a connection that was closed."""
+        """Count and log a connection that the listener rejected or closed."""
         self._metrics.count("lictor_refused_total", direction="outbound", reason=reason)
         self._log.warning(f"listener {self.upstream.name} is closing connections: {detail or reason}")
 

@@ -36,7 +36,10 @@ class IngressPort:
         self._hostnames = Hostnames(())
         self._by_hostname: dict[str, IngressListener] = {}
         self._default = members[0][1]
-        """Accepts all connections unless the SNI selects the listener, and counts those that reach no listener."""
+        """The listener that gets all connections, unless the port selects listeners by SNI.
+
+        Connections that reach no listener are counted in its metrics.
+        """
         self._selects_by_sni = False
         self._expects_header = False
         self.update(members)
@@ -46,10 +49,10 @@ class IngressPort:
         self._by_hostname = {spec.hostname: listener for spec, listener in members}
         if self._by_hostname.keys() != self._hostnames.all:
             self._hostnames = Hostnames(self._by_hostname)
-        first, self._default = min(members, key=_default_first)
+        default_spec, self._default = min(members, key=_default_first)
         shared = len(members) > 1
-        self._selects_by_sni = first.passthrough or (shared and first.tls is not None)
-        self._expects_header = first.accepts_proxy_protocol
+        self._selects_by_sni = default_spec.passthrough or (shared and default_spec.tls is not None)
+        self._expects_header = default_spec.accepts_proxy_protocol
         by_host = shared and not self._selects_by_sni
         hosts = {spec.hostname: listener.upstream.virtual_host for spec, listener in members if by_host}
         for spec, listener in members:
@@ -107,9 +110,9 @@ class IngressPort:
             listener.accept(accepted, self._slots)
         else:
             accepted.close(ALERT_UNRECOGNIZED_NAME)
-            sent = f"the SNI {accepted.server_name!r}" if accepted.server_name else "a client without SNI"
+            sni_description = f"the SNI {accepted.server_name!r}" if accepted.server_name else "a client without SNI"
             self._default.record_rejection(
-                "unknown-sni", f"no listener on its port has a Hostname that matches {sent}"
+                "unknown-sni", f"no listener on its port has a Hostname that matches {sni_description}"
             )
 
     def _listener_for(self, server_name: str) -> IngressListener | None:
@@ -135,6 +138,7 @@ class IngressPort:
 def _default_first(member: tuple[IngressListenerSpec, IngressListener]) -> tuple[bool, bool]:
     """Sort key for choosing the default listener.
 
-    Those whose routes failed to compile come last, because they would close the other listeners' connections.
+    Listeners whose routes failed to compile come last, because as the default they would close the other listeners'
+    connections.
     """
     return not member[0].http, bool(member[0].hostname)

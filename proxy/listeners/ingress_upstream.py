@@ -133,7 +133,7 @@ class IngressUpstream(Upstream):
         return any(connection.received not in PROBE_BYTES for connection in self._arrivals or ())
 
     def _restrict_clients(self, lists: ClientAddresses | None) -> None:
-        """Apply the listener's address lists, also to open TCP connections. HTTP has a filter for them."""
+        """Apply the listener's address lists to new and open TCP connections. For HTTP, a filter applies them."""
         self._client_addresses = lists
         self._tcp.client_addresses = AddressLists(lists) if lists is not None else None
         for connection in list(self.connections):
@@ -152,7 +152,7 @@ class IngressUpstream(Upstream):
     def share_port(self, hostname: str, hostnames: Hostnames | None, hosts: dict[str, VirtualHost]) -> None:
         """Record the hostnames on the listener's port; None if no other listener shares the port.
 
-        ``hosts``: the listeners of a plaintext port, among which each request selects one.
+        ``hosts``: the listeners of a shared plaintext port. Each request selects one of them by its ``Host``.
         """
         self.virtual_host.hostnames, self.virtual_host.by_hostname = hostnames if hosts else None, hosts
         self._settings = replace(self._settings, hostname=hostname, port_hostnames=hostnames)

@@ -87,7 +87,7 @@ class MeshListener:
         return len(self.sessions) + len(self.callers)
 
     def describe(self) -> list[dict[str, object]]:
-        """Return the mux sessions as builtins, for the admin endpoint."""
+        """Return the mux sessions as JSON-compatible values, for the admin endpoint."""
         return [{"peer": session.name, "streams": len(session.core.streams)} for session in self.sessions]
 
     def _accept(self, fd: int, address: tuple[Any, ...]) -> None:
@@ -173,7 +173,10 @@ class MeshListener:
         self._metrics.count("lictor_sessions_opened_total", direction="inbound")
 
     def _failed(self, address: str, cause: str, text: str, source: str = "") -> None:
-        """``source``: the service in the peer's verified certificate; empty if there is none."""
+        """Count and log a failed handshake.
+
+        ``source``: the service in the peer's verified certificate; empty if there is none.
+        """
         me = self._config.self
         if source and source not in self._failed_sources:
             if len(self._failed_sources) >= SOURCES_MAX:
@@ -183,7 +186,7 @@ class MeshListener:
         pair = {"source": source, "destination": me.service if me is not None else ""}
         self._metrics.count("lictor_handshake_failures_total", direction="inbound", **pair, cause=cause)
         line = f"public listener closed a connection from {address}: {text}"
-        if cause == "closed":  # as `lictor check` and monitoring probes do
+        if cause == "closed":  # `lictor check` and monitoring probes disconnect like this
             log.debug("%s", line)
         else:
             self._log.warning(line)
@@ -191,7 +194,7 @@ class MeshListener:
     def _check(self, handshake: HandshakeResult) -> None:
         """Raise :class:`BadCertificate` unless a peer may connect.
 
-        A resumed handshake proves only what was true at the full one, so everything is checked again.
+        A resumed handshake proves only what was true at the original handshake, so everything is checked again.
         """
         if (failure := self._peer_error(handshake)) is not None:
             raise failure

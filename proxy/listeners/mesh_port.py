@@ -17,7 +17,7 @@ from raftstate.model.sidecar import SidecarSelf, settings_of
 log = logging.getLogger("lictor.proxy")
 
 PREVIOUS_PORT_S = 5.0
-"""How long the previous port still accepts after a move, until callers have learned the new one."""
+"""How long the old port keeps accepting after a move, so that callers have time to learn the new port."""
 
 
 class MeshPort:
@@ -51,7 +51,7 @@ class MeshPort:
             self._acceptor.stop()
 
     def update_address(self, me: SidecarSelf) -> None:
-        """Move when the registered address changes."""
+        """Move the socket if the registered address has changed."""
         if self._closed or not me.listen_address:
             return
         bind_port = settings_of(me.config).get("bind_port")
@@ -69,7 +69,7 @@ class MeshPort:
             log.warning("%s", self.error)
 
     def _move(self, host: str, port: int) -> None:
-        """Listen on another address. Raises :class:`PortUnavailable`, and then stays at the current one."""
+        """Listen on another address. On failure, keep the current address and raise :class:`PortUnavailable`."""
         current = self._acceptor
         assert current is not None
         address = current.address
@@ -80,7 +80,7 @@ class MeshPort:
             self._previous = current
             asyncio.get_running_loop().call_later(PREVIOUS_PORT_S, current.close)
             return
-        current.close()  # the port is not free on another address until then
+        current.close()  # the same port cannot be bound on another address while this socket is open
         try:
             self._listen_on(bind(host, port))
         except PortUnavailable:

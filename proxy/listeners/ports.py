@@ -18,7 +18,7 @@ log = logging.getLogger("lictor.proxy")
 
 
 class ListenerPorts:
-    """Opens, reuses and closes listening sockets. The roles assign a listener to each."""
+    """Opens, reuses and closes listening sockets. The sidecar or gateway assigns a listener to each."""
 
     def __init__(self, sockets: SocketStore, poller: Poller, *, shared: bool) -> None:
         """``shared``: other worker processes listen on the same ports."""
@@ -26,7 +26,7 @@ class ListenerPorts:
         self.errors: list[str] = []
         """Errors from binding the listeners' ports."""
         self.unbound: dict[str, str] = {}
-        """The same, by listener."""
+        """The same errors, keyed by listener name."""
         self._sockets, self._poller, self._shared = sockets, poller, shared
         self._closed = False
         self._ipv4_only: set[int] = set()

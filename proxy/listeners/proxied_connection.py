@@ -10,7 +10,7 @@ from proxy.router.tcp import AppConnection, TcpCalls
 
 
 class ProxiedConnection(AppConnection):
-    """Sends the header ahead of the client's data, without waiting for any: the app may be the first to speak."""
+    """Sends the header at once, without waiting for data from the client, because the app may speak first."""
 
     def __init__(self, calls: TcpCalls, version: str, accepted: AcceptedSocket) -> None:
         """``version``: ``v1`` or ``v2``."""

@@ -54,11 +54,11 @@ class SlowClients:
                 connection.terminate("it sent no request")
             else:
                 self._keep_watching(connection, now)
-        for connection, (_, before) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
+        for connection, (_, previous_bytes) in list(takewhile(lambda item: item[1][0] <= now, self._watched.items())):
             self._forget(connection)
             if (
                 _waits_since(connection, now - MIN_RATE_WINDOW_S)
-                and _bytes_transferred(connection) - before < MIN_RATE_BYTES
+                and _bytes_transferred(connection) - previous_bytes < MIN_RATE_BYTES
             ):
                 self._on_reject("slow-client")
                 connection.terminate("its client is too slow")

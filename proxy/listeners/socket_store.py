@@ -43,8 +43,11 @@ class SocketStore:
         """``found``: the inherited sockets, by name. ``keep`` and ``forget`` notify a service manager."""
         self._inherited = dict(found or {})
         self.inherited = bool(found)
-        """Whether there was a previous process. If so, nothing is accepted until the configuration is complete:
-        clients can wait, or that process still serves them."""
+        """Whether there was a previous process.
+
+        If so, no connection is accepted until the configuration is complete. Meanwhile, clients wait in the backlog
+        or are still served by the previous process.
+        """
         self._keep, self._forget = keep, forget
         self._started = False
         self._retry_bind_until = 0.0
@@ -81,8 +84,8 @@ class SocketStore:
         sock = self._inherited.pop(stored_name(kind, name), None)
         if sock is None:
             return None
-        bound = sock.getsockname()
-        if _same_address(bound[0], host) and port in (0, bound[1]):
+        bound_address = sock.getsockname()
+        if _same_address(bound_address[0], host) and port in (0, bound_address[1]):
             return sock
         sock.close()
         self._forget(stored_name(kind, name))

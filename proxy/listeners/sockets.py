@@ -38,8 +38,8 @@ def bind(host: str, port: int, first_free_from: int = 0, *, shared: bool = False
 def share(sockets: list[socket.socket], count: int) -> list[socket.socket]:
     """Return ``count`` sockets at the same address as the given ones, among which the kernel distributes connections.
 
-    The first was bound exclusively, so that no other program has the port, and is then opened to the others. Raises
-    :class:`PortUnavailable`.
+    The first socket was bound exclusively, which ensures that no other program has the port. It gets SO_REUSEPORT
+    here so that the others can join it. Raises :class:`PortUnavailable`.
     """
     address = sockets[0].getsockname()
     try:

@@ -80,7 +80,7 @@ class Upstream:
         if spec is not None and (before is None or before.config != spec.config):
             for text in ignored_settings(spec.config)[:20]:
                 log.warning("upstream %s: ignoring the setting %s", self.name, text[:300])
-        removed = self.cluster.update(spec, self._config.self)
+        removed_keys = self.cluster.update(spec, self._config.self)
         self.cluster.options = replace(self.cluster.options, http=self._http_options(self.cluster.options.http))
         router.telemetry.update(spec, self._config.self)
         self._update_routes(spec)
@@ -95,18 +95,18 @@ class Upstream:
                     if connection.instance is not None
                 ],
             )
-        if removed:
-            router.pools.retire(removed)
+        if removed_keys:
+            router.pools.retire(removed_keys)
             calls = [
                 (connection, connection.instance)
                 for connection in self.connections
-                if connection.instance and connection.instance.key in removed
+                if connection.instance and connection.instance.key in removed_keys
             ]
             for call, instance in calls:
                 if isinstance(call, TcpCall):
                     call.switch_instance(self._removal_reason(instance))
             self._terminate_later(GRACE_PERIOD_S, calls)
-        return list(removed)
+        return list(removed_keys)
 
     def _update_routes(self, spec: SidecarUpstream | None) -> None:
         router = self.router
@@ -189,7 +189,7 @@ class Upstream:
                 call.terminate(self._removal_reason(instance))
 
     def drain(self) -> None:
-        """Accept no more requests; HTTP connections close once those in flight finish."""
+        """Accept no more requests. HTTP connections close once their requests in flight finish."""
         if self._http is not None:
             self._http.drain()
         for connection in list(self.connections):

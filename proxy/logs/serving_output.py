@@ -91,7 +91,7 @@ def log_handler() -> logging.Handler:
 @contextmanager
 def serving_output() -> Iterator[None]:
     """Within the block, printing and logging can neither block nor crash this process."""
-    before = sys.stdout, sys.stderr
+    original_streams = sys.stdout, sys.stderr
     out, err = _descriptor(sys.stdout), _descriptor(sys.stderr)
     writers: list[LineWriter] = []
     try:
@@ -110,7 +110,7 @@ def serving_output() -> Iterator[None]:
             stream.flush()
         for writer in writers:
             writer.flush()
-        sys.stdout, sys.stderr = before
+        sys.stdout, sys.stderr = original_streams
 
 
 def _descriptor(stream: TextIO) -> int | None:

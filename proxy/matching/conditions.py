@@ -22,7 +22,9 @@ log = logging.getLogger("lictor.proxy.outbound")
 EVERY_VALUE: Final = 0
 FIRST_VALUE: Final = 1
 LAST_VALUE: Final = 2
-"""Which values of a repeated header are matched. With the first or the last, ``_`` in its name is treated as ``-``.
+"""Which values of a repeated header are matched.
+
+With ``FIRST_VALUE`` or ``LAST_VALUE``, ``_`` in a header's name is treated as ``-``.
 """
 
 
@@ -59,14 +61,14 @@ class DecodedRequest:
 
 def parameters(query: bytes) -> dict[str, str]:
     """Return the first value of each query parameter; empty if there are too many parameters."""
-    found: dict[str, str] = {}
+    first_values: dict[str, str] = {}
     try:
         pairs = parse_qsl(query.decode("latin-1"), keep_blank_values=True, max_num_fields=256)
     except ValueError:
-        return found
+        return first_values
     for name, value in pairs:
-        found.setdefault(name, value)
-    return found
+        first_values.setdefault(name, value)
+    return first_values
 
 
 _Test = Callable[[DecodedRequest], bool]
@@ -104,17 +106,17 @@ class Conditions:
 def _path(match: Match) -> _Test:
     fold = match.case_insensitive
     if match.path_regex:
-        full = full_match(match.path_regex, fold=fold)
-        return lambda request: full(request.path)
-    wanted = match.path_exact or match.path_prefix
+        matches = full_match(match.path_regex, fold=fold)
+        return lambda request: matches(request.path)
+    expected = match.path_exact or match.path_prefix
     if fold:
-        wanted = wanted.lower()
+        expected = expected.lower()
         if match.path_exact:
-            return lambda request: request.path.lower() == wanted
-        return lambda request: request.path.lower().startswith(wanted)
+            return lambda request: request.path.lower() == expected
+        return lambda request: request.path.lower().startswith(expected)
     if match.path_exact:
-        return lambda request: request.path == wanted
-    return lambda request: request.path.startswith(wanted)
+        return lambda request: request.path == expected
+    return lambda request: request.path.startswith(expected)
 
 
 def _header(condition: HeaderMatch) -> _Test:
@@ -140,5 +142,5 @@ def _parameter(condition: QueryCondition) -> _Test:
         return lambda request: request.parameter(name) is not None
     if condition.exact:
         return lambda request: request.parameter(name) == condition.exact
-    full = full_match(condition.regex)
-    return lambda request: (value := request.parameter(name)) is not None and full(value)
+    matches = full_match(condition.regex)
+    return lambda request: (value := request.parameter(name)) is not None and matches(value)

@@ -21,9 +21,9 @@ Interpretation = list[DecodedRequest]
 
 
 def other_interpretations(request: DecodedRequest, *, by_values: bool) -> list[Interpretation]:
-    """Return a request's non-literal interpretations. Set ``by_values`` if the rules also match on headers or query
-    parameters.
+    """Return a request's non-literal interpretations.
 
+    Set ``by_values`` if the rules also match on headers or query parameters.
     Raises :class:`~proxy.matching.path_interpretations.TooManyInterpretations`.
     """
     path = request.path

@@ -45,17 +45,20 @@ class TooManyInterpretations(ValueError):
 
 def path_interpretations(path: str) -> list[set[str]]:
     """Return the common spellings of each interpretation of a path. Raises :class:`TooManyInterpretations`."""
-    sent = _closure({path}, _BEFORE_DECODING)
-    as_sent: dict[str, set[str]] = {}
-    for item in sent:
-        as_sent.setdefault(unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1"), set()).add(item)
-    return [_spellings(item) | as_sent.get(item, set()) for item in _closure(as_sent, _AFTER_DECODING)]
+    encoded_paths = _closure({path}, _BEFORE_DECODING)
+    encoded_by_decoded: dict[str, set[str]] = {}
+    for item in encoded_paths:
+        encoded_by_decoded.setdefault(unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1"), set()).add(item)
+    return [
+        _spellings(item) | encoded_by_decoded.get(item, set())
+        for item in _closure(encoded_by_decoded, _AFTER_DECODING)
+    ]
 
 
 def decoded_path_interpretations(path: str) -> set[str]:
     """Return each interpretation of a path as text. Raises :class:`TooManyInterpretations`."""
-    sent = _closure({path}, _BEFORE_DECODING)
-    decoded = {unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1") for item in sent}
+    encoded_paths = _closure({path}, _BEFORE_DECODING)
+    decoded = {unquote(_ESCAPED_SLASH.sub(_KEPT_SLASH, item), "latin-1") for item in encoded_paths}
     return {_text(item) for item in _closure(decoded, _AFTER_DECODING)}
 
 
@@ -70,7 +73,8 @@ def escapes_prefix(prefix: str, rest: str) -> bool:
     floor = 1 if last_segment else 0
     depth = 0
     for segment in (last_segment + rest).split("/"):
-        # Within one segment as sent, only ".." counts: an escaped slash may not be a separator to the app.
+        # A raw segment adds at most one level, because the app might not treat an escaped slash as a separator.
+        # Every ".." inside the segment still removes one level.
         decoded = _decode_leniently(unquote(unquote(segment, "latin-1"), "latin-1"))
         names = [re.split("[;#]", name)[0] for name in _SEPARATOR.split(decoded)]
         if ".." in names:
@@ -84,16 +88,16 @@ def escapes_prefix(prefix: str, rest: str) -> bool:
 
 def _closure(paths: Iterable[str], steps: tuple[_Step, ...]) -> set[str]:
     """Return the paths, and the results of applying the steps to them in any order."""
-    found = set(paths)
-    pending = list(found)
+    results = set(paths)
+    pending = list(results)
     while pending:
         path = pending.pop()
-        if len(found) > INTERPRETATIONS_MAX or len(found) * len(path) > INTERPRETATIONS_BYTES_MAX:
+        if len(results) > INTERPRETATIONS_MAX or len(results) * len(path) > INTERPRETATIONS_BYTES_MAX:
             raise TooManyInterpretations("the path has too many possible interpretations")
-        new = {step(path) for step in steps} - found
-        found |= new
+        new = {step(path) for step in steps} - results
+        results |= new
         pending += new
-    return found
+    return results
 
 
 def _spellings(decoded: str) -> set[str]:

@@ -24,17 +24,17 @@ def value_test(match: HeaderMatch) -> Callable[[bytes], bool]:
 
 
 def _plain_test(match: HeaderMatch) -> Callable[[bytes], bool]:
-    wanted = (match.exact or match.prefix or match.suffix or match.contains).encode()
+    expected = (match.exact or match.prefix or match.suffix or match.contains).encode()
     if match.ignore_case:
-        wanted = wanted.lower()
+        expected = expected.lower()
     if match.exact:
-        return lambda value: value == wanted
+        return lambda value: value == expected
     if match.prefix:
-        return lambda value: value.startswith(wanted)
+        return lambda value: value.startswith(expected)
     if match.suffix:
-        return lambda value: value.endswith(wanted)
+        return lambda value: value.endswith(expected)
     if match.contains:
-        return lambda value: wanted in value
+        return lambda value: expected in value
     matches = full_match(match.regex)
     # Bytes that are not UTF-8 are read as Latin-1, since "." would not match them otherwise.
     return lambda value: matches(_text(value))

@@ -10,7 +10,10 @@ CLIENT_CERT: Final = b"x-forwarded-client-cert"
 CALLER_RETRIES: Final = b"x-lictor-caller-retries"
 """Asks the destination's sidecar to pass on the app's resets, because the caller counts and retries them."""
 ONLY_WITH_HYPHENS: Final = frozenset((b"content-length", b"transfer-encoding", CLIENT_CERT))
-"""CGI-like apps read ``_`` and ``.`` as ``-``. The codecs drop such spellings, which forge identity or framing."""
+"""Header names that are accepted only when spelled with hyphens.
+
+CGI-like apps read ``_`` and ``.`` as ``-``. The codecs drop such spellings, which could forge identity or framing.
+"""
 _METHOD_NAMES: Final = {
     name.encode(): name for name in ("GET", "HEAD", "POST", "PUT", "DELETE", "PATCH", "OPTIONS", "TRACE", "CONNECT")
 }

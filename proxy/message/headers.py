@@ -36,13 +36,13 @@ class HeaderNames:
 
     def __init__(self, names: Iterable[bytes], prefixes: Iterable[bytes] = ()) -> None:
         self._patterns: list[tuple[_Pattern, ...]] = [()] * 32
-        """By the low five bits of their first byte."""
+        """The patterns, grouped by the low five bits of their first byte."""
         patterns = [_Pattern(name, is_prefix=False) for name in names if name]
         for pattern in patterns + [_Pattern(prefix, is_prefix=True) for prefix in prefixes]:
             self._patterns[pattern.text[0] & 31] += (pattern,)
 
     def includes(self, text: bytes, at: i64 = 0) -> bool:
-        """Whether the name at this offset, which ends with ``text`` or at a colon, is one of the names."""
+        """Whether the name at offset ``at`` is included. The name runs to a colon or to the end of ``text``."""
         first: i64 = text[at] if at < len(text) else 0
         for pattern in self._patterns[FOLD[first] & 31]:
             if has_translated_at(text, at, pattern.text, FOLD):
@@ -131,15 +131,15 @@ class Headers:
             remaining = [field for field in fields if not names.includes(field[0])]
             return self if len(remaining) == len(fields) else Headers(remaining)
         pieces: list[bytes] = []
-        run: i64 = 0  # the offset after the last line that was removed
+        run_start: i64 = 0  # the offset after the last line that was removed
         at: i64 = 0
         while at < len(block):
             end = line_end(block, at + 2)
             if names.includes(block, at + 2):
-                pieces.append(block[run:at])
-                run = end
+                pieces.append(block[run_start:at])
+                run_start = end
             at = end
-        return Headers(None, b"".join([*pieces, block[run:]])) if run else self
+        return Headers(None, b"".join([*pieces, block[run_start:]])) if run_start else self
 
     def without_underscores(self) -> Headers:
         """Return the headers whose names have no underscore."""
@@ -178,24 +178,26 @@ class Headers:
             fields: list[Any] = self.fields()  # as above
             if exact:
                 return [field[1] for field in fields if field[0] == name]
-            plain = folded(name)
-            return [field[1] for field in fields if len(field[0]) == len(plain) and folded(field[0]) == plain]
-        found: list[bytes] = []
-        wanted, table = (name, LOWER) if exact else (folded(name), FOLD)
+            folded_name = folded(name)
+            return [
+                field[1] for field in fields if len(field[0]) == len(folded_name) and folded(field[0]) == folded_name
+            ]
+        values: list[bytes] = []
+        search_name, table = (name, LOWER) if exact else (folded(name), FOLD)
         at: i64 = 0
         while at < len(block):
             colon: i64 = at + 2 + len(name)
             end = line_end(block, at + 2)
-            if colon < end and block[colon] == COLON and has_translated_at(block, at + 2, wanted, table):
-                found.append(_value(block, colon + 1, end))
+            if colon < end and block[colon] == COLON and has_translated_at(block, at + 2, search_name, table):
+                values.append(_value(block, colon + 1, end))
             at = end
-        return found
+        return values
 
 
 def headers_of(fields: Iterable[Field]) -> Headers:
     """Return headers in both forms, to be added to messages. HTTP/1.1 keeps the case of their names."""
-    provided = list(fields)
-    return Headers([(name.lower(), value) for name, value in provided], _block_of(provided))
+    field_list = list(fields)
+    return Headers([(name.lower(), value) for name, value in field_list], _block_of(field_list))
 
 
 def _value(block: bytes, start: i64, end: i64) -> bytes:

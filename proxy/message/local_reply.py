@@ -27,7 +27,7 @@ class Reason:
     def __init__(self, code: str, origin: str, *, public: bool = False) -> None:
         self.code = code
         self.origin = origin
-        """The coarser ``origin`` of metrics and the access log."""
+        """A coarser category than the code. It is the ``origin`` in metrics and the access log."""
         self.public = public
         """Whether the message may be shown to ingress clients: it names nothing inside the mesh."""
 

@@ -1,4 +1,4 @@
-"""Downstream HTTP/1.1 connections: each request passes the pipeline, and its bytes are pumped to and from a server.
+"""Downstream HTTP/1.1 connections: runs each request through the pipeline, and relays it and its response.
 
 :mod:`proxy.http.h1.request_reader` reads the requests. Subclasses in :mod:`proxy.router` provide the server.
 """
@@ -45,8 +45,10 @@ class Http1Connection(RequestReader):
         self._server: UpstreamConnection | None = None
         """The connection on which the active request is sent."""
         self._connection_auth = False
-        """Whether the client uses connection-based authentication, such as NTLM. Its upstream connection is then
-        never shared, and the two end together."""
+        """Whether the client uses connection-based authentication, such as NTLM.
+
+        If so, its upstream connection is never shared, and the two connections close together.
+        """
         self._stalled = False
         """Whether the response has paused since the client half-closed."""
         manager.add(self)
@@ -74,7 +76,7 @@ class Http1Connection(RequestReader):
         return False
 
     def _release_server(self, server: UpstreamConnection, status: int) -> None:
-        """Release the upstream connection after a complete response. It is reusable unless it is ``lost``."""
+        """Release the upstream connection after a complete response. It can be reused unless ``lost`` is set."""
 
     def _bad_gateway(self, failure: str) -> None:
         """Reply that the server sent no valid response."""
@@ -438,11 +440,11 @@ class Http1Connection(RequestReader):
         if exchange.timeouts is not None:
             exchange.timeouts.upgraded()
             self._schedule_deadline(exchange.timeouts)
-        early = [*message.body, self._parser.after_upgrade or b"", *self._backlog]
+        early_data = [*message.body, self._parser.after_upgrade or b"", *self._backlog]
         self._backlog.clear()
         on_activity = self._record_activity if self.deadline != NEVER else None
         Tunnel(self._channel, server.channel, self._tunnel_ended, on_activity)
-        for data in early:
+        for data in early_data:
             if data:
                 server.channel.write(data)
         if rest:

@@ -52,7 +52,7 @@ _AUTHORITY: Final = re.compile(rb"(?:[A-Za-z0-9._~%!$&'()*+,;=\-]+|\[[0-9A-Fa-f:
 """The target of a CONNECT (RFC 9112, section 3.2.3)."""
 _UPGRADE: Final = re.compile(rb"[A-Za-z0-9!#$%&'*+.^_`|~\-]+(?:/[A-Za-z0-9!#$%&'*+.^_`|~\-]+)?")
 _CARRIES_REQUESTS: Final = frozenset((b"h2c", b"h2", b"http", b"tls"))
-"""Upgrades to these protocols are never forwarded, because their requests would bypass the permissions."""
+"""Upgrades to these protocols are never forwarded: requests sent over them would bypass intention permissions."""
 _VIA: Final = b"\r\nvia: 1.1 lictor"
 _VIA_HTTP10: Final = b"\r\nvia: 1.0 lictor"
 """For a request that came as HTTP/1.0 (RFC 9110, section 7.6.3)."""
@@ -61,12 +61,12 @@ _PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus
 _STATUS_DIGITS: Final = {status.value: b"%d" % status.value for status in HTTPStatus}
 _WHITESPACE: Final = (b" ", b"\t")
 LENGTH_DIGITS_MAX: Final = 20
-"""The length of a 64-bit number. Python cannot parse numbers with thousands of digits."""
+"""The number of digits in the largest 64-bit number. Python cannot parse numbers with thousands of digits."""
 _CONNECTION_AUTH: Final = re.compile(rb"(?:^|,)[ \t]*(?:NTLM|Negotiate|Nego2|Kerberos)(?![^ \t,])", re.IGNORECASE)
-"""Connection-based authentication schemes. They would also authenticate the connection's next user."""
+"""Connection-based authentication schemes. On a shared connection, they would authenticate other clients too."""
 
 _kinds_by_spelling: Final[dict[bytes, int]] = {}
-"""A bounded cache."""
+"""A bounded cache of header kinds, keyed by the header name as it was received."""
 
 
 def _kind_of(name: bytes) -> int:
@@ -323,7 +323,7 @@ def read_response_head(status: int, reason: bytes, raw: Sequence[Field]) -> Http
             if head.length is not None or not value.isdigit() or len(value) > LENGTH_DIGITS_MAX:
                 raise BadResponse("the app's Content-Length is not one number")
             head.length = int(value)
-            if status < 200 or status == 204:  # RFC 9110, section 8.6: these have none
+            if status < 200 or status == 204:  # these must not have a Content-Length (RFC 9110, section 8.6)
                 continue
         lines += (b"\r\n", name, b": ", value)
     head.headers = Headers(None, b"".join(lines))

@@ -1,4 +1,4 @@
-"""Rewrites heads that llhttp rejects, although RFC 9110 and 9112 permit them, into a form that it accepts.
+"""Rewrites heads that RFC 9110 and 9112 permit but llhttp rejects, so that llhttp accepts them.
 
 - An unknown request method is replaced by POST, and the caller restores it.
 - Non-ASCII bytes in a request target are replaced, and the caller restores them too.
@@ -8,8 +8,9 @@
 - Folded response headers are joined with a space, and whitespace before the colon is removed (RFC 9112, sections 5.2
   and 5.1).
 
-The strict parser then reads the result, so any other defect is still rejected. So is a method that differs from a
-registered one only in case: an app that ignores case would see a method that no permission has checked.
+The strict parser then reads the result, so any other defect is still rejected. A method that differs from a
+registered method only in case is also rejected, because an app that ignores case would see a method that no
+permission has checked.
 """
 
 from __future__ import annotations
@@ -90,7 +91,7 @@ class HeadRewriter:
         self.method = b""
         """The request's real method, if the rewritten head has POST instead; otherwise empty."""
         self.target = b""
-        """The request's real target, if the rewritten head has another; otherwise empty."""
+        """The request's real target, if it was replaced in the rewritten head; otherwise empty."""
         self._is_request = is_request
         self._data = bytearray()
         self._searched = 0
@@ -112,10 +113,10 @@ class HeadRewriter:
                 del buffered[0]  # empty lines before a message are skipped (RFC 9112, section 2.2)
             if self._is_request:
                 self._check_method(bytes(buffered[: _METHOD_BYTES_MAX + 1]))
-        first = buffered.find(b"\n")
-        if first < 0:
+        first_line_end = buffered.find(b"\n")
+        if first_line_end < 0:
             return None
-        bare_lf = buffered[first - 1 : first] != b"\r"
+        bare_lf = buffered[first_line_end - 1 : first_line_end] != b"\r"
         if bare_lf and self._is_request and not buffered.startswith(b"CONNECT "):
             raise InvalidHead("its lines end in a bare line feed")
         terminator = b"\n\n" if bare_lf else b"\r\n\r\n"
@@ -161,9 +162,9 @@ def _unfold_headers(head: bytes) -> bytes:
 
 def _merge_content_lengths(head: bytes) -> bytes:
     """Return the head with duplicate ``Content-Length`` headers merged, if they are all equal."""
-    found: list[bytes] = _LENGTH.findall(head)
-    values = {value.strip(b" \t") for item in found for value in item.split(b",")}
-    if len(values) != 1 or found == list(values):
+    header_values: list[bytes] = _LENGTH.findall(head)
+    values = {value.strip(b" \t") for item in header_values for value in item.split(b",")}
+    if len(values) != 1 or header_values == list(values):
         return head
     end = head.index(b"\r\n")
     return head[:end] + b"\r\nContent-Length: " + values.pop() + _LENGTH.sub(b"", head[end:])

@@ -43,9 +43,9 @@ class Message:
     def __init__(self, head: Http1Request | None, rejection: BadRequest | None = None) -> None:
         self.head = head
         self.rejection = rejection
-        """If set, this reply is sent and the connection is closed.
+        """If set, this error is sent as the reply and the connection is closed.
 
-        On a message with a head, the body is malformed.
+        If the message also has a head, the error is in its body.
         """
         self.body: list[bytes] = []
         """Parsed pieces of the body that the caller has not consumed yet."""
@@ -84,11 +84,11 @@ class RequestParser:
         self._rewriter: HeadRewriter | None = None
         """A head that llhttp rejected, and that may be rewritten once it is complete."""
         self._rewritten = False
-        """Whether the head that is parsed was rewritten."""
+        """Whether the head being parsed was rewritten."""
         self._method = b""
-        """The request's method, if the rewritten head has another."""
+        """The request's real method, if it was replaced in the rewritten head."""
         self._target = b""
-        """Likewise for its target."""
+        """The request's real target, if it was replaced in the rewritten head."""
         self._scanner = HeadScanner(options.head_bytes_max, options.header_count_max)
         self._scanned: Http1Request | None = None
         """The head that :data:`_CHUNKED_HEAD` stands for."""
@@ -101,17 +101,17 @@ class RequestParser:
         """Created when it is first needed."""
         self._fields: list[Field] = []
         self._head_text: bytes | None = b""
-        """The received part of an incomplete head, after the :attr:`_complete_before` requests that came with it.
+        """The bytes received for an incomplete head; None if they are unknown or too long to keep.
 
-        None if it is unknown or too long to keep.
+        They start with the :attr:`_complete_before` complete requests that arrived together with the head.
         """
         self._complete_before = 0
         self._url = b""
         self._message: Message | None = None
         self._body_remaining = 0
-        """Bytes that are left of the body, unless it is chunked."""
+        """Remaining bytes of the body, unless it is chunked."""
         self._upgrade_body_remaining = 0
-        """Bytes that are left of the body of a request for an upgrade."""
+        """Remaining bytes of an upgrade request's body."""
         self._fed_bytes = 0
         self._error: BadRequest | None = None
         self._incomplete_bytes = 0
@@ -245,7 +245,7 @@ class RequestParser:
     def _keep_head_text(self, data: bytes, completed: int) -> None:
         """Keep the start of a head, in case llhttp rejects the rest.
 
-        ``completed`` is the number of requests that ``data`` completed before it.
+        ``completed`` is the number of requests that ended in ``data`` before this head began.
         """
         text = self._head_text
         if text is not None:
@@ -349,15 +349,15 @@ class RequestParser:
 
     def _feed_body_before_switch(self, data: bytes) -> None:
         """Consume the body of an upgrade request, and buffer what follows it."""
-        message, left = self._message, self._upgrade_body_remaining
+        message, remaining = self._message, self._upgrade_body_remaining
         if message is None or not data:
             return
-        message.body.append(data[:left])
-        self._upgrade_body_remaining = max(0, left - len(data))
+        message.body.append(data[:remaining])
+        self._upgrade_body_remaining = max(0, remaining - len(data))
         if not self._upgrade_body_remaining:
             message.complete = True
             self._message = None
-            self.after_upgrade = data[left:]
+            self.after_upgrade = data[remaining:]
 
     def _check_size(self, url: bytes, fields: list[Field]) -> None:
         if (
@@ -409,7 +409,7 @@ class RequestParser:
     def on_message_complete(self) -> None:
         message = self._message
         if message is None:
-            return  # a request for an upgrade
+            return  # an upgrade request
         message.complete = True
         self._message = None
         if self._fields:

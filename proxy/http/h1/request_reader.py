@@ -84,7 +84,7 @@ class RequestReader(ChannelProtocol):
         raise NotImplementedError
 
     def _half_close_upstream(self) -> None:
-        """Half-close the upstream connection, once: no further request follows, and the client may be gone."""
+        """Half-close the upstream connection: no more requests follow, and the client may be gone. Idempotent."""
         raise NotImplementedError
 
     def abort(self, error: Exception | None = None) -> None:

@@ -1,11 +1,11 @@
 """Fast path: validates a simple HTTP/1.1 head in one pass, and keeps its headers as a slice of the received bytes.
 
-A head is *simple* if it has arrived whole, is printable ASCII, has each header in the form ``name: value`` in which
-it would be forwarded, and uses no feature beyond keep-alive and the two kinds of body framing. Nearly all heads are.
+A head is *simple* if it is complete, is printable ASCII, has each header exactly in the form ``name: value``, and
+uses no feature beyond keep-alive and the two kinds of body framing. Nearly all heads are simple.
 
-The scanner rejects nothing. For any other head it returns None, and llhttp decides. For a simple head both give
-the same result, which ``tests/property/test_http_scanner.py`` checks. As plain Python the scanner is slower than
-llhttp, so it then returns None for every head.
+The scanner rejects nothing. It returns None for a head that is not simple, and llhttp parses that head. For a simple
+head both give the same result, which ``tests/property/test_http_scanner.py`` checks. When it is not compiled, the
+scanner is slower than llhttp, so it returns None for every head.
 """
 
 from __future__ import annotations

@@ -75,18 +75,18 @@ class TransformedResponse:
         self._client.server_full(server, full)
 
     def _process(self, server: UpstreamConnection) -> None:
-        waiting = self._input
-        while waiting and self._budget:
-            piece = waiting.popleft()
+        pending_input = self._input
+        while pending_input and self._budget:
+            piece = pending_input.popleft()
             if len(piece) > self._budget:
-                waiting.appendleft(piece[self._budget :])
+                pending_input.appendleft(piece[self._budget :])
                 piece = piece[: self._budget]
             self._budget -= len(piece)
-            self._add(self._transform.convert(bytes(piece), more=self._complete or bool(waiting)))
-        finished = self._complete and not waiting and not self._deferred
+            self._add(self._transform.convert(bytes(piece), more=self._complete or bool(pending_input)))
+        finished = self._complete and not pending_input and not self._deferred
         if finished:
             self._finish(server.trailers)
-        elif waiting:
+        elif pending_input:
             if not self._complete:
                 server.channel.pause_reading()
             if not self._deferred:
@@ -97,7 +97,7 @@ class TransformedResponse:
             self._client.response_output(server, output)
         if finished:
             if not server.lost:
-                server.channel.resume_reading()  # it may return to the pool
+                server.channel.resume_reading()  # the connection may return to the pool
             server.attach(self._client)
             self._client.response_complete(server)
 

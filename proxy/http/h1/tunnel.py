@@ -32,7 +32,7 @@ class Tunnel:
 
 
 class _Side:
-    """The peer of one channel, which passes everything on to the other."""
+    """The peer of one of the two channels. It passes everything on to the other channel."""
 
     __slots__ = ("_tunnel", "peer")
 

@@ -37,7 +37,7 @@ def _was_requested(switched: bytes, requested: bytes) -> bool:
 
 
 def _other_protocol(before: bytes, data: Data) -> str:
-    """Return the app's protocol, if its first bytes show one that is often misconfigured as HTTP/1.1."""
+    """Return an error message if the app's first bytes are TLS or HTTP/2, which is a common misconfiguration."""
     first = (before + bytes(data[:4]))[:4]
     if first[:2] == b"\x15\x03":
         return "the app responds with TLS instead of HTTP: it expects HTTPS"
@@ -49,7 +49,7 @@ def _other_protocol(before: bytes, data: Data) -> str:
 class ResponseHandler(Protocol):
     """Receives responses: the downstream connection whose request is in flight.
 
-    Each call passes the upstream connection, because a call may arrive after that was released.
+    Each method gets the upstream connection, because it may be called after the handler released that connection.
     """
 
     def response_head(self, server: UpstreamConnection, head: Http1Response) -> bool:
@@ -75,7 +75,7 @@ class ResponseHandler(Protocol):
 
 
 class UpstreamConnection(ChannelProtocol):
-    """A connection to a server, as the peer of its channel: dial with it, then set :attr:`channel`."""
+    """A connection to a server. Pass it as the channel's peer when dialing, then set :attr:`channel`."""
 
     request: Http1Request
     """The request in flight, or the last one."""
@@ -94,7 +94,7 @@ class UpstreamConnection(ChannelProtocol):
         """Requests sent, the one in flight included."""
         self.reusable = True
         self.keep_client = True
-        """Whether the client's connection can stay open after this response; final once the head was received."""
+        """Whether the client's connection can stay open after this response. Fixed once the head has arrived."""
         self.informational: list[Http1Response] = []
         """For a translated response: the informational heads that the handler has not consumed yet."""
         self.trailers = b""
@@ -134,7 +134,7 @@ class UpstreamConnection(ChannelProtocol):
     def begin(self, request: Http1Request, *, keep_client: bool, translated: bool = False) -> None:
         """Expect the response to ``request``. With ``keep_client``, the client connection may stay open after it.
 
-        The output of a ``translated`` response is its body without framing; an empty piece signals any other event.
+        A ``translated`` response is output as its body only, without framing. An empty piece signals a new head.
         """
         self._translated = translated
         self.trailers = b""
@@ -150,8 +150,8 @@ class UpstreamConnection(ChannelProtocol):
     def remove_framing(self) -> list[bytes]:
         """Treat the response whose head is being handled as translated. Return the output that precedes it."""
         self._translated = True
-        earlier, self._out = self._out, []
-        return earlier
+        earlier_output, self._out = self._out, []
+        return earlier_output
 
     def end_requests(self) -> bool:
         """Half-close the connection, still expecting the response in flight. Return False if already done."""

@@ -1,7 +1,7 @@
 """Flushes HTTP/2 connections once for each batch of events.
 
-HTTP/1.1 responses arrive one by one, each on its own connection. Batching sends those for one client in one TLS
-record and one system call.
+HTTP/1.1 responses arrive one by one, each on its own connection. With batching, all responses for one client go out
+in one TLS record and one system call.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ class BatchFlusher(TransportProtocol):
         self._buffered = 0
 
     def add(self, owner: ExchangeOwner, size: int) -> None:
-        """Flush a connection that has buffered ``size`` more bytes: after the batch, or now if there is none."""
+        """Flush a connection that has buffered ``size`` more bytes when the batch ends, or now if not in a batch."""
         poller = self._poller
         if poller is None or not poller.in_batch:
             owner.flush()

@@ -72,7 +72,7 @@ BLOCK_FRAMES_MAX: Final = 64
 BLOCK_BYTES_MAX: Final = 128 * 1024
 """Maximum size of an encoded header block: twice the limit of the decoded field list."""
 REFUSED_STREAMS_MAX: Final = 1000
-"""Streams refused for exceeding our limit before the connection ends with ENHANCE_YOUR_CALM."""
+"""How many streams may be refused for exceeding our limit before the connection ends with ENHANCE_YOUR_CALM."""
 INFORMATIONAL_MAX: Final = 100
 """Informational responses allowed for one request; no flow-control window limits them."""
 _WAKE_UP_PAYLOAD: Final = b"finished"
@@ -225,7 +225,7 @@ class Http2Core(FrameSender):
         if stream is None or stream.end_received:
             if stream is None and self._is_idle(stream_id):
                 raise protocol_error("DATA on an idle stream")
-            # It was in flight when the stream was reset, or breaks the rules; either way it is dropped.
+            # The frame was in flight when the stream was reset, or it violates the protocol. Either way, drop it.
             self._return_to_connection(flow_bytes)
             self._reset_closed_stream(stream_id, events)
             return

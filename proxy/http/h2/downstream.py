@@ -68,7 +68,7 @@ class Http2Connection(StreamRelay):
         self._windows_grew = False
         """The connection's window or the initial window changed, so all streams try to send after the batch."""
         self._draining = False
-        """The client was asked to open no more streams; the connection ends with the last one."""
+        """The client was asked to open no more streams; the connection closes when its last stream ends."""
         self._drain_acknowledged = False
         """The client has acknowledged the drain, so any further streams are refused."""
         self._done = False
@@ -100,15 +100,15 @@ class Http2Connection(StreamRelay):
 
         A client that has received no part of the response gets the local reply, and a gRPC client gets a status.
         """
-        ended = 0
+        ended_count = 0
         self.now = monotonic()
         for exchange in list(self._exchanges.values()):
             reply = exchange.pipeline.on_policy_change(exchange)
             if reply is not None:
                 self._revoke(exchange, reply)
-                ended += 1
+                ended_count += 1
         self.flush()
-        return ended
+        return ended_count
 
     def waiting_for_client(self, since: float) -> bool:
         """Whether a request from before ``since`` is waiting for its client. gRPC calls are exempt."""
@@ -133,7 +133,7 @@ class Http2Connection(StreamRelay):
             self._finish()
 
     def drain(self) -> None:
-        """Ask the client to open no more streams, serve those already in transit, and close after the last one."""
+        """Ask the client to open no more streams, serve the streams in flight, and then close."""
         if not self._draining and not self._done:
             self._draining = True
             self.now = monotonic()
@@ -161,7 +161,7 @@ class Http2Connection(StreamRelay):
                 self._timed_out(exchange)
         idle = not overdue and not self._exchanges
         if idle and self._draining:
-            self._drain_acknowledged = True  # or it has stopped responding
+            self._drain_acknowledged = True  # the client did not acknowledge in time; stop waiting
         self.flush()
         if self._done:
             return
@@ -232,7 +232,7 @@ class Http2Connection(StreamRelay):
     def _client_reset(self, event: StreamReset) -> None:
         exchange = self._exchanges.get(event.stream_id)
         if exchange is None and (not event.text or event.stream_id in self._responded_early):
-            return  # already responded; curl then ends its upload short of the Content-Length
+            return  # we already responded, and curl then ends its upload short of the Content-Length
         if event.text:
             self._manager.burst_log.warning(f"rejected a request from {self.client.name}: {event.text}")
         if exchange is not None:

@@ -48,8 +48,10 @@ def _ignore_writable(endpoint: Http2Endpoint) -> None:
 
 
 class Http2Endpoint(StreamPeer):
-    """The peer of a channel that speaks HTTP/2. Its callbacks report events, the end, and that the channel is
-    writable again."""
+    """The peer of a channel that speaks HTTP/2.
+
+    Its callbacks report received events, the end of the connection, and the end of backpressure.
+    """
 
     def __init__(
         self,
@@ -162,8 +164,8 @@ class Http2Endpoint(StreamPeer):
     def drain(self) -> None:
         """Ask the peer to open no more streams.
 
-        A :class:`~proxy.http.h2.events.PingAcknowledged` follows once it has read that. RFC 9113 (section 6.8)
-        requires serving new streams until then.
+        A :class:`~proxy.http.h2.events.PingAcknowledged` event follows once the peer has read the GOAWAY. RFC 9113
+        (section 6.8) requires serving new streams until then.
         """
         self.go_away()
         if not self.closed:

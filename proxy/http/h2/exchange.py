@@ -15,11 +15,11 @@ from proxy.http.pipeline import NO_FILTERS
 from proxy.http.timeouts import NEVER
 
 COALESCE_BYTES: Final = 16 * 1024
-"""Small pieces are joined up to this size: thousands of single bytes would otherwise each be an object."""
+"""Small pieces are joined up to this size, so that thousands of one-byte pieces do not each need an object."""
 
 
 class StreamPeer:
-    """One side of exchanges, as the other side sends to it. Data for a stream that has ended is dropped."""
+    """The interface for sending to the client or server of an exchange. Data for an ended stream is dropped."""
 
     def sendable_bytes(self, stream_id: int) -> int:
         """Return how many bytes may be sent in one piece now; -1 if the stream has ended."""
@@ -46,7 +46,7 @@ class StreamPeer:
 
 
 class Upstream(StreamPeer):
-    """The server's side of exchanges: an HTTP/2 connection, or the translation to HTTP/1.1."""
+    """The server side of an exchange: an HTTP/2 connection, or a translator to HTTP/1.1."""
 
     def open(self, exchange: StreamExchange) -> bool:
         """Send the request's head and become the exchange's ``server``. Return False if that is not possible."""
@@ -64,7 +64,7 @@ class ExchangeOwner:
     """The interface through which an upstream connection calls an exchange's downstream connection."""
 
     now: float = 0.0
-    """The time of the current batch of events, by ``time.monotonic``, the clock of all event loops."""
+    """The time of the current batch of events. It comes from ``time.monotonic``, which all event loops use."""
 
     def response_began(self, exchange: StreamExchange, status: int, message: FieldList, *, end: bool) -> None:
         """Handle the head of a final or informational response."""
@@ -94,7 +94,7 @@ class ExchangeOwner:
         raise NotImplementedError
 
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
-        """Handle the loss of the upstream connection, or a stream error, which ends this stream alone."""
+        """Handle the loss of the upstream connection, or a stream error that affects only this exchange."""
         raise NotImplementedError
 
     def flush(self) -> None:
@@ -143,7 +143,7 @@ class StreamExchange(Exchange):
         self.request_ended = False
         """Whether all of the request was forwarded."""
         self.replay: ReplayBuffer | None = None
-        """What was sent of the request's body, while the request may have to be sent again."""
+        """The part of the request body that was already sent, kept while the request may be retried."""
         self.stale_connection = False
         """Whether the last attempt was sent on an idle connection that the server had closed already."""
         self.not_processed_count = 0
@@ -151,7 +151,7 @@ class StreamExchange(Exchange):
         self.to_server: list[Part] = []
         self.to_client: list[Part] = []
         self.transformed: Part | None = None
-        """Output of the response's transform that waits for the client."""
+        """Transformed response data that has not been sent to the client yet."""
         self.transform_budget = TURN_BYTES
         """Bytes that may be transformed before yielding to the event loop; -1 while yielding."""
 
@@ -214,7 +214,7 @@ class ReplayBuffer:
     def __init__(self, limit: int) -> None:
         self.parts: list[Part] = []
         self.discarded = False
-        """True once more was sent than is stored, or a response has begun: the request cannot be sent again."""
+        """Set when the body exceeds the limit or a response begins. The request can then no longer be retried."""
         self.size = 0
         """Bytes stored."""
         self._limit = limit
@@ -256,7 +256,7 @@ def pump(
 ) -> bool:
     """Send as many parts as flow control allows; return whether the end of the message was sent.
 
-    The sent bytes are acknowledged to the source, unless that is None.
+    The sent bytes are acknowledged to ``source``, if there is one.
     """
     while parts:
         part = parts[0]
@@ -279,10 +279,10 @@ def pump(
                     replay.add(piece, end=False)
                 part.data = part.data[room:]
                 exchange.waiting_bytes -= room
-                granted = room if room < part.flow_bytes else part.flow_bytes
-                part.flow_bytes -= granted
+                credit = room if room < part.flow_bytes else part.flow_bytes
+                part.flow_bytes -= credit
                 if source is not None:
-                    source.acknowledge(source_id, granted)
+                    source.acknowledge(source_id, credit)
                 continue
         parts.pop(0)
         exchange.waiting_bytes -= size

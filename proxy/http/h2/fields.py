@@ -15,12 +15,15 @@ from proxy.message.headers import Field
 from proxy.message.octets import COLON, CR, LF, SPACE, octet_set, printable_end, span_end
 
 Pair = tuple[bytes, ...]
-"""A field as an object. Compiled code would copy a ``Field``, which is slow and loses the never-indexed flag."""
+"""A field, typed as a variable-length tuple so that compiled code passes it by reference.
+
+Compiled code would copy a ``Field``, which is slow and loses the never-indexed flag.
+"""
 
 FIELD_BYTES: Final = 32
 """Overhead of a field in addition to its bytes (RFC 9113, section 6.5.2; RFC 7541, section 4.1)."""
 UNKNOWN: Final = -1
-"""The length is not declared."""
+"""Stands for a length that is not declared or not computed yet."""
 _TAB: Final = 0x09
 _LENGTH_DIGITS_MAX: Final = 18
 _GRPC: Final = b"application/grpc"
@@ -49,7 +52,7 @@ KINDS: Final[dict[bytes, int]] = {
     CLIENT_CERT: DROPPED,
     **{spelling: DROPPED for name in ONLY_WITH_HYPHENS for spelling in _other_spellings(name)},
 }  # fmt: skip
-"""The kinds of the regular fields that are not PLAIN. The dropped ones could forge identity or framing."""
+"""The kinds of the regular fields that are not PLAIN. DROPPED fields could forge identity or framing."""
 
 
 def pairs(fields: Any) -> list[Pair]:
@@ -138,7 +141,7 @@ def joined_cookie(crumbs: list[Pair]) -> Pair:
 class FieldList:
     """The fields of a head or of trailers, with cached values derived from them.
 
-    Equal header blocks of a gRPC connection share one object, so the fields must not be modified.
+    Identical header blocks on a gRPC connection share one object, so the fields must not be modified.
     """
 
     def __init__(self, fields: list[Any], size: int = UNKNOWN) -> None:
@@ -150,7 +153,7 @@ class FieldList:
         self.status = 0
         """The status of a response."""
         self.is_shared = False
-        """Whether the object is used again for an equal header block, so that derived results are worth keeping."""
+        """Whether the object is reused for identical header blocks, so that derived results are worth caching."""
         self.request: RequestHead | None = None
         """The cached request head parsed from a shared list."""
         self.table_version = -1
@@ -214,7 +217,7 @@ class FieldList:
     def _check_regular(self, start: int) -> None:
         """Validate the fields from ``start`` on, none of which may be a pseudo-header field."""
         fields = pairs(self.fields)
-        drops = False
+        has_dropped_fields = False
         for at in range(start, len(fields)):
             name, value = fields[at][0], fields[at][1]
             if name[0] == COLON:
@@ -224,7 +227,7 @@ class FieldList:
                 self.length = declared_length(value, self.length)
             elif kind >= TE:
                 check_hop_by_hop(kind, name, value)
-                drops = drops or kind >= DROPPED
-        if drops:
+                has_dropped_fields = has_dropped_fields or kind >= DROPPED
+        if has_dropped_fields:
             self._forwarded = FieldList([field for field in fields if KINDS.get(field[0], PLAIN) < DROPPED])
             self._forwarded.is_shared = self.is_shared

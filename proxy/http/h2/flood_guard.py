@@ -10,7 +10,10 @@ from proxy.http.options import HttpOptions
 IDLE_FRAMES_S: Final = 10.0
 """The period to which ``HttpOptions.idle_frames_max`` applies."""
 IDLE_FRAMES_RATIO: Final = 10
-"""Idle frames allowed for each frame with headers or data. Clients that estimate bandwidth send a PING for each."""
+"""How many idle frames (those without headers or data) are allowed per frame with headers or data.
+
+Clients that estimate bandwidth send a PING for each data frame.
+"""
 
 
 class FloodGuard:
@@ -27,8 +30,9 @@ class FloodGuard:
         self._opened += 1
 
     def record_reset(self) -> bool:
-        """Count a stream that was reset or malformed; return whether most streams have ended that way
-        (CVE-2023-44487).
+        """Count a reset or malformed stream; return whether this is a rapid reset attack (CVE-2023-44487).
+
+        That is the case once the count exceeds both the limit and half of the streams opened.
         """
         self._resets += 1
         return self._resets > self._resets_max and self._resets * 2 > self._opened

@@ -177,14 +177,14 @@ class FrameSender:
                 self._update_window(stream_id, increment)
 
     def filled_window(self, stream_id: int) -> int:
-        """Return the size of a stream's window if the peer has sent that much and is still sending, else 0."""
+        """Return a stream's window size if the peer has sent at least a full window and is still sending, else 0."""
         stream = self._streams.get(stream_id)
         if stream is None or stream.end_received or stream.received < stream.size_max:
             return 0
         return stream.size_max
 
     def grow_window(self, stream_id: int, extra: int) -> None:
-        """Enlarge the receive window of an open stream, and the connection's by as much."""
+        """Enlarge the receive window of an open stream, and the connection's window, by ``extra`` bytes."""
         if increment := self._window.grow(extra):
             self._update_window(0, increment)
         if increment := self._streams[stream_id].grow(extra):

@@ -99,8 +99,10 @@ def without_padding(payload: bytes) -> bytes:
 
 
 def check_dependency(stream_id: int, payload: bytes) -> None:
-    """Raise :class:`Http2Error` when a stream depends on itself (RFC 7540, section 5.3.1). Priorities are otherwise
-    ignored (RFC 9113, section 5.3.2)."""
+    """Raise :class:`Http2Error` when a stream depends on itself (RFC 7540, section 5.3.1).
+
+    Priorities are otherwise ignored (RFC 9113, section 5.3.2).
+    """
     if number_at(payload, 0) & LAST_STREAM_ID == stream_id:
         raise protocol_error("a stream that depends on itself")
 

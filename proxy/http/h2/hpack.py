@@ -32,8 +32,10 @@ from proxy.http.h2.hpack_tables import STATIC_TABLE
 from proxy.http.h2.huffman import huffman_decode
 
 TABLE_BYTES: Final = 4096
-"""Size limit of both tables: the initial size of HTTP/2 (RFC 9113, section 6.5.2). We never offer more, and use no
-more than this of what the peer offers."""
+"""Size limit of both dynamic tables, which is HTTP/2's initial value (RFC 9113, section 6.5.2).
+
+We never advertise more, and never use more even if the peer allows it.
+"""
 _STATIC_COUNT: Final = 61
 SHARED_BLOCKS_MAX: Final = 32
 """Maximum entries in a gRPC connection's caches of decoded and encoded header blocks."""
@@ -83,7 +85,7 @@ class Decoder:
     def read(self, block: bytes) -> FieldList:
         """Return the field list of a complete header block. Raises :class:`Http2Error`.
 
-        The gRPC messages of a connection have few distinct heads. Equal blocks share a list, unless they refer to
+        The gRPC messages of a connection have few distinct heads. Identical blocks share a list, unless they refer to
         the dynamic table and the table has changed.
         """
         cached = self._lists.get(block) if self._lists else None
@@ -94,12 +96,12 @@ class Decoder:
             return cached
         version = self._version
         fields = self.decode(block)
-        found = FieldList(fields, self._list_bytes)
+        message = FieldList(fields, self._list_bytes)
         if self.problem:
-            found.error = self._error()
+            message.error = self._error()
         elif (not self._uses_table or version == self._version) and _belongs_to_grpc(fields):
-            self._cache(block, found)
-        return found
+            self._cache(block, message)
+        return message
 
     def _cache(self, block: bytes, message: FieldList) -> None:
         """Remember the field list of the last block, unless it is large."""
@@ -115,8 +117,10 @@ class Decoder:
         self._lists[block] = message
 
     def decode(self, block: bytes) -> list[Pair]:
-        """Return the fields of a complete header block; :meth:`check` reports whether they may be used. Raises
-        :class:`Http2Error`."""
+        """Return the fields of a complete header block. Raises :class:`Http2Error`.
+
+        Call :meth:`check` before using the fields.
+        """
         self.problem = ""
         self._too_long = False
         self._uses_table = False
@@ -291,13 +295,13 @@ class Encoder:
     """Encoder of header blocks.
 
     A field enters the table when it is sent for the second time; otherwise deadlines and trace contexts, which differ
-    from call to call, would evict the fields that do not. Strings are not Huffman-coded: that would save a third of
-    an already small size, and cost more CPU than everything else here.
+    from call to call, would evict the fields that repeat. Strings are not Huffman-coded: that would shrink an already
+    small block by a third, and cost more CPU than everything else here.
     """
 
     def __init__(self) -> None:
         self._fields: dict[Pair, int] = {}
-        """Fields in the table, by insertion number."""
+        """The insertion number of each field in the table."""
         self._names: dict[bytes, int] = {}
         """Insertion number of the newest field with each name."""
         self._order: list[Pair] = []
@@ -349,8 +353,8 @@ class Encoder:
         if self._resized:
             self._announce_size(out)
         for field in pairs(fields):
-            inserted = self._fields.get(field, -1)
-            index = self._index(inserted) if inserted >= 0 else _STATIC_FIELDS.get(field, 0)
+            insertion_number = self._fields.get(field, -1)
+            index = self._index(insertion_number) if insertion_number >= 0 else _STATIC_FIELDS.get(field, 0)
             never_index = is_never_indexed(field)
             if index and not never_index:
                 _write_integer(out, index, 0x7F, 0x80)
@@ -365,9 +369,9 @@ class Encoder:
         )
         index = _STATIC_NAMES.get(name, 0)
         if index == 0:
-            inserted = self._names.get(name, -1)
-            if inserted >= 0:
-                index = self._index(inserted)
+            insertion_number = self._names.get(name, -1)
+            if insertion_number >= 0:
+                index = self._index(insertion_number)
         if never_index:
             _write_integer(out, index, 0x0F, 0x10)
         elif len(name) + len(value) + FIELD_BYTES > self._size_max // 4:
@@ -392,13 +396,13 @@ class Encoder:
         return _STATIC_COUNT + self._dropped + len(self._order) - inserted
 
     def _add(self, field: Pair) -> None:
-        inserted = self._dropped + len(self._order)
+        insertion_number = self._dropped + len(self._order)
         self._is_repeatable = False
         if self._blocks:
             self._blocks.clear()
         self._order.append(field)
-        self._fields[field] = inserted
-        self._names[field[0]] = inserted
+        self._fields[field] = insertion_number
+        self._names[field[0]] = insertion_number
         self._size += _size_of(field)
         self._shrink()
 
@@ -406,13 +410,13 @@ class Encoder:
         while self._size > self._size_max:
             field = self._order[self._first]
             name = field[0]
-            inserted = self._dropped + self._first
+            insertion_number = self._dropped + self._first
             self._order[self._first] = _EVICTED
             self._first += 1
             self._size -= _size_of(field)
-            if self._fields.get(field, -1) == inserted:
+            if self._fields.get(field, -1) == insertion_number:
                 del self._fields[field]
-            if self._names.get(name, -1) == inserted:
+            if self._names.get(name, -1) == insertion_number:
                 del self._names[name]
         if self._first > 128:
             del self._order[: self._first]
@@ -420,9 +424,7 @@ class Encoder:
             self._first = 0
 
     def _announce_size(self, out: BytesWriter) -> None:
-        """Announce the smallest table size since the last header block, and then the new size (RFC 7541, section
-        4.2).
-        """
+        """Announce the smallest table size since the last block, then the new size (RFC 7541, section 4.2)."""
         if self._smallest_size < self._size_max:
             _write_integer(out, self._smallest_size, 0x1F, 0x20)
         _write_integer(out, self._size_max, 0x1F, 0x20)

@@ -34,36 +34,36 @@ def _symbol_of(bits: int) -> int:
 
 _SHORT_SYMBOLS: Final = bytes([_symbol_of(octet << (_LONGEST - 8)) for octet in range(256)])
 _SHORT_LENGTHS: Final = bytes([CODE_LENGTHS[symbol] if CODE_LENGTHS[symbol] <= 8 else 0 for symbol in _SHORT_SYMBOLS])
-"""By the next eight bits: the length of the code that they start with, or 0 if it is longer."""
+"""Indexed by the next eight bits of input: the length of the next code, or 0 if it has more than eight bits."""
 
 
 def huffman_decode(data: bytes) -> bytes:
     """Return the decoded text. Raises :class:`~proxy.http.h2.errors.Http2Error`."""
     padded, lengths, symbols = data + _PADDING, _SHORT_LENGTHS, _SHORT_SYMBOLS
     out = BytesWriter()
-    left: i64 = len(data) * 8  # bits of the input that are not decoded yet
+    bits_left: i64 = len(data) * 8  # bits of the input that are not decoded yet
     at: i64 = 0
     buffer: i64 = 0
-    buffered: i64 = 0
-    while left > 0:
-        if buffered < _LONGEST:
+    buffered_bits: i64 = 0
+    while bits_left > 0:
+        if buffered_bits < _LONGEST:
             word = i64(read_i32_be(padded, at))
             buffer = (buffer & _LONGEST_MASK) << 32 | word & 0xFFFFFFFF
-            buffered += 32
+            buffered_bits += 32
             at += 4
-        octet: i64 = buffer >> (buffered - 8) & 0xFF
+        octet: i64 = buffer >> (buffered_bits - 8) & 0xFF
         length: i64 = lengths[octet]
         symbol: i64 = symbols[octet]
         if not length:
-            if octet == 0xFF and left < 8:
+            if octet == 0xFF and bits_left < 8:
                 break  # padding
-            symbol = _symbol_of(buffer >> (buffered - _LONGEST) & _LONGEST_MASK)
+            symbol = _symbol_of(buffer >> (buffered_bits - _LONGEST) & _LONGEST_MASK)
             if symbol == _END_OF_STRING:
                 raise compression_error("a Huffman string contains the EOS symbol, or too much padding")
             length = CODE_LENGTHS[symbol]
         out.append(u8(symbol))
-        buffered -= length
-        left -= length
-    if left < 0:
+        buffered_bits -= length
+        bits_left -= length
+    if bits_left < 0:
         raise compression_error("a Huffman string ends within a code")
     return out.getvalue()

@@ -48,10 +48,10 @@ class ProtocolDetector:
 
     def _decide(self) -> None:
         self._decided = True
-        first, self._buffer = self._buffer, b""
-        self._on_detected(first[:_DECISIVE_BYTES] == PREFACE[:_DECISIVE_BYTES])
-        if first:
-            self.peer.peer.write(first)
+        first_bytes, self._buffer = self._buffer, b""
+        self._on_detected(first_bytes[:_DECISIVE_BYTES] == PREFACE[:_DECISIVE_BYTES])
+        if first_bytes:
+            self.peer.peer.write(first_bytes)
 
     def abort(self, error: Exception | None = None) -> None:
         """Report that the connection was aborted."""

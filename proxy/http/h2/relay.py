@@ -28,7 +28,7 @@ from proxy.message.headers import headers_of
 from proxy.message.local_reply import ABORTED, LocalReply
 
 RESPONDED_EARLY_MAX: Final = 16
-"""Maximum streams that keep uploading after their response was sent. Beyond it, the oldest is reset."""
+"""How many streams may keep uploading after their response was sent. Beyond this limit, the oldest is reset."""
 
 
 class StreamRelay(ExchangeOwner):
@@ -95,8 +95,7 @@ class StreamRelay(ExchangeOwner):
     # To and from the server
 
     def _send(self, exchange: StreamExchange, server: Upstream) -> bool:
-        """Open a stream for the exchange and send what was received of it; return False when no stream can be
-        opened."""
+        """Open a stream and send the request as received so far; return False if no stream can be opened."""
         if not server.open(exchange):
             return False
         self._unflushed.add(server)
@@ -212,13 +211,13 @@ class StreamRelay(ExchangeOwner):
         buffered = exchange.head_bytes + exchange.waiting_bytes
         if exchange.replay is not None:
             buffered += exchange.replay.size
-        grown = buffered - exchange.counted_bytes
-        if not grown or exchange.finished:
+        growth = buffered - exchange.counted_bytes
+        if not growth or exchange.finished:
             return
         exchange.counted_bytes = buffered
         memory = self._manager.memory
-        memory.used += grown
-        if grown > 0 and memory.is_exceeded:
+        memory.used += growth
+        if growth > 0 and memory.is_exceeded:
             memory.overruns += 1
             text = f"dropped a request from {self.client.name}: the proxy's buffer limit is exceeded"
             self._manager.burst_log.warning(text)
@@ -398,7 +397,7 @@ class StreamRelay(ExchangeOwner):
         if not self._endpoint.core.is_open(stream_id):
             return
         self._responded_early.append(stream_id)
-        if len(self._responded_early) > RESPONDED_EARLY_MAX:  # or they would exhaust the client's stream limit
+        if len(self._responded_early) > RESPONDED_EARLY_MAX:  # more would exhaust the client's stream limit
             self._endpoint.reset(self._responded_early.pop(0), ErrorCodes.NO_ERROR)
         self._manager.loop.call_later(self._options.linger_s, self._stop_upload, stream_id)
 

@@ -49,7 +49,7 @@ _PROTOCOL: Final = 16
 
 
 class Http2Request(RequestHead):
-    """A request's head. Equal gRPC calls on a connection share one, so it must not be modified."""
+    """A request's head. Identical gRPC calls on a connection share one object, so it must not be modified."""
 
     def __init__(self) -> None:
         super().__init__(b"", b"", NO_HEADERS)
@@ -61,7 +61,7 @@ class Http2Request(RequestHead):
         """Why a request that is well-formed as HTTP/2 is not served."""
         self.is_shared = False
         self._sent: FieldList | None = None
-        """The last result of :meth:`field_list`. The next attributes are its inputs."""
+        """The last result of :meth:`field_list`. The attributes below hold the inputs of that call."""
         self._sent_headers = NO_HEADERS
         self._sent_target = self._sent_scheme = b""
 

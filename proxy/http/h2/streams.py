@@ -11,7 +11,7 @@ from proxy.http.h2.fields import UNKNOWN
 
 WINDOW_MAX: Final = (1 << 31) - 1
 _RESET_HISTORY: Final = 1024
-"""At least this many recently reset streams are remembered; no peer has as many in flight."""
+"""At least this many recently reset streams are remembered; no peer has that many streams in flight."""
 
 
 class Window:
@@ -79,15 +79,16 @@ class Stream(Window):
         """Bytes of the body so far."""
 
     def expect(self, length: int, *, end: bool) -> None:
-        """Set the declared length of the body; ``end`` is set if the message has no body. Raises
-        :class:`~proxy.http.h2.errors.StreamError`."""
+        """Set the declared length of the body. Raises :class:`~proxy.http.h2.errors.StreamError`.
+
+        ``end`` is set if the message has no body.
+        """
         self._length = length
         if end and length > 0:
             raise malformed(f"Content-Length is {length}, and there is no body")
 
     def count(self, size: int, *, end: bool) -> None:
-        """Count received bytes of the body. Raises :class:`StreamError` when they differ from the
-        declared length."""
+        """Count received body bytes. Raises :class:`StreamError` if they do not match the declared length."""
         self.received += size
         if self._length != UNKNOWN and (self.received > self._length or (end and self.received < self._length)):
             raise malformed(f"the body's length differs from the Content-Length of {self._length}")

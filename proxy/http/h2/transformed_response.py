@@ -15,29 +15,29 @@ def transform_waiting(exchange: StreamExchange, transform: BodyTransform, client
 
     After the last part, the transform is removed, and ``to_client`` holds the rest of the output.
     """
-    waiting, output = exchange.to_client, [exchange.transformed] if exchange.transformed is not None else []
+    pending_input, output = exchange.to_client, [exchange.transformed] if exchange.transformed is not None else []
     while True:
         pump(exchange, output, None, 0, client, exchange.client_stream_id)
         exchange.transformed = output[0] if output else None
-        if output or not waiting or exchange.transform_budget <= 0:
+        if output or not pending_input or exchange.transform_budget <= 0:
             return
-        part = waiting[0]
+        part = pending_input[0]
         data, part.data = bytes(part.data[: exchange.transform_budget]), part.data[exchange.transform_budget :]
         exchange.transform_budget -= len(data)
-        ends = part.end and not part.data
+        is_last = part.end and not part.data
         if not part.data:
-            waiting.pop(0)
+            pending_input.pop(0)
             if exchange.server is not None:
                 exchange.server.acknowledge(exchange.server_stream_id, part.flow_bytes)
-        converted = transform.convert(data, more=ends or len(waiting) > 0)
-        if ends:
+        converted = transform.convert(data, more=is_last or len(pending_input) > 0)
+        if is_last:
             converted += transform.finish(part.trailers.fields if part.trailers is not None else [])
         exchange.waiting_bytes += len(converted) - len(data)
-        if ends:
+        if is_last:
             keeps_trailers = part.trailers is not None and transform.keeps_trailers
-            waiting.append(Part(converted, 0, end=not keeps_trailers))
+            pending_input.append(Part(converted, 0, end=not keeps_trailers))
             if keeps_trailers:
-                waiting.append(part)
+                pending_input.append(part)
             exchange.response_transform = None
             return
         if converted:

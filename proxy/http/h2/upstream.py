@@ -28,17 +28,21 @@ from proxy.mux.flow import MemoryBudget
 from proxy.net.channel import NO_PEER, Channel
 
 STREAMS_BEFORE_SETTINGS: Final = 8
-"""Streams that are opened before the server's SETTINGS specify its limit. RFC 9113 (section 6.5.2) recommends 100
-or more, but some apps allow fewer."""
+"""How many streams may be opened before the server's SETTINGS specify its limit.
+
+RFC 9113 (section 6.5.2) recommends a limit of 100 or more, but some apps allow fewer.
+"""
 
 
 def _ignore_end(connection: Http2UpstreamConnection, error: Exception | None) -> None:
-    """Callback of a connection whose end was reported."""
+    """Replaces ``on_end`` after the end of the connection has been reported."""
 
 
 class Http2UpstreamConnection(Upstream):
-    """A connection to a server, with the exchanges on it. ``on_end`` is called once, when it stops accepting
-    requests."""
+    """A connection to a server, with the exchanges on it.
+
+    ``on_end`` is called once, when the connection stops accepting requests.
+    """
 
     def __init__(
         self,
@@ -55,7 +59,7 @@ class Http2UpstreamConnection(Upstream):
         self.exchanges: dict[int, StreamExchange] = {}
         """By stream id."""
         self.going_away = False
-        """No more streams are opened; the connection ends with the last one."""
+        """No more streams are opened, and the connection closes when its last stream ends."""
         self.received_any = False
         """Whether the server has sent anything."""
         self.settings_known = False
@@ -66,7 +70,7 @@ class Http2UpstreamConnection(Upstream):
         """The error that ended the connection, if one did."""
         self._end_reported = False
         self._stream_refused = False
-        """The server refused a stream: no other is opened until one has ended."""
+        """The server refused a stream, so no new stream is opened until an existing one ends."""
         self._windows_grew = False
         """The connection's window or the initial window changed: after the batch, every exchange tries to send."""
         self._streams_before_settings = streams_before_settings
@@ -173,7 +177,7 @@ class Http2UpstreamConnection(Upstream):
             self._report_end(None)
 
     def drain(self) -> None:
-        """Open no more streams; end with the last one."""
+        """Open no more streams, and close when the last stream ends."""
         self.going_away = True
         self.flush()
 

@@ -32,7 +32,7 @@ class WindowGrowth:
         """By stream id."""
 
     def grow(self, stream_id: int) -> None:
-        """Double a stream's window if the peer has made use of it, as far as the limits allow."""
+        """Double a stream's window, within the limits, if the peer has sent a full window of data."""
         window = self._core.filled_window(stream_id)
         if not window:
             return
