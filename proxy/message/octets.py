@@ -18,9 +18,9 @@ TAB: Final = 0x09
 SPACE: Final = 0x20
 COLON: Final = 0x3A
 LOWER: Final = bytes(range(256)).lower()
-"""Translates to lower case."""
+"""A ``bytes.translate`` table that converts to lower case."""
 FOLD: Final = LOWER.replace(b"_", b"-").replace(b".", b"-")
-"""Translates to lower case, with ``-`` for ``_`` and ``.``."""
+"""A ``bytes.translate`` table that converts to lower case and replaces ``_`` and ``.`` with ``-``."""
 ALPHANUMERIC: Final = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789"
 
 _EACH_01: Final = 0x0101010101010101
@@ -37,7 +37,7 @@ INTERPRETED: Final = isinstance(octet_set, FunctionType)
 
 
 def span_end(data: bytes, at: i64, members: bytes) -> i64:
-    """Return the offset of the first byte from ``at`` on that is not in the :func:`octet_set`, or the length."""
+    """Skip the bytes at ``at`` that are in ``members`` (an :func:`octet_set`); return the offset after them."""
     size: i64 = len(data)
     while at < size:
         octet: i64 = data[at]
@@ -48,7 +48,7 @@ def span_end(data: bytes, at: i64, members: bytes) -> i64:
 
 
 def printable_end(data: bytes, at: i64) -> i64:
-    """Return the offset of the first byte from ``at`` on that is not in the range 0x20 to 0x7E, or the length."""
+    """Skip the bytes at ``at`` that are in the range 0x20 to 0x7E; return the offset after them."""
     size: i64 = len(data)
     while at + 8 <= size:
         # Eight bytes at a time. The first byte outside the range gets its top bit set by subtracting 0x20 or by
@@ -56,7 +56,7 @@ def printable_end(data: bytes, at: i64) -> i64:
         word = read_i64_le(data, at)
         out_of_range = ((word - _EACH_20) | (word + _EACH_01)) >> 7 & _EACH_01
         if out_of_range:
-            before = (out_of_range - 1) & ~out_of_range & _EACH_01  # 1 in each byte before that one
+            before = (out_of_range - 1) & ~out_of_range & _EACH_01  # 1 in each byte before the first such byte
             return at + (before * _EACH_01 >> 56 & 0xFF)  # the product's top byte is their sum
         at += 8
     while at < size:
@@ -68,7 +68,7 @@ def printable_end(data: bytes, at: i64) -> i64:
 
 
 def line_end(data: bytes, at: i64) -> i64:
-    """Return the offset of the first CR from ``at`` on, or the length."""
+    """Return the offset of the first CR at or after ``at``, or ``len(data)`` if there is none."""
     size: i64 = len(data)
     if INTERPRETED:
         at = data.find(CR, at)

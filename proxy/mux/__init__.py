@@ -1,7 +1,7 @@
 """Many app connections as streams over one TLS session between two Lictor sidecars (ALPN ``lictor-mux/1``).
 
 frame    the unit on the wire: an 8-byte header and a payload (:mod:`proxy.mux.frames`)
-stream   one app connection: opened by the dialing side, accepted or refused by the other, ended in each direction
+stream   one app connection: opened by the dialing side, accepted or refused by the other, half-closed by each side
 credit   how many bytes a side may still send on a stream (:mod:`proxy.mux.flow`)
 core     a session's logic without I/O (:mod:`proxy.mux.core`)
 session  the core on an asyncio transport (:mod:`proxy.mux.session`)

@@ -28,14 +28,14 @@ OUT_MAX_BYTES: Final = 4 * 1024 * 1024
 TURN_BYTES: Final = 64 * 1024
 """Bytes that a waiting stream may send in its turn while others wait."""
 GROWTH_BYTES: Final = 64 * 1024 * 1024
-"""Bytes by which the receive windows of a session may grow in all."""
+"""Bytes by which the receive windows of a session may grow in total."""
 MAX_STREAM_ID: Final = (1 << 31) - 1
 _header: Final = frames.HEADER.pack
 _DATA: Final = frames.DATA << 24
 
 
 def _noop() -> None:
-    """Callback of a session that has ended."""
+    """Do nothing; the default ``on_pong`` callback."""
 
 
 class StreamOwner(Protocol):
@@ -64,7 +64,7 @@ class MuxStream:
         self._credit = SendCredit()
         self._window = ReceiveWindow(core.growth, core.memory)
         self._header = b""
-        """The header of the last DATA frame, and the payload size it is for."""
+        """The header of the last DATA frame. ``_header_size`` is that frame's payload size."""
         self._header_size = -1
         self.id = stream_id
         self.service = service
@@ -101,7 +101,7 @@ class MuxStream:
             return
         credit.left -= size
         self.data_sent = True
-        # As core.send_data, inlined: most data comes this way, often in pieces of equal size.
+        # An inlined copy of core.send_data: most data takes this path, often in pieces of equal size.
         if size != self._header_size:
             self._header_size, self._header = size, _header(_DATA | size, self.id)
         out = core.out
@@ -132,7 +132,7 @@ class MuxStream:
 
     @property
     def retiring(self) -> bool:
-        """Whether the session accepts no more streams, so that an idle one should be closed rather than kept."""
+        """Whether the session accepts no more streams, in which case an idle stream should be closed."""
         return self._core.draining or self._core.going_away
 
     # Acceptance or refusal, on the accepting side
@@ -144,7 +144,7 @@ class MuxStream:
             self._core.send_control(frames.frame(frames.ACCEPT, self.id))
 
     def refuse(self, code: int, text: str) -> None:
-        """Refuse the stream. None of its data may have reached the app."""
+        """Refuse the stream. Call this only if none of its data has reached the app."""
         if not self.closed:
             self._core.send_control(frames.coded(frames.REFUSE, self.id, code, text))
             self._core.remove_stream(self)
@@ -195,7 +195,7 @@ class MuxStream:
         window = self._window
         size = len(payload)
         if window.reading and size <= window.left and (window.unacknowledged + size) * 2 < window.size:
-            # As ReceiveWindow.received without a grant: nearly all data comes this way.
+            # An inlined ReceiveWindow.received for when no credit is due: nearly all data takes this path.
             window.left -= size
             window.unacknowledged += size
             # isinstance lets compiled code call the method directly instead of looking it up by name. That needs
@@ -372,8 +372,8 @@ class MuxCore:
     def go_away(self, code: int, text: str, accept_in_flight: bool = False) -> None:
         """Stop accepting streams; open ones continue. Idempotent.
 
-        ``accept_in_flight``: accept those that the peer opens before it sees the GOAWAY, because there may be no
-        other instance.
+        ``accept_in_flight``: still accept the streams that the peer opens before it sees the GOAWAY, because the peer
+        may have no other instance to use.
         """
         if not self.draining:
             self.draining, self._accepts_in_flight = True, accept_in_flight
@@ -515,6 +515,9 @@ class MuxCore:
             self.wake()
 
     def _check_known(self, kind: int, stream_id: int) -> None:
-        """Ignore a frame for a closed stream, which may have crossed our reset; reject one for an unopened one."""
+        """Reject a frame for a stream that was never opened.
+
+        A frame for a closed stream is ignored, because the peer may have sent it before it saw our reset.
+        """
         if stream_id == 0 or stream_id > self._last_id or stream_id % 2 == 0:
             raise MuxError(f"frame {kind} on stream {stream_id}, which was never opened")

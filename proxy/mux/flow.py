@@ -33,12 +33,12 @@ class MemoryBudget:
 
     def __init__(self, limit: int = BUFFER_BYTES) -> None:
         self.limit = limit
-        """In bytes. A stream that exceeds it is dropped."""
+        """In bytes. The stream that pushes usage over the limit is dropped."""
         self.used = 0
         self.growth_left = limit // 2
         """Bytes by which all windows may still grow beyond their initial size."""
         self.overruns = 0
-        """Streams that were dropped."""
+        """The number of streams dropped because of the limit."""
 
     @property
     def is_low(self) -> bool:
@@ -53,8 +53,8 @@ class MemoryBudget:
     def recount(self, before: int, now: int) -> bool:
         """Change one holder's usage from ``before`` to ``now`` bytes; return False if it must be dropped.
 
-        That is the case if it grows beyond the limit, or is new while memory is scarce. It stays counted until it is
-        dropped; the overrun is counted here.
+        A holder must be dropped if its growth exceeds the limit, or if it starts to buffer while memory is low. This
+        increments ``overruns``. The holder's bytes stay in ``used`` until it is dropped.
         """
         was_low = self.is_low
         self.used += now - before
@@ -138,9 +138,9 @@ class ReceiveWindow:
         """Return the window's growth and its buffered bytes to the budgets."""
         if self._buffered:
             self._release_buffered()
-        if (grown := self.size - INITIAL_WINDOW_BYTES) > 0:
-            self._budget.left += grown
-            self._memory.growth_left += grown
+        if (growth := self.size - INITIAL_WINDOW_BYTES) > 0:
+            self._budget.left += growth
+            self._memory.growth_left += growth
             self.size = INITIAL_WINDOW_BYTES
 
     def _release_buffered(self) -> None:

@@ -75,7 +75,7 @@ _unpack_header: Final = HEADER.unpack_from
 _U32: Final = struct.Struct(">I")
 
 Frame = tuple[int, int, bytes | memoryview]
-"""Kind, stream id and payload of a frame, or of a piece of a DATA frame. A plain tuple, since there are very many."""
+"""Kind, stream id and payload of a frame, or of a piece of a DATA frame. It is a plain tuple for speed."""
 
 
 def header(kind: int, stream_id: int, length: int) -> bytes:

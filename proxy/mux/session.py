@@ -30,14 +30,14 @@ JOIN_BYTES: Final = 64 * 1024
 UNBATCHED_STREAMS_MAX: Final = 2
 """With at most this many open streams, frames are sent immediately: there is nothing to batch."""
 INITIAL_PINGS: Final = 4
-"""Initial pings of a session, to measure the round-trip time; later there is one with each keepalive."""
+"""The number of pings that a new session sends to measure the round-trip time. Each keepalive sends one more."""
 CLOSE_WAIT_S: Final = 1.0
 """How long the accepting side of a finished session waits for the dialing side to close it."""
 WRITE_HIGH_BYTES: Final = 512 * 1024
 
 
 def _ignore_loss(session: MuxSession, error: Exception | None) -> None:
-    """Callback of a session whose loss was reported."""
+    """Do nothing; replaces ``on_lost`` once that callback has been called."""
 
 
 class SessionCore(MuxCore):
@@ -66,7 +66,7 @@ class SessionCore(MuxCore):
 
 
 class MuxSession(TransportProtocol):
-    """One session. It ends by :meth:`close`, :meth:`kill`, or with its connection; ``on_lost`` is called once."""
+    """One session. It ends on :meth:`close`, :meth:`kill` or connection loss; ``on_lost`` is called once."""
 
     def __init__(
         self,
@@ -184,7 +184,7 @@ class MuxSession(TransportProtocol):
     # Output
 
     def schedule(self) -> None:
-        """Arrange that the core's output is sent soon."""
+        """Schedule a flush of the core's output."""
         if self._flush_due:
             return
         self._flush_due = True
