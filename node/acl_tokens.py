@@ -64,7 +64,7 @@ UNCACHED_TIMEOUT_S = 2.0
 WATCH_WAIT_S = 300.0
 RETRY_S = 1.0
 OUTAGE_S = 5.0
-"""For this long after a failed lookup, and while there is no leader, cached principals do not wait for a server."""
+"""For this long after a failed lookup, cached principals are used immediately if there is no leader."""
 NOT_FOUND = "ACL not found"
 ANONYMOUS_NAME = "anonymous"
 """The anonymous token's secret, as Consul shows and accepts it."""
@@ -179,8 +179,8 @@ class TokenResolver:
         """
         if hashed and hashed == self._management_hash:
             return self._management_principal
-        found = self._backend.query_now("acl.resolve", self._params(hashed))
-        principal = None if found is None else self._principal(hashed, found)
+        result = self._backend.query_now("acl.resolve", self._params(hashed))
+        principal = None if result is None else self._principal(hashed, result)
         return None if principal is None or self._has_expired(principal) else principal
 
     def _params(self, hashed: str) -> dict[str, str]:
@@ -191,27 +191,27 @@ class TokenResolver:
 
     async def _look_up(self, hashed: str) -> Principal | None:
         params = self._params(hashed)
-        found = self._backend.query_now("acl.resolve", params)
-        if found is not None and found.raw is not None:
-            return self._principal(hashed, found)
+        result = self._backend.query_now("acl.resolve", params)
+        if result is not None and result.raw is not None:
+            return self._principal(hashed, result)
         cached = self._cache.get(hashed)
         in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
-        if in_outage and (last := self._last_known(hashed)) is not None:
-            return last
+        if in_outage and (last_known := self._last_known(hashed)) is not None:
+            return last_known
         try:
             async with asyncio.timeout(CACHED_TIMEOUT_S if cached is not None else UNCACHED_TIMEOUT_S):
-                found = await self._backend.query("acl.resolve", params, mode="stale")
-                if found.raw is None and cached is None:
+                result = await self._backend.query("acl.resolve", params, mode="stale")
+                if result.raw is None and cached is None:
                     # The token may be new, and not known on this node yet: ask the leader.
-                    found = await self._backend.query("acl.resolve", params)
+                    result = await self._backend.query("acl.resolve", params)
         except (NodeError, TimeoutError) as error:
             self._failed_at = time.monotonic()
-            if (last := self._last_known(hashed)) is not None:
-                return last
+            if (last_known := self._last_known(hashed)) is not None:
+                return last_known
             log.warning("cannot look up an ACL token: %s", error or "the servers do not respond")
             text = "Permission denied: the token cannot be checked now because no server responds; try again"
             raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from None
-        return self._principal(hashed, found)
+        return self._principal(hashed, result)
 
     def _last_known(self, hashed: str) -> Principal | None:
         if (cached := self._cache.get(hashed)) is not None:
@@ -239,23 +239,28 @@ class TokenResolver:
         is_authorized: Callable[[Principal], bool],
         on_grants: Callable[[Grants], None] | None = None,
     ) -> str:
-        """Wait until the token is deleted or expires, or ``is_authorized(principal)`` is false. Return which, as a
-        phrase such as "has expired". Until then ``on_grants`` is called with each version of its permissions."""
+        """Wait until the token is deleted or expires, or ``is_authorized(principal)`` is false.
+
+        Return the reason as a phrase such as "has expired". Until then, ``on_grants`` is called with each version of
+        the token's permissions.
+        """
         if hashed and hashed == self._management_hash:
             await asyncio.get_running_loop().create_future()  # it is never revoked: wait until cancelled
         params = self._params(hashed)
         index, wait_s = 0, 0.0
         while True:
             try:
-                found = await self._backend.query("acl.resolve", params, mode="stale", min_index=index, wait_s=wait_s)
-                if found.raw is None and not 0 < index < found.index:
-                    found = await self._backend.query("acl.resolve", params)  # this server may be behind
+                result = await self._backend.query(
+                    "acl.resolve", params, mode="stale", min_index=index, wait_s=wait_s
+                )
+                if result.raw is None and not 0 < index < result.index:
+                    result = await self._backend.query("acl.resolve", params)  # this server may be behind
             except NodeError as error:
                 log.debug("cannot watch an ACL token for changes: %s", error)
                 await asyncio.sleep(RETRY_S)
                 continue
-            index, wait_s = found.index, WATCH_WAIT_S
-            principal = self._principal(hashed, found)
+            index, wait_s = result.index, WATCH_WAIT_S
+            principal = self._principal(hashed, result)
             if principal is None:
                 return "was deleted"
             if principal.expires_at is not None:
@@ -265,7 +270,7 @@ class TokenResolver:
             if not is_authorized(principal):
                 return "no longer has the required permissions"
             if on_grants is not None:
-                on_grants(found.decode(Grants))
+                on_grants(result.decode(Grants))
 
 
 def create_token_resolver(config: ClusterConfig, backend: Backend) -> TokenResolver:
@@ -360,13 +365,13 @@ class AgentTokens:
 
     def in_use(self) -> dict[str, str]:
         """Return the hashes of the tokens that are set and that the agent uses, by kind."""
-        used = ("default", "dns", "config_file_service_registration")
-        return {kind: self.hash_for(kind) for kind in used if kind in self._by_kind}
+        kinds_in_use = ("default", "dns", "config_file_service_registration")
+        return {kind: self.hash_for(kind) for kind in kinds_in_use if kind in self._by_kind}
 
     def secret_for(self, kind: str) -> str:
         """Return the secret to use, empty for none."""
-        existing = self._by_kind.get(kind) or self._by_kind.get("default", "")
-        return existing.removeprefix(self._PREFIX) if existing.startswith(self._PREFIX) else ""
+        value = self._by_kind.get(kind) or self._by_kind.get("default", "")
+        return value.removeprefix(self._PREFIX) if value.startswith(self._PREFIX) else ""
 
     def hash_for(self, kind: str) -> str:
         """Return the hash of the secret to use, empty for none."""
@@ -379,12 +384,12 @@ class AgentTokens:
         kind = self.OLD_NAMES.get(kind, kind)
         if kind not in self.KINDS:
             raise KeyError(kind)
-        existing = {name: item for name, item in self._by_kind.items() if name != kind}
+        by_kind = {name: item for name, item in self._by_kind.items() if name != kind}
         if secret:
-            existing[kind] = self._PREFIX + secret
+            by_kind[kind] = self._PREFIX + secret
         if self._path is not None:
-            update_private(self._path, msgspec.json.encode(existing))
-        self._by_kind = existing
+            update_private(self._path, msgspec.json.encode(by_kind))
+        self._by_kind = by_kind
 
 
 @dataclass(frozen=True, slots=True)
@@ -408,8 +413,10 @@ class AccessControl:
         return secret or self.agent_tokens.secret_for("default")
 
     def has_same_principal(self, principal: Principal, secret: str, hashed: str) -> bool:
-        """Whether a request with this secret still has the same principal. ``hashed``: the hash that was used
-        before."""
+        """Whether a request with this secret still has the same principal.
+
+        ``hashed`` is the hash with which ``principal`` was resolved.
+        """
         if not secret and self.agent_tokens.hash_for("default") != hashed:
             return False
         return self.tokens.resolve_nowait(hashed) is principal
@@ -424,8 +431,10 @@ class AccessControl:
         return await self.tokens.resolve_hash(self.hash_for(secret, kind))
 
     async def own_tokens_warning(self) -> str:
-        """Return which of the agent's own tokens are not valid, and what to do; empty if all are. Raises NodeError
-        while that cannot be checked."""
+        """Return a warning that names the agent's invalid tokens and the fix; empty if all are valid.
+
+        Raises NodeError while the tokens cannot be checked.
+        """
         problems = []
         for kind, hashed in self.agent_tokens.in_use().items():
             try:

@@ -2,7 +2,7 @@
 
 A call has the permissions of the agent's own identity, proven by its certificate, plus those of the token sent with
 the call. So a stolen host certificate can keep that host's services registered and discover others, but everything
-else needs a token. Calls from other servers are not checked, because those servers have checked them.
+else needs a token. Calls from other servers are not checked, because those servers have already checked them.
 """
 
 from __future__ import annotations
@@ -74,11 +74,11 @@ class RpcAuthorizer:
             permissions = await _required_permissions(command, self._run_query)
         else:
             permissions = await _required_permissions(command, self._query_own_registration)
-            registered = _registered_names(await self._run_query("catalog.node", {"node": node}), command)
+            registered_names = _registered_names(await self._run_query("catalog.node", {"node": node}), command)
             permissions = [
                 permission
                 for permission in permissions
-                if not (permission.resource == "service" and permission.name in registered)
+                if not (permission.resource == "service" and permission.name in registered_names)
             ]
         await self._require(node, token, permissions)
 
@@ -140,11 +140,11 @@ class RpcAuthorizer:
 
     async def _require(self, node: str, token: str | None, permissions: Iterable[Permission]) -> None:
         node_grants = _node_authorizer(node)
-        not_granted = [permission for permission in permissions if not permission.is_granted(node_grants)]
-        if not not_granted:
+        remaining = [permission for permission in permissions if not permission.is_granted(node_grants)]
+        if not remaining:
             return
         principal = await self._tokens.resolve(token or "")
-        if missing := first_missing(principal, not_granted):
+        if missing := first_missing(principal, remaining):
             raise Refused(denial_message(principal, missing), http_status=403)
 
 
@@ -197,8 +197,11 @@ def _is_own_registration(command: Any, node: str) -> bool:
 
 
 def _registered_names(stored: Any, command: Any) -> set[str]:
-    """Return the service names that count as registered on a node: its services, the service that the command's
-    proxy already fronts, and the proxy's own name if it serves a gateway on that node."""
+    """Return the service names that count as registered on a node.
+
+    These are the node's services, the service that the command's proxy already fronts, and the proxy's own name if it
+    serves a gateway on that node.
+    """
     if not stored:
         return set()
     services, service = stored["Services"], getattr(command, "service", None)

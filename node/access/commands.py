@@ -39,7 +39,7 @@ async def required_permissions(command: Any, run_query: RunQuery) -> tuple[Permi
 
 
 def always_permits(token: Authorizer, command: Any) -> bool:
-    """Fast path for frequent commands: whether the token permits one regardless of the stored state."""
+    """Fast path for frequent commands: whether the token permits the command regardless of the stored state."""
     if isinstance(command, c.KVSet):
         return token.allows("key", command.key, WRITE)
     # A registration can only replace a node, or something that belongs to a node or a service.
@@ -121,10 +121,10 @@ async def _checks_permissions(
         names = _stored_name(stored, check.service_id) if check.service_id else ()
         if instance is not None and instance.id == check.service_id:
             names = (instance.service,)
-        replaced = (await _stored_check(check.node, check.check_id, run_query) if stored else None) or {
+        replaced_check = (await _stored_check(check.node, check.check_id, run_query) if stored else None) or {
             "ServiceName": None
         }
-        by_id, replaced_name = service_write(check.service_id), replaced["ServiceName"]
+        by_id, replaced_name = service_write(check.service_id), replaced_check["ServiceName"]
         permissions |= {service_write(name).reported_as(by_id): None for name in names}
         if replaced_name and replaced_name not in names:
             permissions[service_write(replaced_name).reported_as(service_write(check.check_id))] = None
@@ -140,8 +140,8 @@ async def _stored_check(node: str, check_id: str, run_query: RunQuery) -> Any:
 
 async def _stored_node(run_query: RunQuery, node: str) -> Any:
     """Return a node with its services. The name must match exactly: reads ignore case, but writes do not."""
-    found = await run_query("catalog.node", {"node": node})
-    return found if found and found["Node"]["Node"] == node else None
+    result = await run_query("catalog.node", {"node": node})
+    return result if result and result["Node"]["Node"] == node else None
 
 
 async def _register_service(command: c.RegisterService, run_query: RunQuery) -> list[Permission]:
@@ -161,10 +161,10 @@ async def _deregister_service(command: c.DeregisterService, run_query: RunQuery)
 
 async def _deregister_check(command: c.DeregisterCheck, run_query: RunQuery) -> list[Permission]:
     node = node_write(command.node)
-    found = await check_permissions(command.node, command.check_id, run_query)
+    permissions = await check_permissions(command.node, command.check_id, run_query)
     return [
         Permission(permission.resource, permission.access, permission.name, otherwise=node, hidden_as=node)
-        for permission in found
+        for permission in permissions
     ]
 
 
@@ -198,8 +198,8 @@ async def _delete_intention(command: c.DeleteIntention, run_query: RunQuery) -> 
 async def _destination(run_query: RunQuery, name: str, service: str) -> Permission:
     """An intention needs the permission for its destination service, even if it names an instance."""
     if not service and name != "*":
-        found = await run_query("intentions.resolve", {"reference": name})
-        service = found.get("Service") or ""
+        target = await run_query("intentions.resolve", {"reference": name})
+        service = target.get("Service") or ""
     return intention_permission(service or name, WRITE)
 
 
@@ -238,7 +238,7 @@ async def _session(command: c.SessionDestroy | c.SessionRenew, run_query: RunQue
 
 
 async def _query(command: c.UpsertPreparedQuery | c.DeletePreparedQuery, run_query: RunQuery) -> list[Permission]:
-    """A query needs the permission for its name and its previous name; none if it has only an ID."""
+    """A prepared query needs the permission for its new and its previous name, or none if it has only an ID."""
     names, id = [], ""
     match command:
         case c.UpsertPreparedQuery(query=query):
@@ -290,10 +290,11 @@ async def txn_permissions(op: c.TxnOp, run_query: RunQuery) -> list[Permission]:
             return [service_write(name).reported_as(node) for name in names] or [node]
         case c.TxnCheck():
             if op.verb == "get":
-                found = await check_permissions(op.check.node, op.check.check_id, run_query)
+                permissions = await check_permissions(op.check.node, op.check.check_id, run_query)
                 node = Permission("node", READ, op.check.node)
                 return [
-                    Permission(permission.resource, READ, permission.name, hidden_as=node) for permission in found
+                    Permission(permission.resource, READ, permission.name, hidden_as=node)
+                    for permission in permissions
                 ]
             if op.verb in _DELETES:
                 return await _deregister_check(c.DeregisterCheck(op.check.node, op.check.check_id), run_query)

@@ -1,6 +1,6 @@
 """ACL filtering rules: which parts of each query's result a token may read. Pure.
 
-Values are rows of the state, or builtins in Consul's shape from another server.
+Values are rows of the state or, if they come from another server, built-in types in Consul's JSON format.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def _field(row: Any, attribute: str) -> Any:
 
 
 def _rule_by_field(resource: str, attribute: str) -> Rule:
-    """Rows that require read permission on the resource named in one of their fields."""
+    """Return a rule for rows that require read permission on the resource named in one of their fields."""
 
     def rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
         return lambda row: token.allows(resource, _field(row, attribute), READ)
@@ -71,7 +71,7 @@ _NODE_AND_SERVICE = ("node", "service")
 
 
 def _flat_rows(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
-    """Flat rows that combine an instance with its node, and check rows."""
+    """Return a predicate for check rows, and for flat rows that combine an instance with its node."""
     return lambda row: can_read_instance(token, _field(row, "node"), _field(row, "service_name"))
 
 
@@ -160,7 +160,7 @@ def _config(token: Authorizer, params: Mapping[str, Any]) -> IsVisible:
 
 
 def _has_name(query: Any) -> bool:
-    """Whether the rules for a name apply to a prepared query."""
+    """Whether a prepared query has a name or is a template, so that name-based ACL rules apply to it."""
     return bool(_field(query, "name") or _field(_field(query, "template"), "type"))
 
 

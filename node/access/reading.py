@@ -75,8 +75,10 @@ class Reader:
         return rule.passes(self.principal.authorizer, params)
 
     async def filter_result(self, name: str, params: Mapping[str, Any], value: Any) -> tuple[Any, bool]:
-        """Return the part of a query's value that the token may read, and whether anything was removed. Raises
-        Refused."""
+        """Return the part of a query's value that the token may read, and whether anything was removed.
+
+        Raises Refused.
+        """
         if self.can_read_result(name, params) or value is None:
             return value, False
         token, rule = self.principal.authorizer, rule_of(name)
@@ -136,17 +138,19 @@ class FilteredBackend:
             if not wait_s or self._reader.can_read_result(name, params):
                 return result
             wait_s = 0.0  # the token lost permissions during the wait
-        requested = {key: value for key, value in params.items() if key not in APPLIED_AFTER_FILTERING.get(name, ())}
-        result = await self._backend.query(name, requested, mode=mode, min_index=min_index, wait_s=wait_s)
+        backend_params = {
+            key: value for key, value in params.items() if key not in APPLIED_AFTER_FILTERING.get(name, ())
+        }
+        result = await self._backend.query(name, backend_params, mode=mode, min_index=min_index, wait_s=wait_s)
         if wait_s:
             await self._reader.refresh()
         if name == "discovery.chain":
             return result.with_value(await self._plan(mode, **params), filtered=False)
         value, filtered = await self._reader.filter_result(name, params, result.raw)
         if "tags" in params and not filtered:
-            others = {key: value for key, value in params.items() if key != "tags"}
+            params_without_tags = {key: value for key, value in params.items() if key != "tags"}
             _, filtered = await self._reader.filter_result(
-                name, others, (await self._backend.query(name, others, mode=mode)).raw
+                name, params_without_tags, (await self._backend.query(name, params_without_tags, mode=mode)).raw
             )
         if separator := params.get("separator"):
             value = group_keys(value, str(params.get("prefix", "")), str(separator))
@@ -160,12 +164,12 @@ class FilteredBackend:
         matching = [row for row in msgspec.convert(nodes, list[Node]) if node_meta.items() <= row.meta.items()]
         if name == "catalog.nodes":
             return matching
-        found: dict[str, set[str]] = {}
+        tags_by_service: dict[str, set[str]] = {}
         for node in matching:
             existing = (await self.query("catalog.node", {"node": node.node}, mode=mode)).value
             for row in existing["Services"].values() if existing else ():
-                found.setdefault(row["Service"], set()).update(row["Tags"])
-        return {service: sorted(found[service]) for service in sorted(found)}
+                tags_by_service.setdefault(row["Service"], set()).update(row["Tags"])
+        return {service: sorted(tags_by_service[service]) for service in sorted(tags_by_service)}
 
     async def _plan(self, mode: ReadMode, service: str, datacenter: str = "") -> Plan:
         """Return a service's routing plan, compiled only from the entries that the token may read."""
@@ -186,8 +190,10 @@ class FilteredBackend:
         return self._backend.contact()
 
     async def operator(self, verb: str, params: Mapping[str, Any] | None = None) -> Any:
-        """See Reads.operator. An RPC that reveals data needs the operator permission, unless its endpoint overrides
-        that."""
+        """See Reads.operator.
+
+        An RPC that reveals data needs the operator permission, unless its endpoint overrides that requirement.
+        """
         if verb not in UNRESTRICTED_VERBS:
             self._reader.require(Permission("operator", WRITE))
         return await self._backend.operator(verb, params)

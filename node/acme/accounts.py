@@ -10,8 +10,8 @@ from raftstate.model.acme import AcmeAccount
 
 def account_id(spec: AcmeEntry, email: str = "") -> str:
     """Return the ID of an entry's account. IDs from release 0.3.0 include the email address."""
-    external = spec.external_account.key_id if spec.external_account is not None else ""
-    return " ".join(filter(None, (spec.url, email, external)))
+    external_key_id = spec.external_account.key_id if spec.external_account is not None else ""
+    return " ".join(filter(None, (spec.url, email, external_key_id)))
 
 
 def account_for(spec: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount | None:
@@ -21,11 +21,11 @@ def account_for(spec: AcmeEntry, accounts: Iterable[AcmeAccount]) -> AcmeAccount
     belongs to the oldest account. Without a binding, an entry keeps its previous account, because CAA records may
     name it.
     """
-    found = [
+    candidates = [
         account for account in accounts if account.id in (account_id(spec), account_id(spec, _email_in(account.id)))
     ]
     preferred_id = account_id(spec, spec.email) if spec.external_account is None else ""
-    return min(found, key=lambda item: (item.id != preferred_id, item.create_index), default=None)
+    return min(candidates, key=lambda item: (item.id != preferred_id, item.create_index), default=None)
 
 
 def _email_in(id: str) -> str:

@@ -94,15 +94,15 @@ class Directory:
     async def order(self, request: bytes, replaces: str = "") -> Order:
         """Place an order for a CSR, creating the account if necessary. The entry's ``challenge`` must be set.
 
-        ``replaces``: the chain that the new certificate succeeds, which exempts the order from rate limits.
+        ``replaces``: the previous certificate's chain. Naming it exempts the order from rate limits.
         """
         with self._malformed_responses():
             await self._connect()
             if not self._transport.account_url:
                 await self._register_account()
             response = await self._new_order(certificate_id(replaces) if replaces else "")
-            found = [await self._challenge(url) for url in response.document["authorizations"]]
-            return Order(response.headers["Location"], request, tuple(filter(None, found)))
+            challenges = [await self._challenge(url) for url in response.document["authorizations"]]
+            return Order(response.headers["Location"], request, tuple(filter(None, challenges)))
 
     async def finish(self, order: Order) -> str:
         """Ask the CA to validate the hosts, and return the issued chain in PEM."""
@@ -173,7 +173,8 @@ class Directory:
         if replaces and "renewalInfo" in self._urls:
             try:
                 return await self._transport.post(self._urls["newOrder"], {**payload, "replaces": replaces})
-            except OrderError as error:  # it may be replaced already, or belong to another account or CA
+            except OrderError as error:
+                # The old certificate may have been replaced already, or belong to another account or CA.
                 if error.kind == "rateLimited" or error.retry_after_s:
                     raise
         return await self._transport.post(self._urls["newOrder"], payload)
@@ -183,12 +184,12 @@ class Directory:
         if authorization["status"] == "valid":
             return None
         host = ("*." if authorization.get("wildcard") else "") + authorization["identifier"]["value"]
-        offered = {challenge["type"]: challenge for challenge in authorization["challenges"]}
-        if (found := offered.get(self._form.challenge)) is None:
-            raise hosts_failed({host: f"can only be validated by {', '.join(offered)}"})
-        token = found["token"]
+        challenges_by_type = {challenge["type"]: challenge for challenge in authorization["challenges"]}
+        if (selected_challenge := challenges_by_type.get(self._form.challenge)) is None:
+            raise hosts_failed({host: f"can only be validated by {', '.join(challenges_by_type)}"})
+        token = selected_challenge["token"]
         return PendingChallenge(
-            AcmeChallenge(host, token, f"{token}.{self._transport.thumbprint}"), found["url"], url
+            AcmeChallenge(host, token, f"{token}.{self._transport.thumbprint}"), selected_challenge["url"], url
         )
 
     async def _validate(self, challenges: tuple[PendingChallenge, ...]) -> None:
@@ -196,18 +197,20 @@ class Directory:
             try:
                 await self._transport.post(challenge.url, {})
             except OrderError as error:
-                if error.kind != "malformed":  # the challenge is in progress or decided already
+                if error.kind != "malformed":  # the challenge is already in progress or complete
                     raise
-        failed = {}
+        errors_by_host = {}
         for challenge in challenges:
             state = await self._poll(challenge.authorization_url, "pending", VALIDATION_TIMEOUT_S)
             if state["status"] != "valid":
                 errors = [
                     str(rejection(challenge["error"])) for challenge in state["challenges"] if challenge.get("error")
                 ]
-                failed[challenge.challenge.host] = errors[0] if errors else f"its authorization is {state['status']}"
-        if failed:
-            raise hosts_failed(failed)
+                errors_by_host[challenge.challenge.host] = (
+                    errors[0] if errors else f"its authorization is {state['status']}"
+                )
+        if errors_by_host:
+            raise hosts_failed(errors_by_host)
 
     async def _poll(self, url: str, status: str, timeout_s: float) -> dict[str, Any]:
         """Poll a resource until its status changes, and return it. An outage of the CA does not end the wait."""

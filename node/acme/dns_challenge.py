@@ -36,7 +36,7 @@ Publish = Callable[[str, str, str], Awaitable[None]]
 @asynccontextmanager
 async def published(challenges: Iterable[AcmeChallenge], publish: Publish) -> AsyncIterator[dict[str, str]]:
     """Add the records, and remove them afterwards. Yields the errors from adding them, by host."""
-    records, failed = [], {}
+    records, errors_by_host = [], {}
     try:
         for challenge in challenges:
             name = f"_acme-challenge.{challenge.host.removeprefix('*.')}."
@@ -44,8 +44,8 @@ async def published(challenges: Iterable[AcmeChallenge], publish: Publish) -> As
             try:
                 await publish(PRESENT, *records[-1])
             except OrderError as error:
-                failed[challenge.host] = str(error)
-        yield failed
+                errors_by_host[challenge.host] = str(error)
+        yield errors_by_host
     finally:
         for name, value in records:
             try:
@@ -83,8 +83,8 @@ async def update(settings: DynamicUpdate, secret: str, action: str, name: str, v
     """Add or remove one TXT record by a TSIG-signed update (RFC 2136, RFC 8945)."""
     host, port = settings.endpoint
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
-        addresses = [str(item[4][0]) for item in found]
+        address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        addresses = [str(item[4][0]) for item in address_infos]
         key = dns.tsig.Key(settings.key_name, secret, settings.algorithm or "hmac-sha256")
         zone = settings.zone or await _zone_of(name, key, addresses, port)
         if not dns.name.from_text(name).is_subdomain(dns.name.from_text(zone)):
@@ -108,7 +108,8 @@ async def _zone_of(name: str, key: dns.tsig.Key, addresses: list[str], port: int
     response = await _query(query, addresses, port)
     parent = name.partition(".")[2]
     if parent and any(records.rdtype == dns.rdatatype.CNAME for records in response.answer):
-        # The response describes the CNAME's target. A CNAME is never at a zone's apex, so its parent is in its zone.
+        # The response describes the CNAME's target. A CNAME is never at a zone's apex, so its parent is in the same
+        # zone.
         return await _zone_of(parent, key, addresses, port)
     for records in (*response.answer, *response.authority):
         if records.rdtype == dns.rdatatype.SOA:

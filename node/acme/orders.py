@@ -42,13 +42,15 @@ POLL_S = 1.0
 CONCURRENCY_MAX = 4
 """Maximum number of concurrent orders."""
 PROPAGATION_S, SELF_CHECK_TIMEOUT_S = 10.0, 120.0
-"""How long gateways may take to serve the challenge responses before a problem is reported, and how long to wait for
-them in total.
+"""How long gateways may take to serve the challenges before a problem is reported, and the total wait for them.
 
-After that the CA is asked to validate anyway, because it may reach gateways that a server cannot.
+After the total wait, the CA is asked to validate anyway, because it may reach gateways that a server cannot.
 """
 RECHECK_TIMEOUT_S = 30.0
-"""The shorter timeout when an order is retried without its failed hosts; the others already had the full wait."""
+"""The self-check timeout when an order is retried without its failed hosts.
+
+It is shorter because the remaining hosts have already had the full wait.
+"""
 RENEWAL_POLL_S = 6 * 3600.0
 """How often to poll the CA for its suggested renewal time."""
 WRITE_RETRY_S = 5.0
@@ -84,7 +86,7 @@ class CertificateOrders:
         self._external_key, self._proxy, self._dns_hook = external_key, proxy, dns_hook
         self._tasks = Tasks("acme")
         self._in_flight: dict[str, tuple[int, asyncio.Task[None]]] = {}
-        """Each entry's running task, with the ModifyIndex that it was started for."""
+        """Each entry's running task, with the entry's ModifyIndex when the task started."""
         self._ordering: set[str] = set()
         """The entries whose running task is an order."""
         self._order_slots, self._accounts_lock = asyncio.Semaphore(CONCURRENCY_MAX), asyncio.Lock()
@@ -110,7 +112,7 @@ class CertificateOrders:
             await self._tasks.close()
 
     async def renew(self, request: RenewAcmeCertificate) -> AcmeRenewal:
-        """Make a certificate due now, for this leader or the next. Raises NodeError, RaftError."""
+        """Mark a certificate as due now, so that this or the next leader orders it. Raises NodeError, RaftError."""
         name = request.name
         entry = self._store().config_entries.rows.get((ACME_CERTIFICATE.name, name))
         if entry is None:
@@ -157,17 +159,20 @@ class CertificateOrders:
 
     def _listeners(self, name: str) -> list[Listener]:
         """Return all listeners of the gateways that serve a certificate."""
-        found: list[Listener] = []
+        all_listeners: list[Listener] = []
         for row in self._store().config_entries.by_kind.get(API_GATEWAY.name, {}).values():
             listeners = msgspec.convert(row.entry, GatewayEntry).listeners
             refs = [ref for listener in listeners if listener.tls is not None for ref in listener.tls.certificates]
             if any((ref.kind, ref.name) == (ACME_CERTIFICATE.name, name) for ref in refs):
-                found += listeners
-        return found
+                all_listeners += listeners
+        return all_listeners
 
     async def _is_usable(self, row: AcmeCertificate) -> bool:
-        """Whether gateways can serve a stored certificate. The keys in a backup of another cluster cannot be
-        decrypted, and an older release may have stored a certificate that does not match its key."""
+        """Whether gateways can serve a stored certificate.
+
+        The keys in a backup of another cluster cannot be decrypted, and an older release may have stored a
+        certificate that does not match its key.
+        """
         index, usable = self._usable.get(row.name, (None, False))
         if index != row.modify_index:
             try:
@@ -223,16 +228,18 @@ class CertificateOrders:
     async def _without_failed_hosts(
         self, name: str, spec: AcmeEntry, error: Exception
     ) -> tuple[AcmeCertificate, str]:
-        """Return the row to keep after a failure, and the problem. If only some hosts have failed, the others get a
-        certificate of their own when they need one."""
+        """Return the row to keep after a failure, and the error message.
+
+        If only some hosts have failed, order a certificate for the remaining hosts when they need one.
+        """
         problem = str(error)
-        failed: dict[str, str] = {}
-        while isinstance(error, schedule.OrderError) and error.hosts.keys() - failed.keys():
-            failed |= error.hosts
+        errors_by_host: dict[str, str] = {}
+        while isinstance(error, schedule.OrderError) and error.hosts.keys() - errors_by_host.keys():
+            errors_by_host |= error.hosts
             current = self._row(name)
             if not await self._is_usable(current):
                 current = replace(current, certificate="")
-            if not (hosts := schedule.fallback_hosts(spec, current, failed, time.time())):
+            if not (hosts := schedule.fallback_hosts(spec, current, errors_by_host, time.time())):
                 break
             try:
                 return await self._order_under_lock(name, replace(spec, hosts=hosts), RECHECK_TIMEOUT_S), problem
@@ -248,12 +255,14 @@ class CertificateOrders:
         return row
 
     async def _obtain_certificate(self, name: str, spec: AcmeEntry, check_timeout_s: float) -> AcmeCertificate:
-        """Return the row with a new certificate. ``check_timeout_s`` limits the self-check. Raises NodeError,
-        RaftError."""
+        """Return the row with a new certificate. ``check_timeout_s`` limits the self-check.
+
+        Raises NodeError, RaftError.
+        """
         from node.acme.directory import Directory, signing_request  # imported lazily: few servers need it
 
-        external = self._external_key(name, spec.external_account.hmac_key) if spec.external_account else ""
-        directory = Directory(spec, await self._account_key(spec), external, self._proxy)
+        external_key = self._external_key(name, spec.external_account.hmac_key) if spec.external_account else ""
+        directory = Directory(spec, await self._account_key(spec), external_key, self._proxy)
         current = self._row(name)
         async with self._order_slots:
             key, request = await asyncio.to_thread(signing_request, spec)
@@ -289,8 +298,8 @@ class CertificateOrders:
         publish: dns_challenge.Publish = partial(dns_challenge.run_hook, self._dns_hook)
         if (server := settings.rfc2136) is not None:
             publish = partial(dns_challenge.update, server, self._external_key(name, server.secret))
-        if failed := await cleanup.enter_async_context(dns_challenge.published(challenges, publish)):
-            raise schedule.hosts_failed(failed, rejected=False)
+        if errors_by_host := await cleanup.enter_async_context(dns_challenge.published(challenges, publish)):
+            raise schedule.hosts_failed(errors_by_host, rejected=False)
         await asyncio.sleep(settings.propagation_seconds)
 
     async def _wait_for_gateways(
@@ -314,17 +323,17 @@ class CertificateOrders:
         try:
             directory = Directory(spec, await self._account_key(spec), "", self._proxy)
             async with self._order_slots:
-                requested_s = await directory.renewal_s(row.certificate)
+                suggested_s = await directory.renewal_s(row.certificate)
         except (NodeError, RaftError) as error:
             log.info("acme: cannot get the suggested renewal time of %s from the CA: %s", name, error)
             return
         if (
-            requested_s is not None
-            and requested_s < schedule.parse_timestamp(row.renew_at)
+            suggested_s is not None
+            and suggested_s < schedule.parse_timestamp(row.renew_at)
             and self._row(name) == row
         ):
-            log.info("acme: the CA suggests renewing %s at %s", name, format_time(requested_s))
-            await self._try_write(SetAcmeCertificate(replace(row, renew_at=format_time(requested_s))))
+            log.info("acme: the CA suggests renewing %s at %s", name, format_time(suggested_s))
+            await self._try_write(SetAcmeCertificate(replace(row, renew_at=format_time(suggested_s))))
 
     async def _account_key(self, spec: AcmeEntry) -> str:
         """Return the account key. A new key is stored before its first use."""

@@ -22,7 +22,7 @@ renewals out.
 REJECTED_BACKOFF_S, UNREACHABLE_BACKOFF_S, BACKOFF_MAX_S = 300.0, 60.0, 3600.0
 """Initial backoff after a rejected order and after a connection failure, and the maximum.
 
-It doubles with each failure: Let's Encrypt allows five failures per host per hour.
+The backoff doubles with each failure, because Let's Encrypt allows five failures per host per hour.
 """
 
 
@@ -40,8 +40,8 @@ class OrderError(NodeError):
     ) -> None:
         """``rejected`` is true if the CA rejected the order, and false if it was unreachable.
 
-        ``retry_after_s`` is the value of its ``Retry-After`` header, and ``kind`` its error type. ``hosts`` has the
-        reasons, if particular hosts have failed.
+        ``retry_after_s`` is the CA's ``Retry-After`` value, and ``kind`` is the ACME error type. If particular hosts
+        have failed, ``hosts`` maps each of them to the reason.
         """
         super().__init__(text)
         self.rejected, self.retry_after_s = rejected, retry_after_s
@@ -69,15 +69,15 @@ def fallback_hosts(spec: AcmeEntry, row: AcmeCertificate, failed: Mapping[str, s
 
     A certificate that covers a failed host is kept until halfway between its renewal time and its expiry.
     """
-    good = tuple(host for host in spec.names if host not in failed)
-    if len(good) == len(spec.names):
+    remaining_hosts = tuple(host for host in spec.names if host not in failed)
+    if len(remaining_hosts) == len(spec.names):
         return ()
     if not row.certificate:
-        return good
-    renew_s, covered = parse_timestamp(row.renew_at), set(row.hosts)
-    if covered & failed.keys():
-        return good if now >= (renew_s + parse_timestamp(row.expires_at)) / 2 else ()
-    return good if now >= renew_s or not covered.issuperset(good) else ()
+        return remaining_hosts
+    renew_s, covered_hosts = parse_timestamp(row.renew_at), set(row.hosts)
+    if covered_hosts & failed.keys():
+        return remaining_hosts if now >= (renew_s + parse_timestamp(row.expires_at)) / 2 else ()
+    return remaining_hosts if now >= renew_s or not covered_hosts.issuperset(remaining_hosts) else ()
 
 
 def parse_timestamp(text: str) -> float:

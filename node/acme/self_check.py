@@ -25,16 +25,16 @@ async def resolve_host(host: str) -> list[str] | None:
     Internal addresses are omitted: a server's own name may resolve to one, but no CA connects there.
     """
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):  # UnicodeError: a label that is too long
         return None
-    return [item for item in dict.fromkeys(str(item[4][0]) for item in found) if not internal_address_kind(item)]
+    return [item for item in dict.fromkeys(str(item[4][0]) for item in infos) if not internal_address_kind(item)]
 
 
 async def challenge_problems(challenges: Iterable[AcmeChallenge], kind: str) -> str:
     """Return why the CA would fail to validate the challenges, as seen from this server; empty if it would not."""
-    found = await asyncio.gather(*(_challenge_problem(challenge, kind) for challenge in challenges))
-    return "; ".join(filter(None, found))
+    problems = await asyncio.gather(*(_challenge_problem(challenge, kind) for challenge in challenges))
+    return "; ".join(filter(None, problems))
 
 
 async def _challenge_problem(challenge: AcmeChallenge, kind: str) -> str:
@@ -46,13 +46,13 @@ async def _challenge_problem(challenge: AcmeChallenge, kind: str) -> str:
     for address in addresses:
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                served = await probe(address, challenge)
+                is_served = await probe(address, challenge)
         except ssl.SSLError:
-            served = False
+            is_served = False
         except (OSError, TimeoutError, EOFError):
             unreachable.append(host_port(address, port))
             continue
-        if not served:
+        if not is_served:
             return f"{challenge.host} resolves to {host_port(address, port)}, which is not a gateway of this cluster"
     if unreachable and len(unreachable) == len(addresses):
         return f"no response from {challenge.host} at {' or '.join(unreachable)}"
@@ -78,8 +78,10 @@ async def _probe_tls(address: str, challenge: AcmeChallenge) -> bool:
     context.set_alpn_protocols([PROTOCOL])
     _, writer = await asyncio.open_connection(address, HTTPS_PORT, ssl=context, server_hostname=challenge.host)
     try:
-        presented = x509.load_der_x509_certificate(writer.get_extra_info("ssl_object").getpeercert(binary_form=True))
-        value = presented.extensions.get_extension_for_oid(ACME_IDENTIFIER_OID).value
+        certificate = x509.load_der_x509_certificate(
+            writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        )
+        value = certificate.extensions.get_extension_for_oid(ACME_IDENTIFIER_OID).value
         return isinstance(value, x509.UnrecognizedExtension) and value.value == acme_identifier(
             challenge.key_authorization
         )

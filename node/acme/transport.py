@@ -23,7 +23,7 @@ from node.version import LICTOR_VERSION
 
 REQUEST_TIMEOUT_S, BYTES_MAX = 30.0, 1024 * 1024
 NONCE_ATTEMPTS, ATTEMPTS, RETRY_S, RETRY_AFTER_MAX_S = 10, 6, 1.0, 120.0
-"""A ``Retry-After`` above `RETRY_AFTER_MAX_S` ends the attempt, and determines when the next one starts."""
+"""A ``Retry-After`` above `RETRY_AFTER_MAX_S` ends the order, and determines when it is retried."""
 
 
 @dataclass(frozen=True)
@@ -38,10 +38,10 @@ class Response:
     def document(self) -> dict[str, Any]:
         """The body as a JSON object; empty if it is not one."""
         try:
-            found = json.loads(self.body)
+            document = json.loads(self.body)
         except (ValueError, RecursionError):
             return {}
-        return found if isinstance(found, dict) else {}
+        return document if isinstance(document, dict) else {}
 
     @property
     def retry_after_s(self) -> float:
@@ -64,8 +64,8 @@ def sign_jws(payload: Any, key: Any, algorithm: str, header: dict[str, Any]) -> 
 def rejection(problem: dict[str, Any], wait_s: float = 0.0) -> OrderError:
     """Return the error for a problem document (RFC 8555, section 6.7)."""
     kind = str(problem.get("type", "")).rpartition(":")[2]
-    parts = [item for item in problem.get("subproblems") or () if item.get("identifier")]
-    hosts = {str(part["identifier"]["value"]): str(part.get("detail", kind)) for part in parts}
+    subproblems = [item for item in problem.get("subproblems") or () if item.get("identifier")]
+    hosts = {str(part["identifier"]["value"]): str(part.get("detail", kind)) for part in subproblems}
     text = "; ".join([str(problem.get("detail") or kind), *(f"{host}: {reason}" for host, reason in hosts.items())])
     return OrderError(text[:2000], rejected=True, retry_after_s=wait_s, kind=kind, hosts=hosts)
 

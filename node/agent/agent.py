@@ -91,7 +91,7 @@ class LocalAgent:
         await self.leaves.start()
         self.registrations.restore(services, checks)
         await self.cache.start()
-        # Last, so that the first comparison sees all registrations and writes only what the catalog lacks.
+        # Start anti-entropy last, so that it sees all registrations and writes only what the catalog lacks.
         await self.sync.start()
         self._tasks.spawn(self.mesh_reports.run())
         self._tasks.spawn(self.mesh_reports.forward_calls())
@@ -197,7 +197,7 @@ class LocalAgent:
         await self.registrations.register_sidecar(definition, origin)
 
     async def _end_drain(self, sidecar_id: str) -> None:
-        """End the maintenance mode of an Envoy that was killed, or lost its agent, while it drained."""
+        """End the maintenance mode of an Envoy that was killed or lost its agent during a drain."""
         check = self.local.checks.get(f"_service_maintenance:{sidecar_id}")
         if check is not None and check.row.notes == ENVOY_DRAIN_REASON:
             with suppress(NotRegistered):
@@ -214,7 +214,7 @@ async def leave_raft(server: str, backend: Backend, deregister: Callable[[], Awa
     As with Consul's graceful leave, this reduces the quorum size. A restarted server asks to be added again
     (:mod:`node.server.joining`).
 
-    Return why it is still a peer; empty if it was removed or is the only voter. Raises NodeError.
+    Return why the server is still a peer; empty if it was removed or is the only voter. Raises NodeError.
     """
     health = await call_verb(backend, GetAutopilotHealth())
     own_id = next((row["ID"] for row in health["Servers"] if row["Name"] == server), server)

@@ -33,7 +33,7 @@ class CallerTrustFeed:
         return self._view.known
 
     def current(self, external: Sequence[ExternalService]) -> CallerTrust | None:
-        """Return the trusted callers; None until a server of 0.4.0 or later has sent them.
+        """Return the trusted callers; None until a server of release 0.4.0 or later has sent them.
 
         ``external``: the services of a terminating gateway.
         """

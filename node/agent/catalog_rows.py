@@ -14,8 +14,10 @@ from raftstate.state.commands import CatalogRegister
 
 
 def node_and_services(view: View) -> tuple[Node | None, dict[str, ServiceInstance]]:
-    """Return the node and its services in a ``catalog.node_rows`` view, without indexes. Converts only changed
-    rows."""
+    """Return the node and its services in a ``catalog.node_rows`` view, without indexes.
+
+    Only rows that have changed are converted.
+    """
 
     def read() -> tuple[Node | None, dict[str, ServiceInstance]]:
         rows = view.mapped("node rows", _node_row)
@@ -48,7 +50,10 @@ def without_output(row: Check) -> Check:
 
 
 def with_node_name(command: CatalogRegister, node: str) -> CatalogRegister:
-    """Rewrite a registration to use the node's name in the catalog. Omit the liveness check, which exists there."""
+    """Rewrite a registration to use the node's name in the catalog.
+
+    The liveness check is omitted, because the catalog already has it.
+    """
     service = command.service
     return replace(
         command,

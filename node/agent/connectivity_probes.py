@@ -30,24 +30,24 @@ async def run_probes(
         return await probes.probe_upstreams(request.upstreams)
     if request.listeners:
         return await probes.probe_listeners(request.instance, request.listeners, request.host)
-    requested = request.callees[:PROBE_TARGETS_MAX]
-    found: dict[tuple[str, str, str], Endpoint] = {}
-    for service in {service for service, _, _ in requested}:
+    callees = request.callees[:PROBE_TARGETS_MAX]
+    endpoints: dict[tuple[str, str, str], Endpoint] = {}
+    for service in {service for service, _, _ in callees}:
         response = await backend.query("health.connect", {"service": service}, mode="stale")
         rows = response.decode(list[InstanceHealth])
-        found |= {
+        endpoints |= {
             (service, endpoint.node, endpoint.service_id): endpoint
             for endpoint in endpoints_of(rows, destination=service)
         }
-    targets = [found[callee] for callee in requested if callee in found]
+    targets = [endpoints[callee] for callee in callees if callee in endpoints]
     if not request.instance:
         results: tuple[ProbeResult, ...] | None = tuple(await asyncio.gather(*map(_connect, targets)))
     else:
         results = await probes.run(request.instance, targets)
     if results is None:
         results = await _probe_from_agent(leaves, request, targets)
-    outcomes = dict(zip((callee for callee in requested if callee in found), results, strict=False))
-    return tuple(outcomes.get(callee, GONE) for callee in requested)
+    outcomes = dict(zip((callee for callee in callees if callee in endpoints), results, strict=False))
+    return tuple(outcomes.get(callee, GONE) for callee in callees)
 
 
 async def _probe_from_agent(

@@ -29,7 +29,7 @@ from raftstate.model.input_warnings import tolerated
 from raftstate.model.wire import Wire, from_fields_of
 
 TYPE_SIDECAR = "lictor-sidecar"
-"""Type of the check that follows a sidecar's live configuration stream."""
+"""Type of the check whose status reflects a sidecar's configuration stream."""
 MIN_INTERVAL_S = 1.0
 """Shorter check intervals are raised to one second, as in Consul."""
 
@@ -84,7 +84,7 @@ class CheckDefinition(Wire, frozen=True):
     deregister_critical_service_after: Duration = 0.0
     output_max_size: int = 4096
     sidecar: bool = False
-    """The check follows a sidecar's stream."""
+    """Whether the check's status reflects a sidecar's configuration stream."""
 
     def type(self) -> str:
         """Return the check's type as Consul names it; empty when none is set."""
@@ -219,18 +219,18 @@ class ServiceDefinition(Wire, frozen=True):
     locality: dict[str, str] = {}
 
     def service_id(self) -> str:
-        """Return the instance's id; the name when none is given."""
+        """Return the instance's ID, which defaults to its name."""
         return self.id or self.name
 
     def _tagged_addresses(self) -> dict[str, Any]:
         """Return the tagged addresses. As in Consul, the LAN and WAN tags default to the instance's address."""
-        tagged: dict[str, Any] = msgspec.to_builtins(self.tagged_addresses)
+        addresses: dict[str, Any] = msgspec.to_builtins(self.tagged_addresses)
         try:
             version = ipaddress.ip_address(self.address).version
         except ValueError:
-            return tagged
+            return addresses
         address = {"Address": self.address, "Port": self.port}
-        return {f"lan_ipv{version}": address, f"wan_ipv{version}": address} | tagged
+        return {f"lan_ipv{version}": address, f"wan_ipv{version}": address} | addresses
 
     def to_row(self, node: str) -> ServiceInstance:
         """Return the catalog row of this instance."""
@@ -261,11 +261,11 @@ class ServiceDefinition(Wire, frozen=True):
         return ((self.check,) if self.check not in (None, CheckDefinition()) else ()) + self.checks
 
     def all_checks(self) -> tuple[CheckDefinition, ...]:
-        """Return the checks with Consul's ids: ``service:<id>``, or ``service:<id>:1`` … when several."""
-        provided = self.given_checks()
+        """Return the checks with Consul's ids: ``service:<id>``, or ``service:<id>:1`` … if there are several."""
+        checks = self.given_checks()
         result = []
-        for number, check in enumerate(provided, 1):
-            suffix = f":{number}" if len(provided) > 1 else ""
+        for number, check in enumerate(checks, 1):
+            suffix = f":{number}" if len(checks) > 1 else ""
             check_id = check.check_id or f"service:{self.service_id()}{suffix}"
             name = check.name or f"Service '{self.name}' check"
             result.append(
@@ -328,14 +328,14 @@ def _meta_problem(meta: dict[str, str]) -> str:
 def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> ServiceDefinition | None:
     """Return the sidecar registration for ``Connect.SidecarService``, with Consul's defaults.
 
-    Source: Consul, "Register a service mesh proxy": id, name, tags and meta inherited; default checks are a TCP
-    check of the mesh listener and an alias of the service.
+    Source: Consul, "Register a service mesh proxy": the ID, name, tags and metadata derive from the service's. The
+    default checks are a TCP check of the mesh listener and an alias of the service.
     """
-    provided = service.connect.sidecar_service if service.connect is not None else None
-    if provided is None:
+    sidecar = service.connect.sidecar_service if service.connect is not None else None
+    if sidecar is None:
         return None
     service_id = service.service_id()
-    proxy = provided.proxy or ProxyDefinition()
+    proxy = sidecar.proxy or ProxyDefinition()
     proxy = msgspec.structs.replace(
         proxy,
         destination_service_name=service.name,
@@ -343,8 +343,8 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
         local_service_address=proxy.local_service_address or "127.0.0.1",
         local_service_port=proxy.local_service_port or service.port,
     )
-    address, port = provided.address or bare_host(service.address) or "", provided.port or port
-    checks = provided.given_checks()
+    address, port = sidecar.address or bare_host(service.address) or "", sidecar.port or port
+    checks = sidecar.given_checks()
     if not checks:
         checks = (
             CheckDefinition(
@@ -355,12 +355,12 @@ def sidecar_of(service: ServiceDefinition, port: int, node_address: str) -> Serv
             CheckDefinition(name=f"Connect Sidecar Aliasing {service_id}", alias_service=service_id),
         )
     return msgspec.structs.replace(
-        provided,
+        sidecar,
         id=service_id + SIDECAR_SUFFIX,
-        name=provided.name or service.name + SIDECAR_SUFFIX,
+        name=sidecar.name or service.name + SIDECAR_SUFFIX,
         kind=KIND_CONNECT_PROXY,
-        tags=provided.tags or service.tags,
-        meta=provided.meta or service.meta,
+        tags=sidecar.tags or service.tags,
+        meta=sidecar.meta or service.meta,
         address=address,
         port=port,
         proxy=proxy,

@@ -270,10 +270,8 @@ class MuxSession(TransportProtocol):
         self._received_data = False
         newest = self.core.newest_stream
         if self.core.streams or newest != self._last_stream_id:
-            self._idle_since, self._last_stream_id = (
-                None,
-                newest,
-            )  # streams opened and closed since the last check count too
+            # Streams that were opened and closed since the last check also count as activity.
+            self._idle_since, self._last_stream_id = None, newest
         elif self._idle_since is None:
             self._idle_since = self._loop.time()
         self._timer = self._loop.call_later(self._keepalive_s, self._keepalive)

@@ -15,7 +15,7 @@ log = logging.getLogger("lictor.proxy")
 
 ACCEPTS_PER_TURN = 64
 PAUSE_S = 0.1
-"""Pause after a connection could not be accepted; others stay in the kernel's backlog."""
+"""How long to pause after ``accept`` fails. Meanwhile new connections wait in the kernel's backlog."""
 
 OnAccept = Callable[[int, tuple[Any, ...]], None]
 """Receives a connection: its descriptor, which the callee now owns, and the peer's address."""
@@ -41,12 +41,12 @@ class Acceptor(Handler):
         return str(name[0]), int(name[1])
 
     def start(self) -> None:
-        """Begin to accept, or resume. Idempotent."""
+        """Start or resume accepting connections. Idempotent."""
         if not self._accepting and not self._closed:
             try:
                 self._poller.add(self._fd, self, ACCEPT)
             except OSError as error:
-                # Most likely this user's limit of epoll watches.
+                # Most likely this user has reached the limit on epoll watches.
                 self._retry_later(error)
             else:
                 self._accepting = True
@@ -63,14 +63,14 @@ class Acceptor(Handler):
             self._retry_timer = None
 
     def stop(self) -> None:
-        """Leave connections in the kernel's backlog. Idempotent."""
+        """Stop accepting, and leave new connections in the kernel's backlog. Idempotent."""
         self._cancel_retry()
         if self._accepting:
             self._accepting = False
             self._poller.remove(self._fd)
 
     def close(self) -> None:
-        """Accept no more, and close the socket."""
+        """Stop accepting, and close the socket."""
         self.stop()
         self._closed = True
         self._sock.close()

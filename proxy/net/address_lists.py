@@ -13,7 +13,7 @@ class _Networks:
 
     def __init__(self, networks: Iterable[str]) -> None:
         self._prefixes: dict[int, dict[int, set[int]]] = {4: {}, 6: {}}
-        """By IP version and number of host bits."""
+        """Network prefixes, keyed by IP version and then by the number of host bits."""
         for text in networks:
             network = ipaddress.ip_network(text, strict=False)
             first = _unmapped(network.network_address)
@@ -38,7 +38,7 @@ class AddressLists:
         self._denied = _Networks(lists.deny)
 
     def admits(self, address: str) -> bool:
-        """Whether a client with this address is admitted. One whose address is unknown is not."""
+        """Whether a client with this address is admitted. An unknown or invalid address is rejected."""
         try:
             parsed = _unmapped(ipaddress.ip_address(address))
         except ValueError:

@@ -1,7 +1,7 @@
 """Channels: byte pipes with a callback interface or a coroutine interface.
 
-:class:`Channel` is for the hot path. Two are joined (:func:`join`), and what arrives at one is written to the other,
-with backpressure, half-close and abort propagated. Sockets and mux streams implement it.
+:class:`Channel` is for the hot path. When two channels are joined (:func:`join`), what arrives at one is written to
+the other, with backpressure, half-close and abort propagated. Sockets and mux streams implement it.
 
 :class:`ChannelStream` is for code that reads and writes sequentially.
 """
@@ -110,7 +110,7 @@ class EarlyBuffer:
         """Never called, as above."""
 
     def release(self, to: Channel) -> None:
-        """Forward the buffered data to the channel's real peer, even if that asks to pause: the amount is bounded."""
+        """Forward the buffered data to the channel's real peer, even if the peer pauses: the amount is bounded."""
         paused = self._buffered > READ_LIMIT_BYTES
         if paused:
             self.peer.resume_reading()

@@ -38,14 +38,14 @@ class SidecarLoop(asyncio.SelectorEventLoop):
     def call_soon(
         self, callback: Callable[[*_Args], object], *args: *_Args, context: Context | None = None
     ) -> asyncio.Handle:
-        """As in the base class; also ends the wait that this is called from."""
+        """As in the base class. If called during the poller's wait, it also ends that wait."""
         self.wait_state.has_callbacks = True
         return super().call_soon(callback, *args, context=context)
 
     def call_at(
         self, when: float, callback: Callable[[*_Args], object], *args: *_Args, context: Context | None = None
     ) -> asyncio.TimerHandle:
-        """As in the base class; also shortens the wait that this is called from."""
+        """As in the base class. If called during the poller's wait, it also shortens that wait."""
         handle = super().call_at(when, callback, *args, context=context)
         wait_state = self.wait_state
         if when < wait_state.next_timer_at:
@@ -53,7 +53,7 @@ class SidecarLoop(asyncio.SelectorEventLoop):
         return handle
 
     def stop(self) -> None:
-        """As in the base class; also ends the wait that this is called from."""
+        """As in the base class. If called during the poller's wait, it also ends that wait."""
         self.wait_state.has_callbacks = True
         super().stop()
 
@@ -92,7 +92,8 @@ class Selector(selectors.BaseSelector):
         for fd, bits in self._wait_state.wait(timeout):
             key = self.keys.get(fd)
             if key is not None:
-                # Errors and hang-ups count as both, so that every waiting callback learns of them.
+                # Errors and hang-ups count as both readable and writable, so that every waiting callback learns of
+                # them.
                 events = selectors.EVENT_READ if bits & ~select.EPOLLOUT else 0
                 if bits & ~select.EPOLLIN:
                     events |= selectors.EVENT_WRITE
@@ -117,7 +118,7 @@ class Selector(selectors.BaseSelector):
 
 
 class _KeyMap(Mapping[Any, selectors.SelectorKey]):
-    """The selector's keys by file object or descriptor. asyncio looks there since Python 3.13."""
+    """The selector's keys by file object or descriptor. asyncio uses this mapping in Python 3.13 and later."""
 
     def __init__(self, selector: Selector) -> None:
         self._selector = selector

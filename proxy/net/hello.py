@@ -1,6 +1,6 @@
 """Reads the application protocols (ALPN) and the server name (SNI) of a TLS ClientHello, before the handshake. Pure.
 
-They only select who handles a connection; authorization depends on the handshake.
+These values only select a connection's handler; authorization depends on the handshake.
 Source: RFC 8446, sections 4.1.2 and 5.1; RFC 7301, section 3.1; RFC 6066, section 3.
 """
 
@@ -15,7 +15,7 @@ ALERT_BUSY = bytes((21, 3, 3, 0, 2, 2, 80))
 ALERT_UNRECOGNIZED_NAME = bytes((21, 3, 3, 0, 2, 2, 112))
 """An unencrypted fatal alert `unrecognized_name`."""
 ALERT_OTHER_CLUSTER = ALERT_UNRECOGNIZED_NAME
-"""To Lictor's nodes, that alert means that the server is in another cluster."""
+"""Between Lictor's nodes, `unrecognized_name` means that the server is in another cluster."""
 MESSAGE_BYTES_MAX, RECORDS_MAX = 16 * 1024, 64
 """The largest ClientHello whose SNI is read, and the most records that it may be split into."""
 
@@ -87,7 +87,7 @@ def alpn_offered(data: bytes) -> tuple[str, ...]:
 def server_name(data: bytes) -> str | None:
     """Return the SNI of the ClientHello at the start of ``data``, in lower case and without a trailing dot.
 
-    It is empty if the client sent none, and None if more data is needed. Raises :class:`BadClientHello`.
+    The result is empty if the client sent no SNI, and None if more data is needed. Raises :class:`BadClientHello`.
     """
     hello = _reassembled(data)
     if hello is None:
@@ -143,7 +143,7 @@ def _extension(body: bytes, wanted: int) -> bytes:
 
 
 def _names(body: bytes) -> tuple[str, ...]:
-    listed, names = _Reader(_Reader(body).field(2)), []
-    while listed.has_more:
-        names.append(listed.field(1).decode("ascii", "replace"))
+    reader, names = _Reader(_Reader(body).field(2)), []
+    while reader.has_more:
+        names.append(reader.field(1).decode("ascii", "replace"))
     return tuple(names)

@@ -1,7 +1,7 @@
 """Imports aiohttp without loading the system's CAs.
 
-aiohttp loads them twice on import, for TLS contexts that Lictor never uses, since each client gets its own. That is a
-tenth of the startup time of an agent or a sidecar, so both import this module first.
+aiohttp loads them twice on import, for TLS contexts that Lictor never uses, since each client gets its own. Loading
+them takes a tenth of the startup time of an agent or a sidecar, so both import this module first.
 """
 
 from __future__ import annotations

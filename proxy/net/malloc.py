@@ -1,7 +1,7 @@
 """Settings of glibc's allocator and Python's garbage collector for a relay.
 
 A relay allocates and frees a buffer of up to 256 KiB for each read. By default glibc returns such buffers to the
-kernel immediately and fetches zeroed pages for the next, which takes a third of the CPU of a bulk transfer.
+kernel immediately and fetches zeroed pages for the next read, which takes a third of the CPU of a bulk transfer.
 """
 
 from __future__ import annotations

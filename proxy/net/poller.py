@@ -1,8 +1,8 @@
 """Readiness events of the data plane's sockets, handled in batches.
 
-Sockets are watched edge-triggered: one ``epoll_ctl`` for the life of a connection, none to pause, resume or close it.
-The output of a batch (frames of sessions, closed connections) is handled once, at its end, without a callback of the
-event loop. Linux only, like the sidecar.
+Sockets are watched edge-triggered: a connection needs one ``epoll_ctl``, and none to pause, resume or close.
+The output of a batch (mux frames to send, connections to close) is handled once, at the end of the batch, without an
+event loop callback. Linux only, like the sidecar.
 
 On a sidecar's own event loop (:mod:`proxy.net.event_loop`) the first poller is the *primary*: it waits in place of
 the loop, on the epoll instance that both share, and returns when the loop has something to do. On any other loop, or
@@ -79,7 +79,7 @@ class WaitState:
         self.primary: Poller | None = None
 
     def wait(self, timeout_s: float | None) -> list[Ready]:
-        """Wait until the loop has something to do, at most this long. Return the events of its own descriptors."""
+        """Wait up to ``timeout_s`` for the loop to have work. Return the events of the loop's descriptors."""
         self.has_callbacks = False
         self.next_timer_at = monotonic() + (WAIT_MAX_S if timeout_s is None else min(timeout_s, WAIT_MAX_S))
         primary = self.primary
@@ -112,7 +112,7 @@ class Poller:
     def __init__(self) -> None:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._wait_state: WaitState | None = None
-        """Set while this poller leads."""
+        """Set while this poller is the primary."""
         self._epoll: select.epoll | None = None
         self._handlers: list[Handler | None] = []
         """By descriptor."""
@@ -123,7 +123,7 @@ class Poller:
         :meth:`flush_later`."""
         self._closers: list[Callable[[], None]] = []
         self.in_batch = False
-        """Whether a batch is being handled, at whose end flushes and closes are done."""
+        """Whether a batch is being handled. Flushes and closes are deferred to its end."""
         self._turn_scheduled = False
         """Whether a loop callback is scheduled for work that was registered outside a batch."""
         self._checked_group = 0
@@ -177,7 +177,7 @@ class Poller:
         self._call_later()
 
     def close_later(self, end: Callable[[], None]) -> None:
-        """Call ``end`` after all flushes. It closes a descriptor, whose number may then be reused."""
+        """Call ``end`` after all flushes. ``end`` closes a descriptor, whose number may then be reused."""
         self._closers.append(end)
         self._call_later()
 
@@ -237,10 +237,9 @@ class Poller:
     # The primary poller
 
     def run_batches(self, wait_state: WaitState) -> list[Ready]:
-        """Wait and handle events in place of the loop, until it has something to do. Return the events of its own
-        descriptors."""
+        """Wait and handle events until the loop has work. Return the events of the loop's descriptors."""
         poll, handlers = wait_state.poll, self._handlers
-        others: list[Ready] = []
+        loop_events: list[Ready] = []
         if self.flushes or self._closers:
             self._end_batch()
         batching = False
@@ -260,7 +259,7 @@ class Poller:
                 for fd, events in ready:
                     handler = handlers[fd] if fd < len(handlers) else None
                     if handler is None:
-                        others.append((fd, events))
+                        loop_events.append((fd, events))
                         continue
                     try:
                         handler.on_ready(events)
@@ -273,11 +272,11 @@ class Poller:
             finally:
                 self.in_batch = False
             now = _monotonic()
-            if others or wait_state.has_callbacks or self._wait_state is None or now >= wait_state.next_timer_at:
+            if loop_events or wait_state.has_callbacks or self._wait_state is None or now >= wait_state.next_timer_at:
                 break
-        return others
+        return loop_events
 
-    # Nested
+    # A nested poller
 
     def _turn(self) -> None:
         self._turn_scheduled = False
@@ -290,12 +289,12 @@ class Poller:
                 self._handle_readable()
             if self._epoll is not None:
                 for fd, events in self._epoll.poll(0, BATCH):
-                    found = handlers[fd] if fd < len(handlers) else None
-                    if found is not None:
+                    handler = handlers[fd] if fd < len(handlers) else None
+                    if handler is not None:
                         try:
-                            found.on_ready(events)
+                            handler.on_ready(events)
                         except Exception as error:  # noqa: BLE001 - as above
-                            self._failed(found, error)
+                            self._failed(handler, error)
             if self.flushes or self._closers:
                 self._end_batch()
         finally:
@@ -320,7 +319,7 @@ class Poller:
             self._loop.call_exception_handler({"message": message, "exception": error})
 
     def _end_batch(self) -> None:
-        inside, self.in_batch = self.in_batch, True
+        was_in_batch, self.in_batch = self.in_batch, True
         try:
             while self.flushes or self._closers:
                 # Flushes first: closing may produce frames that should be sent with the others.
@@ -333,11 +332,11 @@ class Poller:
                         except Exception as error:  # noqa: BLE001 - as above
                             self._report("a connection's end-of-batch callback failed", error)
                     continue
-                ends, self._closers = self._closers, []
-                for end in ends:
+                closers, self._closers = self._closers, []
+                for closer in closers:
                     try:
-                        end()
+                        closer()
                     except Exception as error:  # noqa: BLE001 - as above
                         self._report("a connection's end-of-batch callback failed", error)
         finally:
-            self.in_batch = inside
+            self.in_batch = was_in_batch

@@ -54,8 +54,7 @@ class TransportProtocol:
         """Resume writing, because most of the buffer was sent."""
 
     def flush(self) -> None:
-        """Send what a batch of events has produced, after registration by
-        :meth:`~proxy.net.poller.Poller.flush_later`."""
+        """Send the output of a batch of events. Scheduled by :meth:`~proxy.net.poller.Poller.flush_later`."""
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Handle the end of the connection; ``exc`` is None after a graceful close."""
@@ -63,8 +62,10 @@ class TransportProtocol:
 
 @mypyc_attr(allow_interpreted_subclasses=True)
 class ChannelProtocol(TransportProtocol):
-    """A protocol that is also a :class:`~proxy.net.channel.Channel`. As a class, it lets compiled code call it
-    directly."""
+    """A protocol that is also a :class:`~proxy.net.channel.Channel`.
+
+    It is a base class so that compiled code can call its methods directly.
+    """
 
     __slots__ = ()
 

@@ -107,7 +107,7 @@ def _unmapped(packed: bytes) -> bytes:
 
 
 def _packed(source: Endpoint, destination: Endpoint) -> tuple[bytes, bytes]:
-    """Return both addresses in one family: IPv4 if both have that form."""
+    """Return both addresses in one family: IPv4 if both are IPv4 or IPv4-mapped, otherwise IPv6."""
     first, second = (
         _unmapped(socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host.partition("%")[0]))
         for host, _ in (source, destination)

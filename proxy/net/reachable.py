@@ -21,11 +21,11 @@ _LINGER_RESET = struct.pack("ii", 1, 0)
 async def probe_port(host: str, port: int) -> None:
     """Check that the port accepts connections. Raises OSError with the reason; has no timeout."""
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except ValueError as error:  # user input: empty or overlong labels, for example
         raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
     failure: OSError | None = None
-    for family, _, _, _, address in found:
+    for family, _, _, _, address in address_infos:
         try:
             await _connect(family, address)
         except OSError as error:
@@ -44,13 +44,13 @@ async def _connect(family: int, address: Any) -> None:
 
 
 async def connect_socket(sock: socket.socket, address: Any) -> None:
-    """Connect a non-blocking socket. Raises OSError with the system's own text; has no timeout."""
+    """Connect a non-blocking socket. Raises OSError with the system's error message; has no timeout."""
     code = sock.connect_ex(address)
     if code == errno.EINPROGRESS:
         # A local connection completes at once, so poll now: a busy event loop could take longer than the delayed ACK.
-        waiting = select.poll()
-        waiting.register(sock, select.POLLOUT)
-        if not waiting.poll(0):
+        poll = select.poll()
+        poll.register(sock, select.POLLOUT)
+        if not poll.poll(0):
             await _writable(sock)
         code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
     if code:

@@ -37,7 +37,7 @@ async def resolve_with_ttl(host: str, port: int) -> tuple[list[Address], float]:
         channel = pycares.Channel(tries=TRIES)
         try:
             channel.getaddrinfo(host, port, type=socket.SOCK_STREAM, callback=on_result)
-            found = await asyncio.wrap_future(response)
+            address_info = await asyncio.wrap_future(response)
         finally:
             channel.close()
     except (pycares.AresError, ValueError) as error:
@@ -48,9 +48,9 @@ async def resolve_with_ttl(host: str, port: int) -> tuple[list[Address], float]:
             if error.args and error.args[0] in (pycares.errno.ARES_ENOTFOUND, pycares.errno.ARES_ENODATA):
                 raise NameNotFound(failure.errno, f"DNS has no address for {host}") from None
             raise
-    ttl_s = min([node.ttl for node in found.nodes] + [cname.ttl for cname in found.cnames])
+    ttl_s = min([node.ttl for node in address_info.nodes] + [cname.ttl for cname in address_info.cnames])
     if not ttl_s:
         # Probably from /etc/hosts, where c-ares merges all lines that share an alias or address (its issue 1049).
         with suppress(socket.gaierror):
             return await resolve(host, port), 0.0
-    return [(node.family, (node.addr[0].decode(), *node.addr[1:])) for node in found.nodes], ttl_s
+    return [(node.family, (node.addr[0].decode(), *node.addr[1:])) for node in address_info.nodes], ttl_s

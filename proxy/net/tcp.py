@@ -43,7 +43,7 @@ _READ_AGAIN_EVENTS: Final = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLER
 """Events after which even a short read may leave more to read: EOF, or the data after an urgent byte."""
 
 KEEPALIVE: Final = ((socket.TCP_KEEPIDLE, 60), (socket.TCP_KEEPINTVL, 15), (socket.TCP_KEEPCNT, 4))
-"""The kernel probes a silent peer after 60 s, then every 15 s, and gives up after 4 probes: two minutes in all."""
+"""The kernel probes a silent peer after 60 s, then every 15 s, and gives up after 4 probes: two minutes in total."""
 
 _IN: Final = select.EPOLLIN
 _OUT: Final = select.EPOLLOUT
@@ -158,7 +158,7 @@ class TcpTransport(Handler):
     # Connecting
 
     def accepted(self, fd: int, peername: tuple[Any, ...]) -> None:
-        """Use an accepted connection. Raises OSError and closes it on failure."""
+        """Take over an accepted connection. On failure, closes it and raises OSError."""
         self._fd = fd
         self.peername = peername
         self._state = _OPEN
@@ -188,7 +188,7 @@ class TcpTransport(Handler):
             family, address = self._addresses.pop(0)
             sock = None
             try:
-                # Use the C type: Python's socket class would double the cost of the system call.
+                # Use the C type: Python's socket class would double the cost of creating a socket.
                 sock = socket.SocketType(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
                 code = sock.connect_ex(address)
                 if code in (0, errno.EINPROGRESS):
@@ -352,7 +352,7 @@ class TcpTransport(Handler):
     def _write_failed(self, error: Exception) -> None:
         """After a failed write, stop writing and close once the received data has been read.
 
-        An app that rejects an upload responds and closes, which only the next write reveals.
+        An app that rejects an upload responds and closes, and only our next write reveals that it has closed.
         """
         if self._state != _OPEN:
             self.end(error)
@@ -510,7 +510,7 @@ class TcpTransport(Handler):
         if not self._queued and self._state == _OPEN:
             self._shut_down()
         elif self._queue is None:
-            self._queue = deque()  # makes _finish_connecting handle the end
+            self._queue = deque()  # makes _finish_connecting send the EOF
 
     def keep_alive(self) -> None:
         """Let the kernel probe a silent peer, and end the connection when it does not respond."""
@@ -564,7 +564,7 @@ class TcpTransport(Handler):
             self._reset_now()
 
     def _has_unsent(self) -> bool:
-        """Whether the kernel has not sent all that it was given; a reset would drop it."""
+        """Whether the kernel still holds unsent data, which a reset would drop."""
         try:
             return any(fcntl.ioctl(self._fd, _SIOCOUTQNSD, b"\0\0\0\0"))
         except OSError:
@@ -668,7 +668,7 @@ def numeric_address(host: str, port: int) -> Address | None:
 async def resolve(host: str, port: int) -> list[Address]:
     """Return the addresses of a host name. Raises OSError, also for an invalid name."""
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
+        address_infos = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except ValueError as error:  # user input: empty or overlong labels, for example
         raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
-    return [(family, address) for family, _, _, _, address in found]
+    return [(family, address) for family, _, _, _, address in address_infos]

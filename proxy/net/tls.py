@@ -18,7 +18,7 @@ from proxy.net.protocol import NO_PROTOCOL, TransportProtocol
 from proxy.net.tcp import READ_MAX_BYTES, RESET_FLUSH_TIMEOUT_S, Address, TcpTransport
 
 RECORD_BYTES: Final = 16 * 1024
-"""Maximum plaintext in one record (RFC 8446, section 5.1), and so from one decryption."""
+"""Maximum plaintext in one record (RFC 8446, section 5.1), and so the most that one decryption returns."""
 _HEADER_BYTES: Final = 5
 _RECORD_MAX_BYTES: Final = _HEADER_BYTES + RECORD_BYTES + 256
 """Largest encrypted record (RFC 8446, section 5.2)."""
@@ -81,7 +81,7 @@ class TlsTransport(TransportProtocol):
             server_hostname=server_name or None,
             session=session,
         )
-        # SSLObject's methods are Python functions around these, and would cost as much as a small record.
+        # SSLObject's methods are Python wrappers around these, and cost as much as processing a small record.
         inner: Any = getattr(self._object, "_sslobj", self._object)
         self._decrypt, self._encrypt = inner.read, inner.write
         self._handshake_step = inner.do_handshake
@@ -96,8 +96,7 @@ class TlsTransport(TransportProtocol):
         self._done: asyncio.Future[None] | None = (
             asyncio.get_running_loop().create_future() if on_handshake_done is None else None
         )
-        """The handshake's result for :meth:`handshake`, which may be called later; None after it has raised a
-        failure."""
+        """The result for :meth:`handshake`, which may be called later; None once that method has raised."""
         self._closing = False
         self._missing = _UNKNOWN
         """Bytes needed to complete the partial record that OpenSSL holds; 0 if it holds none."""
@@ -105,8 +104,7 @@ class TlsTransport(TransportProtocol):
         self._close_timer: asyncio.TimerHandle | None = None
 
     async def handshake(self) -> None:
-        """Wait for the end of the handshake, after :meth:`accepted` or :meth:`connect`. The caller sets the time
-        limit.
+        """Wait for the handshake to end, after :meth:`accepted` or :meth:`connect`. Has no timeout.
 
         Raises ssl.SSLError when the handshake fails, OSError when the connection cannot be made or is lost. The
         connection is then closed, as it is when the caller is cancelled.
@@ -117,11 +115,11 @@ class TlsTransport(TransportProtocol):
             await self._done
         except BaseException:
             self.abort()
-            self._done = None  # the raised error refers to this object by its traceback
+            self._done = None  # the raised error refers to this object through its traceback
             raise
 
     def accepted(self, fd: int, peername: tuple[Any, ...]) -> None:
-        """Use an accepted connection. Raises OSError."""
+        """Take over an accepted connection. Raises OSError."""
         self._tcp.accepted(fd, peername)
 
     def connect(self, addresses: Sequence[Address]) -> None:
@@ -184,29 +182,29 @@ class TlsTransport(TransportProtocol):
             self._feed(data)
             self._continue_handshake()
             return
-        ended = False
+        at_eof = False
         size = len(data)
         try:
             if size > 5 and data[3] << 8 | data[4] == size - 5 and not self._missing:
                 # Exactly one record, by its length field (RFC 8446, section 5.1), which bounds the plaintext.
                 self._feed(data)
                 plaintext = self._decrypt(size)
-                ended = not plaintext
+                at_eof = not plaintext
             elif self._missing != _UNKNOWN:
-                plaintext, ended = self._decrypt_records(data)
+                plaintext, at_eof = self._decrypt_records(data)
             else:
-                plaintext, ended = self._decrypt_any(data)
+                plaintext, at_eof = self._decrypt_any(data)
         except ssl.SSLWantReadError:
             self._send()  # no app data: a ticket, or a key update that needs a reply
             return
         except ssl.SSLZeroReturnError:  # an empty read, after both directions have ended
-            plaintext, ended = b"", True
+            plaintext, at_eof = b"", True
         except ssl.SSLError as error:
             self._fail(error)
             return
         if plaintext:
             self._protocol.data_received(plaintext)
-        if ended:
+        if at_eof:
             self._handle_eof(notified=True)
 
     def _decrypt_records(self, data: bytes) -> tuple[bytes, bool]:
@@ -224,9 +222,9 @@ class TlsTransport(TransportProtocol):
                     missing = _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
                 if not missing or missing > _RECORD_MAX_BYTES:
                     # Leave an incomplete or invalid header to OpenSSL.
-                    plaintext, ended = self._decrypt_any(view[at:])
+                    plaintext, at_eof = self._decrypt_any(view[at:])
                     pieces.append(plaintext)
-                    return b"".join(pieces), ended
+                    return b"".join(pieces), at_eof
             count = min(missing, size - at)
             self._feed(view[at : at + count])
             at += count
@@ -338,23 +336,23 @@ class TlsTransport(TransportProtocol):
         room = RECORD_BYTES  # left in the record that begins with the head
         try:
             for piece in pieces:
-                left = len(piece)
-                if left < room:
+                size = len(piece)
+                if size < room:
                     head.append(piece)
-                    room -= left
+                    room -= size
                     continue
                 view = memoryview(piece)
-                done = 0
+                offset = 0
                 if head:
                     head.append(view[:room])
                     self._encrypt(b"".join(head))
                     head = []
-                    done, room = room, RECORD_BYTES
-                while left - done >= RECORD_BYTES:
-                    done += self._encrypt(view[done : done + RECORD_BYTES])
-                if done < left:
-                    head.append(view[done:])
-                    room -= left - done
+                    offset, room = room, RECORD_BYTES
+                while size - offset >= RECORD_BYTES:
+                    offset += self._encrypt(view[offset : offset + RECORD_BYTES])
+                if offset < size:
+                    head.append(view[offset:])
+                    room -= size - offset
             if head:
                 self._encrypt(b"".join(head))
         except ssl.SSLError as error:

@@ -48,8 +48,8 @@ class TrustedProxies:
         normalized = normalize_address(address)
         if not normalized:
             return False
-        found = ipaddress.ip_address(normalized)
-        return any(found in network for network in self._networks if network.version == found.version)
+        ip = ipaddress.ip_address(normalized)
+        return any(ip in network for network in self._networks if network.version == ip.version)
 
     def client(self, forwarded_for: Sequence[bytes], peer: str) -> str:
         """Return the address of the client on whose behalf ``peer``, a trusted proxy, sent a request.

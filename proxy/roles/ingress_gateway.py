@@ -52,21 +52,21 @@ class IngressGatewayRole(Role):
         context = self._context
         listeners_before, self.listeners = self.listeners, {}
         ports_before, self._ports = self._ports, {}
-        for number, specs in context.config.listeners.ingress_by_port().items():
-            if (bound := context.ports.by_name.get(specs[0].name)) is None:
+        for port_number, specs in context.config.listeners.ingress_by_port().items():
+            if (bound_port := context.ports.by_name.get(specs[0].name)) is None:
                 continue
             for spec in specs:
                 existing = listeners_before.pop(spec.name, None)
                 self.listeners[spec.name] = existing if existing is not None else self._new_listener(spec.name)
                 self.listeners[spec.name].update(spec)
             members = [(spec, self.listeners[spec.name]) for spec in specs]
-            if (port := ports_before.pop(number, None)) is None:
+            if (port := ports_before.pop(port_number, None)) is None:
                 port = IngressPort(context.poller, members)
             else:
                 port.update(members)
-            ipv6 = context.ports.by_name.get(ipv6_socket_name(specs[0].name))
-            port.listen_on([bound] if ipv6 is None else [bound, ipv6])
-            self._ports[number] = port
+            ipv6_port = context.ports.by_name.get(ipv6_socket_name(specs[0].name))
+            port.listen_on([bound_port] if ipv6_port is None else [bound_port, ipv6_port])
+            self._ports[port_number] = port
         self._removed += listeners_before.values()
         for port in ports_before.values():
             port.close()
@@ -76,10 +76,10 @@ class IngressGatewayRole(Role):
 
     def _watch_new_ports(self, now: float) -> None:
         """Look for the first client of each port to which a listener has moved."""
-        awaited = self._history.awaited_ports(now)
+        awaited_ports = self._history.awaited_ports(now)
         for spec in self._context.config.listeners.ingress:
             if (listener := self.listeners.get(spec.name)) is not None:
-                listener.upstream.watch_arrivals(spec.port in awaited)
+                listener.upstream.watch_arrivals(spec.port in awaited_ports)
                 if listener.upstream.has_new_client():
                     self._history.record_client(spec.port)
 
@@ -105,15 +105,15 @@ class IngressGatewayRole(Role):
 
     def report(self) -> ProxyReport:
         errors = filter(None, (listener.certificate_error for listener in self.listeners.values()))
-        served = filter(None, (listener.certificates for listener in self.listeners.values()))
+        certificate_sets = filter(None, (listener.certificates for listener in self.listeners.values()))
         observations = ProxyObservations(
-            files=tuple(file for item in served for file in item.files()),
+            files=tuple(file for item in certificate_sets for file in item.files()),
             closed_ports=self._history.closed_ports(time.monotonic()),
         )
         return ProxyReport(error="; ".join(errors), mirrored=self.mirrored(), observations=observations)
 
     def route_counts(self) -> Iterator[RouteCounts]:
-        """Yield the requests of each route, and the connections of each TCP listener."""
+        """Yield the request counts of each route, and the connection counts of each TCP listener."""
         for name in self.listeners:
             router = self._context.upstreams.ingress(name).router
             if router.protocol == "tcp":

@@ -27,9 +27,9 @@ class SidecarOptions:
     upstreams: tuple[tuple[str, str, int], ...] = ()
     """(name, host, port) to bind for each upstream; port 0 selects the first free one from 21000."""
     admin_port: int = OFF
-    """On loopback. -1 disables the endpoint, and 0 selects the first free port from 19000."""
+    """The admin endpoint's port, on loopback. -1 disables it, and 0 selects the first free port from 19000."""
     metrics_address: tuple[str, int] | None = None
-    """An address that serves only ``/metrics``, for other hosts; None serves them only on the admin endpoint."""
+    """An address that serves only ``/metrics``, for other hosts; if None, only the admin endpoint serves metrics."""
     worker: int = 0
     """The index of this worker process."""
     shared: bool = False
@@ -45,13 +45,13 @@ class SidecarOptions:
     otlp_sample: float = 0.0
     """The fraction of untraced requests for which a trace is started, 0 to 1."""
     ticket_keys: bytes = field(default=b"", repr=False)
-    """The initial ticket secret, from a parent process of release 0.3.0 that starts a worker after an upgrade."""
+    """The initial ticket secret. A parent of release 0.3.0 sets it when it starts a worker after an upgrade."""
     buffer_bytes: int = BUFFER_BYTES
     """Limit of the data held for slow peers and apps, in each worker process."""
     forward_proxy: ForwardProxy | None = None
     """The proxy through which a terminating gateway reaches external services."""
     ticket_secret: TicketSecret = field(default_factory=TicketSecret, repr=False)
-    """The source of the keys of a gateway's TLS session tickets; its workers share it."""
+    """The secret from which a gateway derives its TLS session ticket keys. All its workers share it."""
 
     def __post_init__(self) -> None:
         if self.ticket_keys:

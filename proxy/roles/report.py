@@ -15,8 +15,10 @@ from raftstate.model.traffic import CallerCounts, EjectedInstance
 
 
 class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What a proxy reports to its agent. Workers send it to a parent that may be of an older release, so the wire
-    names are fixed."""
+    """What a proxy reports to its agent.
+
+    Workers send it to a parent that may run an older release, so the wire names must not change.
+    """
 
     traffic: tuple[CallerCounts, ...] = ()
     """Inbound calls by caller, and outbound calls that were rejected locally."""

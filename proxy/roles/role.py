@@ -13,7 +13,7 @@ from raftstate.model.request_tests import MirrorCounts
 class Role(ABC):
     """Wires listeners, filters and clusters for one kind of traffic.
 
-    A process has every role. One that the configuration does not use stays empty.
+    Every process has all roles. A role that the configuration does not use stays empty.
     """
 
     @abstractmethod
@@ -37,7 +37,7 @@ class Role(ABC):
         return ()
 
     def drain(self) -> None:  # noqa: B027 - optional
-        """Stop taking work that does not arrive through :meth:`admissions` or an upstream."""
+        """Stop accepting work that does not arrive through :meth:`admissions` or an upstream."""
 
     async def close(self) -> None:  # noqa: B027 - optional
         """Close what the role itself has opened. Idempotent."""

@@ -83,7 +83,8 @@ class TerminatingGatewayRole(Role):
         """Add, change and remove services."""
         before, self._specs = self._specs, by_name(specs)
         changes = changed_items(before, self._specs)
-        for name in [name for name, spec in changes.items() if spec is None]:  # first: a new name may differ by case
+        # Remove services first, because a new name may differ from a removed one only in case.
+        for name in [name for name, spec in changes.items() if spec is None]:
             self._remove(name)
         for name, spec in changes.items():
             if spec is None:
@@ -110,7 +111,7 @@ class TerminatingGatewayRole(Role):
         return service
 
     def _record(self, name: str, status: ExternalStatus) -> None:
-        """Keep a service's status, so that a report need not visit every service."""
+        """Cache a service's status, so that a report need not visit every service."""
         self._states[name] = status.state
         if status.config_error:
             self._config_errors[name] = status.config_error

@@ -43,8 +43,8 @@ class Upstreams:
         """Return the upstream of that name, creating it if necessary."""
         upstream = self.by_name.get(name)
         if upstream is None:
-            shared = (self._config, self._pool, self._metrics, self._tasks, self._telemetry)
-            upstream = self.by_name[name] = Upstream(name, *shared)
+            dependencies = (self._config, self._pool, self._metrics, self._tasks, self._telemetry)
+            upstream = self.by_name[name] = Upstream(name, *dependencies)
         return upstream
 
     def ingress(self, name: str) -> IngressUpstream:
@@ -53,8 +53,8 @@ class Upstreams:
         if not isinstance(upstream, IngressUpstream):
             if upstream is not None:
                 self._remove(name)
-            shared = (self._config, self._pool, self._metrics, self._tasks, self._telemetry)
-            upstream = self.by_name[name] = IngressUpstream(name, *shared, self.ingress_mirrors)
+            dependencies = (self._config, self._pool, self._metrics, self._tasks, self._telemetry)
+            upstream = self.by_name[name] = IngressUpstream(name, *dependencies, self.ingress_mirrors)
         return upstream
 
     def observe_ingress(self) -> None:
@@ -65,7 +65,7 @@ class Upstreams:
                 upstream.configure_http()
 
     def mirror_target(self, service: str) -> Upstream | None:
-        """Return the upstream that takes the requests mirrored to ``service``; None if it is unavailable."""
+        """Return the upstream that receives the requests mirrored to ``service``; None if it is unavailable."""
         name = self._config.listeners.mirror_targets.get(service)
         if name is None or (upstream := self.get(name)).router.unavailable() or not upstream.cluster.keys:
             return None
@@ -81,10 +81,10 @@ class Upstreams:
             self.ingress(listener.name)
         for name in specs:
             self.get(name)
-        removed = [key for name, upstream in self.by_name.items() for key in upstream.update(specs.get(name))]
-        if removed:
+        removed_keys = [key for name, upstream in self.by_name.items() for key in upstream.update(specs.get(name))]
+        if removed_keys:
             in_use = {key for upstream in self._all() for key in upstream.cluster.keys}
-            for key in removed:
+            for key in removed_keys:
                 if key not in in_use:
                     self._pool.drop(key, f"{key.instance} is no longer an instance of {key.service}")
 
@@ -118,7 +118,7 @@ class Upstreams:
                 upstream.sweep()
 
     def drain(self) -> None:
-        """Close idle HTTP connections, and the others after their current request."""
+        """Close idle HTTP connections now, and busy ones after their current request."""
         for upstream in self._all():
             upstream.drain()
 
@@ -138,11 +138,13 @@ class Upstreams:
 
     def report(self) -> ProxyReport:
         """Return the calls that were rejected locally, the ejected instances and the current failures."""
-        now, at = asyncio.get_running_loop().time(), time.time()
+        now, unix_now = asyncio.get_running_loop().time(), time.time()
         upstreams = self.by_name.values()
         return ProxyReport(
             traffic=callers.merged([upstream.router.telemetry.refusals.report() for upstream in upstreams]),
-            ejected=tuple(ejection for upstream in upstreams for ejection in upstream.cluster.ejections(now, at)),
+            ejected=tuple(
+                ejection for upstream in upstreams for ejection in upstream.cluster.ejections(now, unix_now)
+            ),
             observations=ProxyObservations(
                 tuple(failure for upstream in upstreams for failure in _failures(upstream))
             ),
@@ -153,9 +155,9 @@ class Upstreams:
         source = self._config.self.service if self._config.self else ""
         for upstream in self.by_name.values():
             destination = upstream.spec.service if upstream.spec else ""
-            pair = (("direction", "outbound"), ("source", source), ("destination", destination or upstream.name))
+            labels = (("direction", "outbound"), ("source", source), ("destination", destination or upstream.name))
             if upstream.http_counters.latency_count:
-                yield pair, upstream.http_counters
+                yield labels, upstream.http_counters
 
     def describe(self) -> list[dict[str, object]]:
         """Return the upstreams with the state of their instances."""

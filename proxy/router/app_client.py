@@ -31,7 +31,7 @@ class AppClient(Client):
         super().__init__(channel, counters, identity, on_close)
         self.dial = dial
         self.certificate_sha256 = ""
-        """The hex digest of its certificate in DER; empty if unknown."""
+        """The hex digest of the caller's DER-encoded certificate; empty if unknown."""
         self.identity_headers: Headers = NO_HEADERS
         """Cached by :mod:`proxy.filters.client_cert`."""
         self.on_bad_response: Callable[[str, str], None] | None = None

@@ -78,7 +78,10 @@ class Attempts:
     # Starting an attempt
 
     def acquire_slot(self, waiter: QueuedRequest) -> LocalReply | None:
-        """Take a connection slot, unless the request has one. If none is free it is :attr:`queued`, or rejected."""
+        """Take a connection slot, unless the request has one.
+
+        If no slot is free, the request is either :attr:`queued` or rejected with the returned reply.
+        """
         limits = self._limits
         if self._has_slot or limits.acquire_slot():
             self._has_slot = True
@@ -125,7 +128,10 @@ class Attempts:
         return base_s * (1.0 + random() * spread) if base_s else 0.0
 
     def pick(self) -> Instance | None:
-        """Start an attempt, preferably at an instance that was not tried yet. If None, use :meth:`no_instance`."""
+        """Start an attempt, preferably at an instance that was not tried yet.
+
+        If the result is None, :meth:`no_instance` provides the reply.
+        """
         now = monotonic()
         instance = self._picker.pick(now, self._tried, self._hash)
         if instance is None and self._may_repeat_instance:
@@ -154,7 +160,10 @@ class Attempts:
         return self._unavailable(self._failure or self._picker.unavailable_reason())
 
     def wait_for_connection(self) -> LocalReply | None:
-        """Count the request as pending until it is :meth:`connected` or the attempt ends, or reject it."""
+        """Count the request as pending until :meth:`connected` is called or the attempt ends.
+
+        If too many requests are pending, return the reply that rejects this one.
+        """
         limits = self._limits
         if not limits.make_room():
             return self._router.overflow(f"has {limits.pending} requests waiting for a connection", self._route)
@@ -194,8 +203,8 @@ class Attempts:
         if not self._may_retry(replayable) or not self._acquire_retry():
             return False
         self.responded(status, grpc_status)
-        rendered = f"gRPC status {grpc_status.decode()}" if grpc_status else str(status)
-        self._fail(f"it responded with {rendered}", may_repeat_instance=True)
+        status_text = f"gRPC status {grpc_status.decode()}" if grpc_status else str(status)
+        self._fail(f"it responded with {status_text}", may_repeat_instance=True)
         return True
 
     def should_retry_timeout(self, expired: int, *, replayable: bool) -> bool:
@@ -245,7 +254,7 @@ class Attempts:
     def not_processed(self, failure: str, *, counts: bool) -> LocalReply | None:
         """Handle a replayable request that the server did not process.
 
-        If ``counts`` is set, it uses up an attempt.
+        If ``counts`` is set, the attempt counts toward the limit.
         """
         if not counts:
             self._attempts_used -= 1

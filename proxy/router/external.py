@@ -47,7 +47,7 @@ class EgressClient(Client):
         super().__init__(stream, counters, identity, on_close)
         self.stream = stream
         self.stats = stats
-        """Counts the bytes of its requests and responses; the connections that carry them are shared."""
+        """Counts the bytes of this client's requests and responses; the connections that carry them are shared."""
         self._on_bad_response = on_bad_response
 
     def report_bad_response(self, failure: str) -> None:
@@ -115,8 +115,10 @@ class EgressHttp1Connection(RoutedHttp1Connection):
 
 
 class EgressHttp2Connection(RoutedHttp2Connection):
-    """An HTTP/2 connection from the mesh to an external service. The reason why an endpoint failed to respond
-    is stored in the request's exchange."""
+    """An HTTP/2 connection from the mesh to an external service.
+
+    If an endpoint fails to respond, the reason is stored in the request's exchange.
+    """
 
     def __init__(self, manager: ConnectionManager, client: EgressClient, router: Router) -> None:
         self._caller = client

@@ -27,7 +27,7 @@ _NO_TUNNELS: Final = LocalReply(405, BAD_REQUEST, "CONNECT is not supported for 
 
 
 def _prepare_for_http2(exchange: Exchange, protocol: str) -> LocalReply | None:
-    """Drop the request's ``Upgrade``, which HTTP/2 lacks. Return the reply if it cannot be translated at all."""
+    """Drop the request's ``Upgrade``, which HTTP/2 lacks. Return a reply if the request is untranslatable."""
     if protocol == "grpc" and not exchange.trailers_in_body:
         return _GRPC_NEEDS_HTTP2
     exchange.upgrade = b""
@@ -133,7 +133,7 @@ class RoutedHttp1Connection(Http1Connection):
             server.close()
 
     def _continue(self, message: Message, reply: LocalReply | None) -> None:
-        """Send the reply to a failed attempt or, without one, start the next attempt."""
+        """After a failed attempt, send ``reply``, or start the next attempt if ``reply`` is None."""
         if reply is None:
             self._next_attempt(message)
         else:

@@ -34,7 +34,7 @@ class AppHttp1Connection(Http1Connection):
         self._server = server
 
     def app_moved(self) -> None:
-        """Send the next request on a new connection, because the app has another address."""
+        """Send the next request on a new connection, because the app's address has changed."""
         self._app_moved = True
 
     def _route(self, message: Message, exchange: Exchange) -> None:

@@ -124,7 +124,7 @@ class RoutedHttp2Connection(Http2Connection):
             self._continue(exchange, attempts, attempts.not_processed(failure, counts=True))
 
     def _continue(self, exchange: RoutedExchange, attempts: Attempts, reply: LocalReply | None) -> None:
-        """Send the reply to a failed attempt or, without one, start the next attempt."""
+        """After a failed attempt, send ``reply``, or start the next attempt if ``reply`` is None."""
         if reply is not None:
             self._reply(exchange, reply)
             return

@@ -23,8 +23,9 @@ REPLAY_BYTES: Final = 16 * 1024
 has to retry longer requests."""
 
 STREAMS_BEFORE_SETTINGS: Final = 1
-"""Streams that are opened on a connection to the app before it announces its limit. Beyond the limit, gRPC servers
-reset the stream with ENHANCE_YOUR_CALM, and others close the connection, so the request cannot be retried."""
+"""How many streams may be opened on a connection before the app announces its stream limit. Beyond that limit, gRPC
+servers reset the stream with ENHANCE_YOUR_CALM and other servers close the connection, so the request cannot be
+retried."""
 _CONNECT_PAUSE_S: Final = 1.0
 """Backoff after an additional connection to the app has failed."""
 
@@ -38,7 +39,7 @@ class AppHttp2Connection(Http2Connection):
     def __init__(self, manager: ConnectionManager, client: AppClient) -> None:
         self._caller = client
         self._apps: list[Http2UpstreamConnection] = []
-        """Connections to the app that may take requests, the oldest first."""
+        """Connections to the app that may accept requests, oldest first."""
         self._waiting: dict[int, StreamExchange] = {}
         """Exchanges that wait for a connection to the app, by the client's stream id."""
         self._connecting = False

@@ -22,7 +22,7 @@ from proxy.net.channel import NO_PEER, Channel, Data
 from raftstate.model.request_tests import MirrorCounts, RequestTests
 
 IN_FLIGHT_MAX: Final = 100
-"""Mirrored requests in flight; further requests are not mirrored."""
+"""Maximum number of mirrored requests in flight; further requests are not mirrored."""
 TIMEOUT_S: Final = 30.0
 _LIST_BYTES_MAX: Final = HEAD_BYTES_MAX + 2 * HEAD_BYTES_ALLOWANCE
 
@@ -79,8 +79,8 @@ class Mirrors:
             elif (target := self._target_of(service)) is None:
                 self.count(MirrorCounts(service, lost=1))
             else:
-                kind = _Http2Client if target.speaks_http2 else _Http1Client
-                client = kind(self, service, _outcome(status, grpc_status), seconds)
+                client_class = _Http2Client if target.speaks_http2 else _Http1Client
+                client = client_class(self, service, _outcome(status, grpc_status), seconds)
                 target.serve_http(client, target.speaks_http2)
                 client.send(_with_length(request.head, body), body)
 

@@ -17,14 +17,14 @@ from raftstate.model.plan import Plan, ResolverNode, Route, RouterNode, Split, S
 
 
 class Weights:
-    """Picks a position by weight."""
+    """Picks a list index at random, by weight."""
 
     def __init__(self, weights: list[float]) -> None:
         self._bounds = list(accumulate(weights))
         self.count = len(weights)
 
     def pick(self, random: Callable[[], float]) -> int:
-        """Return a position."""
+        """Return a random index."""
         if self.count == 1:
             return 0
         return min(bisect_right(self._bounds, random() * self._bounds[-1]), self.count - 1)
@@ -96,31 +96,31 @@ class PlanNodes:
         }
 
     def rules(self, name: str) -> Rules | None:
-        """Return a router; None if the node is not one."""
-        found = self._rules.get(name)
-        if found is None and name not in self._shares:
+        """Return the compiled router of that name; None if the node is not a router."""
+        rules = self._rules.get(name)
+        if rules is None and name not in self._shares:
             node = self._plan.nodes.get(name)
             if isinstance(node, RouterNode):
-                found = self._rules[name] = Rules(node)
-        return found
+                rules = self._rules[name] = Rules(node)
+        return rules
 
     def shares(self, name: str) -> Splitter:
-        """Return a splitter or a resolver."""
-        found = self._shares.get(name)
-        if found is None:
+        """Return the compiled splitter or resolver of that name."""
+        splitter = self._shares.get(name)
+        if splitter is None:
             node = self._plan.nodes.get(name)
             if isinstance(node, SplitterNode):
-                found = Splitter(
+                splitter = Splitter(
                     [WeightedDestination(self._destination(split.next_node), split) for split in node.splits]
                 )
             else:
-                found = Splitter([WeightedDestination(self._destination(name), None)])
-            self._shares[name] = found
-        return found
+                splitter = Splitter([WeightedDestination(self._destination(name), None)])
+            self._shares[name] = splitter
+        return splitter
 
     def _destination(self, name: str) -> Destination:
-        found = self._destinations.get(name)
-        if found is None:
+        destination = self._destinations.get(name)
+        if destination is None:
             node = self._plan.nodes.get(name)
             if not isinstance(node, ResolverNode):
                 raise ValueError(f"the plan has no resolver {name!r}")
@@ -133,5 +133,5 @@ class PlanNodes:
             balancers = tuple(self._balancers[target] for target in targets)
             first = self._plan.targets.get(node.target)
             service, protocol = (first.service, first.protocol) if first is not None else ("", "")
-            found = self._destinations[name] = Destination(balancers, node, description, service, protocol)
-        return found
+            destination = self._destinations[name] = Destination(balancers, node, description, service, protocol)
+        return destination

@@ -34,11 +34,11 @@ def hash_request(
         elif policy.field == "cookie":
             value = _cookie(view.headers, policy.field_value.encode())
             if value is None and (policy.cookie_ttl_s or policy.cookie_session):
-                generated = f"{int(random() * 2**53):014x}{int(random() * 2**53):014x}"
-                value = generated.encode()
+                new_cookie = f"{int(random() * 2**53):014x}{int(random() * 2**53):014x}"
+                value = new_cookie.encode()
                 age = f"; Max-Age={math.ceil(policy.cookie_ttl_s)}" if policy.cookie_ttl_s else ""
                 path = f"; Path={policy.cookie_path}" if policy.cookie_path else ""
-                cookies = (*cookies, f"{policy.field_value}={generated}{age}{path}; HttpOnly")
+                cookies = (*cookies, f"{policy.field_value}={new_cookie}{age}{path}; HttpOnly")
         if value is not None:
             parts.append(value)
             if policy.terminal:
@@ -48,9 +48,9 @@ def hash_request(
 
 def _cookie(headers: Headers, wanted: bytes) -> bytes | None:
     for value in headers.values(b"cookie"):
-        for key, provided in _COOKIE.findall(value):
+        for key, cookie_value in _COOKIE.findall(value):
             if key == wanted:
-                return bytes(provided).rstrip()
+                return bytes(cookie_value).rstrip()
     return None
 
 

@@ -182,7 +182,10 @@ class PlanRoute(RouteSettings):
 
 
 def _rewrite(path: PathModifier, prefix: str) -> PrefixRewrite:
-    """Compile a new path for a match with this prefix. The replacement ends with a slash only if the prefix does."""
+    """Compile the path rewrite for a match with this prefix.
+
+    The replacement ends with a slash only if the prefix does.
+    """
     if path.replace_prefix_match is None:
         return PrefixRewrite("", path.replace_full_path or "/")
     replacement = path.replace_prefix_match.rstrip("/")

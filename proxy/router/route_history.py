@@ -1,8 +1,9 @@
 """Distinguishes client errors caused by a route change from requests for paths that never existed.
 
 A 404 is attributed to a change if an earlier version of a route matches the request, and that route's service has
-responded successfully under the same first path segment. A 4xx from an application also requires that the request is
-forwarded differently than before, and that no such request has succeeded since. Pure: times are arguments.
+responded successfully under the same first path segment. A 4xx from an application is attributed to a change only if,
+in addition, the request is forwarded differently than before and no such request has succeeded since. Pure: times are
+arguments.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ SEGMENT_BYTES = 64
 SAMPLES_MAX = 50
 """How many successful requests are recorded at a time, so that a busy listener pays little for its history."""
 FAILING_SAMPLES_MAX = 2000
-"""The same while 4xx responses are attributed to a change: a success that is missed would be a false alarm."""
+"""The sample limit while 4xx responses are attributed to a change, when a missed success would cause a false
+alarm."""
 
 
 class RouteHistory:
@@ -32,9 +34,9 @@ class RouteHistory:
         self._current_match = current_match
         self._routes: Mapping[str, GatewayRoute] = {}
         self._served: dict[tuple[str, bytes], None] = {}
-        """Services and first path segments, the most recent last."""
+        """The (service, first path segment) pairs that have had a successful response, most recent last."""
         self._retired: dict[str, tuple[str, GatewayRoute, float]] = {}
-        """By a unique key: a route's name, its earlier version, and when that was replaced. The oldest first."""
+        """Earlier route versions as (name, version, time of replacement), each under a unique key, oldest first."""
         self._versions = self._samples = 0
         self._index: RouteIndex | None = None
         """An index of the retired routes, built on demand."""
@@ -43,14 +45,18 @@ class RouteHistory:
         """Whether a 4xx was attributed to a change during this batch of samples."""
         self._samples_max = SAMPLES_MAX
         self._moved: dict[tuple[str, str, bytes], object] = {}
-        """By retired version, current route and first path segment: the forwarding with which requests succeed."""
+        """The forwarding settings with which requests succeed, by (retired version, current route, first segment)."""
         self._pairs: dict[tuple[str, str], RouteIndex] = {}
-        """By retired version and current route: an index of the two, built on demand."""
+        """An index for each pair of a retired version and a current route, built on demand."""
 
     def record_success(self, service: str, request: RequestView, started: float) -> bool:
         """Record a request that got a status below 400. Return whether more samples are wanted."""
-        if self._retired and started >= self._changed_at and (found := self._displaced(request, started)) is not None:
-            self._moved[found[0]] = found[1]
+        if (
+            self._retired
+            and started >= self._changed_at
+            and (displacement := self._displaced(request, started)) is not None
+        ):
+            self._moved[displacement[0]] = displacement[1]
             if len(self._moved) > PATHS_MAX:
                 del self._moved[next(iter(self._moved))]
         key = (service, _first_segment(request.target))
@@ -86,11 +92,11 @@ class RouteHistory:
 
     def displaced_from(self, request: RequestView, now: float) -> str:
         """Return the route whose change explains an application's 4xx response; empty if there is none."""
-        found = self._displaced(request, now) if self._retired else None
-        if found is None or self._moved.get(found[0]) == found[1]:
+        displacement = self._displaced(request, now) if self._retired else None
+        if displacement is None or self._moved.get(displacement[0]) == displacement[1]:
             return ""
         self._is_failing = True
-        return self._retired[found[0][0]][0]
+        return self._retired[displacement[0][0]][0]
 
     def _displaced(self, request: RequestView, now: float) -> tuple[tuple[str, str, bytes], object] | None:
         """If a change altered how a request is forwarded, return its key in ``_moved`` and the current forwarding."""

@@ -30,7 +30,7 @@ class IndexedMatch:
     """One match of a rule."""
 
     def __init__(self, route: str, position: int, rule: GatewayRule, match: Match, weights: Weights) -> None:
-        """``weights``: those of the rule's backends."""
+        """``weights``: the weights of the rule's backends."""
         self.route = route
         self.rule = rule
         self.match = match
@@ -52,8 +52,10 @@ class IndexedMatch:
 
     @property
     def bucket(self) -> str:
-        """Its key in a path table: a marker for the kind of match, then its path. The prefix ``/`` matches every
-        target, including ``*``."""
+        """The match's key in a path table: a marker for the kind of match, then the path.
+
+        The prefix ``/`` is left out of the key, because it matches every target, including ``*``.
+        """
         if self.match.path_exact:
             return _EXACT + self.match.path_exact
         prefix = self.match.path_prefix
@@ -80,7 +82,7 @@ class _Lengths:
 
 
 class _PathTable:
-    """Matches by their paths; each bucket is sorted by rank."""
+    """Matches, grouped into buckets by path; each bucket is sorted by rank."""
 
     def __init__(self) -> None:
         self.buckets: dict[str, list[IndexedMatch]] = {}
@@ -103,12 +105,12 @@ class _PathTable:
 
     def find(self, request: DecodedRequest) -> IndexedMatch | None:
         path = request.path
-        found = self._first(_EXACT + path, request) or self._first(_REGEX, request)
-        if found is not None:
-            return found
+        match = self._first(_EXACT + path, request) or self._first(_REGEX, request)
+        if match is not None:
+            return match
         for length in self._prefixes.descending:
-            if length <= len(path) and (found := self._first(_PREFIX + path[:length], request)) is not None:
-                return found
+            if length <= len(path) and (match := self._first(_PREFIX + path[:length], request)) is not None:
+                return match
         return None
 
     def _first(self, key: str, request: DecodedRequest) -> IndexedMatch | None:
@@ -126,14 +128,14 @@ class _Host:
     def __init__(self) -> None:
         self.own: _PathTable | None = None
         self.shared: dict[str, _PathTable] = {}
-        """By route."""
+        """The tables of large routes, which several hosts share, by route name."""
 
     def find(self, request: DecodedRequest) -> IndexedMatch | None:
         best = self.own.find(request) if self.own is not None else None
         for table in self.shared.values():
-            found = table.find(request)
-            if found is not None and (best is None or found.rank < best.rank):
-                best = found
+            match = table.find(request)
+            if match is not None and (best is None or match.rank < best.rank):
+                best = match
         return best
 
 
@@ -151,7 +153,8 @@ class RouteIndex:
         self._with_cors: set[str] = set()
         self._with_guards: set[str] = set()
         self.optional_filters: dict[str, list[object]] = {}
-        """By route, for those that have any; see :attr:`~raftstate.model.plan.Route.optional_filters`."""
+        """The optional filters of each route that has any; see
+        :attr:`~raftstate.model.plan.Route.optional_filters`."""
         self._by_values: set[str] = set()
         self._by_method: set[str] = set()
 
@@ -162,7 +165,7 @@ class RouteIndex:
 
     @property
     def has_guards(self) -> bool:
-        """Whether a rule restricts access by other means than a JWT."""
+        """Whether a rule restricts access by means other than a JWT."""
         return bool(self._with_guards)
 
     @property
@@ -197,24 +200,24 @@ class RouteIndex:
         if len(self._hosts) == 1 and ANY_HOST in self._hosts:
             return self._find_at_host(ANY_HOST, request)
         name = host_of(request)
-        if "*" not in name and (found := self._find_at_host(name, request)) is not None:
-            return found
+        if "*" not in name and (match := self._find_at_host(name, request)) is not None:
+            return match
         for length in self._wildcards.descending:
             if length <= len(name):  # ``*`` stands for at least one character
-                found = self._find_at_host("*" + name[1 - length :], request) or self._find_at_host(
+                match = self._find_at_host("*" + name[1 - length :], request) or self._find_at_host(
                     name[: length - 1] + "*", request
                 )
-                if found is not None:
-                    return found
+                if match is not None:
+                    return match
         return self._find_at_host(ANY_HOST, request)
 
     def find_any(self, spellings: list[DecodedRequest]) -> IndexedMatch | None:
         """Return the most specific match of any of a request's spellings."""
         best: IndexedMatch | None = None
         for request in spellings:
-            found = self.find(request)
-            if found is not None and (best is None or found.rank < best.rank):
-                best = found
+            match = self.find(request)
+            if match is not None and (best is None or match.rank < best.rank):
+                best = match
         return best
 
     def _find_at_host(self, hostname: str, request: DecodedRequest) -> IndexedMatch | None:
@@ -238,8 +241,8 @@ class RouteIndex:
             self._by_method.add(name)
         if any(rule.action.guards for rule in route.rules):
             self._with_guards.add(name)
-        if used := [item for rule in route.rules for item in rule.action.optional_filters]:
-            self.optional_filters[name] = used
+        if filters := [item for rule in route.rules for item in rule.action.optional_filters]:
+            self.optional_filters[name] = filters
         if not matches:
             return
         shared: _PathTable | None = None

@@ -72,9 +72,9 @@ class Router:
         if route is not None:
             request_s, idle_s = route.request_timeout_s or request_s, route.idle_timeout_s or idle_s
             if route.attempt_timeout_s:
-                limits = Timeouts(request_s, route.attempt_timeout_s, idle_s, monotonic())
-                limits.attempt_covers_body = True
-                return limits
+                timeouts = Timeouts(request_s, route.attempt_timeout_s, idle_s, monotonic())
+                timeouts.attempt_covers_body = True
+                return timeouts
         if request_s or idle_s or options.try_timeout_s:
             return Timeouts(request_s, options.try_timeout_s, idle_s, monotonic())
         return None
@@ -82,7 +82,7 @@ class Router:
     def unavailable_reply(self, error: str, route: RouteSettings | None, *, reached: bool) -> LocalReply:
         """Return the reply to a request that no instance served.
 
-        ``reached`` means that an instance received and counted it.
+        ``reached`` means that an instance received the request and counted it in its metrics.
         """
         if not reached:
             self.telemetry.not_forwarded(error, route.service if route is not None else "")

@@ -63,7 +63,7 @@ class Routing:
         self._start()
 
     def update(self, plan: Plan, balancers: Mapping[str, Balancer]) -> None:
-        """Apply the current plan. A remaining target must keep its balancer. Raises as the constructor does."""
+        """Apply the current plan. A target that stays in the plan must keep its balancer. Raises ValueError."""
         if plan != self._plan:
             self._plan, self._nodes = plan, PlanNodes(plan, balancers, self._nodes)
             self._edits, self._routes, self._only = HeaderEdits(), {}, None
@@ -104,7 +104,7 @@ class Routing:
 
     def optional_filters(self) -> frozenset[object]:
         """Return the settings of the optional filters that a gateway's rules use."""
-        return frozenset([item for used in self._index.optional_filters.values() for item in used])
+        return frozenset([item for filters in self._index.optional_filters.values() for item in filters])
 
     def selects_one_rule(self, view: RequestView) -> bool:
         """Whether all interpretations of a path select the same rule and router route, within their prefixes."""
@@ -127,7 +127,7 @@ class Routing:
         return True
 
     def bypasses_restriction(self, view: RequestView, route: PlanRoute) -> bool:
-        """Whether an app may read a request as one whose rule has an access restriction that ``route`` lacks."""
+        """Whether an app could interpret a request as matching a rule with a restriction that ``route`` lacks."""
         if self._only is not None:
             return False
         try:
@@ -150,13 +150,13 @@ class Routing:
         if not overrides and not (view.method == b"HEAD" and self._index.has_guards):
             return True
         request = DecodedRequest(view)
-        own = self._index.find(request)
-        if len(overrides) > OVERRIDES_MAX or own is None:
+        own_match = self._index.find(request)
+        if len(overrides) > OVERRIDES_MAX or own_match is None:
             return len(overrides) <= OVERRIDES_MAX
         for method in self._other_methods(request):
-            as_other = RequestView(method.encode("latin-1", "replace"), view.target, view.headers)
-            other = self._index.find(DecodedRequest(as_other))
-            if method in overrides and (other is None or not _services(own) <= _services(other)):
+            other_view = RequestView(method.encode("latin-1", "replace"), view.target, view.headers)
+            other_match = self._index.find(DecodedRequest(other_view))
+            if method in overrides and (other_match is None or not _services(own_match) <= _services(other_match)):
                 return False
             if self._index.has_guards:
                 for interpretation in interpretations_as(method, request, by_values=self.by_values):
@@ -167,13 +167,13 @@ class Routing:
     def jwt_of_other_methods(self, view: RequestView) -> tuple[JwtRequirement, ...]:
         """Return the JWT requirements of the other methods that an app may treat the request as having."""
         request = DecodedRequest(view)
-        found: list[JwtRequirement] = []
+        requirements: list[JwtRequirement] = []
         for method in self._other_methods(request):
             for interpretation in interpretations_as(method, request, by_values=self.by_values):
                 jwt = self._jwt_for(interpretation)
-                if jwt is not None and jwt not in found:
-                    found.append(jwt)
-        return tuple(found)
+                if jwt is not None and jwt not in requirements:
+                    requirements.append(jwt)
+        return tuple(requirements)
 
     def _other_methods(self, request: DecodedRequest) -> list[str]:
         """Return the override methods. HEAD implies GET, as in most frameworks, unless HEAD has its own rule."""
@@ -200,7 +200,7 @@ class Routing:
         return self._plan.jwt if match.rule.listener_jwt else match.rule.action.jwt
 
     def _start(self) -> None:
-        """Index the routes of a gateway, and check what follows the start node."""
+        """Index the routes of a gateway, and validate the nodes that follow the start node."""
         plan = self._plan
         self._index.update(plan.http_routes)
         rules = self._nodes.rules(plan.start)
@@ -244,14 +244,14 @@ class Routing:
 
     def _as_forwarded(self, view: RequestView, match: IndexedMatch, backend: Backend | None) -> RequestView:
         """Return a request after the filters of a gateway's rule, as the service's router sees it."""
-        own = self._route(match, backend, None, self._nodes.shares(self._no_route()).shares[0])
-        headers = view.headers.with_host(own.host_rewrite) if own.host_rewrite else view.headers
-        for edit in own.request_edits:
+        route = self._route(match, backend, None, self._nodes.shares(self._no_route()).shares[0])
+        headers = view.headers.with_host(route.host_rewrite) if route.host_rewrite else view.headers
+        for edit in route.request_edits:
             headers = edit.apply(headers)
         try:
-            return RequestView(view.method, rewritten(view.target, own.rewrites), headers)
+            return RequestView(view.method, rewritten(view.target, route.rewrites), headers)
         except BadRequest:
-            return view  # every route that it may take has the same rewrite, whose filter rejects it
+            return view  # on any route, the rewrite filter will reject this request
 
     def _no_route(self) -> str:
         start = self._plan.nodes[self._plan.start]
@@ -266,7 +266,7 @@ class Routing:
             if len(self._routes) >= ROUTE_CACHE_SIZE:
                 self._routes.clear()
             route = self._routes[key] = PlanRoute(share.destination, self._edits)
-            if match is not None or is_listener(share.destination.service):  # a gateway's subrequests are neither
+            if match is not None or is_listener(share.destination.service):  # excludes a gateway's subrequests
                 route.counters = self.counters.setdefault(NO_ROUTE if match is None else match.route, RouteCounters())
             if match is not None:
                 action = replace(match.rule.action, match=match.match, jwt=self._jwt_of(match))

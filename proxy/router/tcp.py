@@ -31,7 +31,10 @@ REPLAY_BYTES = 64 * 1024
 """Size of the replay buffer. Once it is full, the app is paused until an instance has accepted."""
 MAX_ATTEMPTS = 5
 OPEN_DELAY_TURNS = 2
-"""Event loop iterations for which OPEN waits for the app's first bytes. None arrive if the server speaks first."""
+"""Event loop iterations for which OPEN waits for the app's first bytes.
+
+No bytes arrive if the server speaks first.
+"""
 ACCEPT_TIMEOUT_S = 10.0
 _COUNTED_BY_PEER: Final = frozenset({frames.DENIED, frames.APP_DOWN})
 """Refusals that the callee's sidecar already counts in its own call metrics."""
@@ -51,7 +54,7 @@ class ClientConnection(Protocol):
 
 
 class TcpCalls:
-    """Shared state of one upstream's TCP calls, including one timer for those that are not yet accepted."""
+    """Shared state of one upstream's TCP calls, including one timer for the calls that are not yet accepted."""
 
     def __init__(self, router: Router, connections: set[ClientConnection]) -> None:
         self.router = router
@@ -160,7 +163,7 @@ class TcpCall:
         self._stream_full = False
         self._attempts = 0
         self._counted_by_peer = False
-        """Whether the last instance's sidecar has refused the call, and counted that."""
+        """Whether the last instance's sidecar refused the call and counted the refusal in its own metrics."""
         self._tried: set[Key] = set()
         self._picker: InstancePicker = self._cluster.balancer
         self._hash: int | None = None
@@ -256,8 +259,8 @@ class TcpCall:
         if session.closed or not session.core.can_open:
             self._cluster.tasks.spawn(self._connect(instance))
             return
-        guard = _UnacceptedStream(self)
-        stream = self._stream = guard.stream = session.core.open(instance.key.service, guard, self)
+        stream_peer = _UnacceptedStream(self)
+        stream = self._stream = stream_peer.stream = session.core.open(instance.key.service, stream_peer, self)
         for data in self._replay:
             stream.write(data)
         if self._eof:
@@ -303,7 +306,7 @@ class TcpCall:
             self._retry(self.instance, reason, budget_exempt=False)
 
     def _join(self, channel: Channel) -> None:
-        """Connect the app directly to the instance that accepted, which replaces this object as its peer."""
+        """Join the app directly to the accepting instance's channel, which replaces this object as the app's peer."""
         self._unaccepted = False
         self._drop_deadline()
         app = self.app
@@ -459,7 +462,7 @@ class _UnacceptedStream:
         self._protocol_error("end before the stream was accepted")
 
     def _protocol_error(self, reason: str) -> None:
-        # Reset it, or it would stay open and its data would be mistaken for the next attempt's.
+        # Reset the stream, or it would stay open and its data would be mistaken for the next attempt's.
         if self.stream is not None:
             self.stream.reset(frames.PROTOCOL_ERROR, reason)
         self.abort(StreamClosed(reason))

@@ -30,7 +30,7 @@ class VirtualHost:
         self.hostnames: Hostnames | None = None
         """Set if the listener shares a plaintext port."""
         self.by_hostname: dict[str, VirtualHost] = {}
-        """The listeners of that port."""
+        """The listeners that share the port, by hostname."""
 
 
 class _HostSelector:

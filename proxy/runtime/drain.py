@@ -72,7 +72,7 @@ class Drain:
     async def _drain_inbound(self, mesh: MeshListener | None, *, replaced: bool) -> None:
         if mesh is not None:
             mesh.drain("sidecar is draining", replaced=replaced)
-            # Idle HTTP connections close only after that, when no request can be in transit to them.
+            # Idle HTTP connections close only after the acknowledgement, when no request can be in transit to them.
             with suppress(TimeoutError):
                 async with asyncio.timeout(GOAWAY_TIMEOUT_S):
                     await _wait_until(lambda: mesh.drain_acknowledged)

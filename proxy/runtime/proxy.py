@@ -155,7 +155,7 @@ class Proxy:
 
     def start_drain(self, timeout_s: float, *, app_runs: bool = False, replaced: bool = False) -> None:
         """Run :meth:`drain` in the background; :meth:`run` returns when it has finished."""
-        # Not one of the context's tasks, because it cancels those.
+        # Not one of the context's tasks, because the drain ends by cancelling all of them.
         self._drain_task = asyncio.create_task(self.drain(timeout_s, app_runs=app_runs, replaced=replaced))
 
     async def drain(self, timeout_s: float, *, app_runs: bool = False, replaced: bool = False) -> None:
@@ -247,7 +247,7 @@ class Proxy:
     # Admin endpoint
 
     async def stats(self) -> dict[str, object]:
-        """Return all metrics as builtins."""
+        """Return all metrics as built-in types."""
         return {**self.metrics.as_dict(), "live_calls": self.live_calls(), "sessions": self.sessions()}
 
     async def metrics_text(self) -> str:

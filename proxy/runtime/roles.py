@@ -82,28 +82,28 @@ class Roles:
     def report(self) -> ProxyReport:
         """Return the merged report of all roles."""
         ports = self._context.ports
-        inbound = tuple(
+        inbound_failures = tuple(
             failure for calls in self._active_admissions() for failure in calls.service.traffic.failures()
         )
-        own = ProxyReport(
+        own_report = ProxyReport(
             error="; ".join(ports.errors),
-            observations=ProxyObservations(inbound, ports.unbound),
+            observations=ProxyObservations(inbound_failures, ports.unbound),
             routes=tuple(self.ingress.route_counts()),
         )
-        return merged([own, *(role.report() for role in self._all), self._context.upstreams.report()])
+        return merged([own_report, *(role.report() for role in self._all), self._context.upstreams.report()])
 
     def status(self) -> ProxyReport:
         """Return the errors, mirrors and states of :meth:`report`, without counting external services' calls."""
         context = self._context
-        own = ProxyReport(error="; ".join(context.ports.errors))
-        roles = self.sidecar.report(), self.terminating.status(), self.ingress.report()
-        return merged([own, *roles, context.upstreams.report()])
+        own_report = ProxyReport(error="; ".join(context.ports.errors))
+        role_reports = self.sidecar.report(), self.terminating.status(), self.ingress.report()
+        return merged([own_report, *role_reports, context.upstreams.report()])
 
     def take_demands(self, now: float) -> tuple[Demand, ...]:
         """Return the demand for shared rate limits since the last call."""
         worker = self._context.options.worker
-        found = tuple(demand for limiter in self._limiters() for demand in limiter.demands(now))
-        return tuple(msgspec.structs.replace(item, worker=worker) for item in found) if worker else found
+        demands = tuple(demand for limiter in self._limiters() for demand in limiter.demands(now))
+        return tuple(msgspec.structs.replace(item, worker=worker) for item in demands) if worker else demands
 
     def _limiters(self) -> Iterator[RequestLimiter]:
         if (limiter := self._context.config.limiter) is not None:

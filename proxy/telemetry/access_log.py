@@ -45,7 +45,7 @@ class Entry(NamedTuple):
     source_instance: str
     destination: str
     instance: str
-    """The destination's service and instance."""
+    """The instance of the ``destination`` service."""
     method: str
     path: str
     """Path without the query, which may contain secrets."""
@@ -105,7 +105,7 @@ class _IngressLine(_Line, gc=False):
 
 
 class LineClock:
-    """Time as text, UTC to the millisecond; the seconds are formatted once for all lines of a second."""
+    """Formats UTC timestamps to the millisecond. The part up to the seconds is cached for each second."""
 
     __slots__ = ("_second", "_text")
 

@@ -1,4 +1,4 @@
-"""The admin endpoint on loopback: the proxy's state and its Prometheus metrics. It never exposes a key.
+"""The admin endpoint on loopback: the proxy's state and its Prometheus metrics. It never exposes a private key.
 
 GET /ready, /stats, /metrics, /config_dump, /clusters; POST /drain[?timeout_s=N].
 """
@@ -71,7 +71,7 @@ class AdminTarget(Protocol):
         ...
 
     async def stats(self) -> dict[str, object]:
-        """Return all metrics as builtins."""
+        """Return all metrics as built-in types."""
         ...
 
     async def metrics_text(self) -> str:
@@ -184,7 +184,7 @@ class AdminServer:
 async def _only_loopback_names(
     request: web.Request, handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse:
-    """Reject other hostnames, to prevent DNS rebinding by a web page whose name resolves to loopback."""
+    """Accept only loopback hostnames, to prevent DNS rebinding by a web page whose name resolves to loopback."""
     name = request.host.rpartition(":")[0] if ":" in request.host.rpartition("]")[2] else request.host
     if name not in _LOOPBACK or "Origin" in request.headers:
         return web.Response(status=403, text="the admin endpoint accepts only loopback hostnames\n")

@@ -34,7 +34,7 @@ class TelemetryOptions(Protocol):
 
 
 class CallTelemetry:
-    """The observers of one process. They are None while nothing is configured, so calls have no overhead."""
+    """The observers of one process. They are None unless telemetry is configured, so calls have no overhead."""
 
     def __init__(self, options: TelemetryOptions, config: Configuration, tasks: Tasks) -> None:
         """Raises :class:`ProxyError` if the access log cannot be opened."""
@@ -55,7 +55,7 @@ class CallTelemetry:
             *[item.record for item in (self._log, self._spans) if item is not None]
         )
         self.inbound = self.outbound
-        """For calls from the mesh and from ingress clients: the outbound observers, and the current taps."""
+        """The observer of calls from the mesh and from ingress clients: :attr:`outbound` plus the current taps."""
 
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
         """Make :attr:`inbound` pass the calls that match one of ``taps`` to ``on_call``."""
@@ -77,8 +77,8 @@ class CallTelemetry:
 
     def register_gauges(self, metrics: Metrics) -> None:
         """Export how many log lines and spans were sent or dropped."""
-        if (access := self._log) is not None:
-            metrics.gauges["lictor_access_log_dropped_total"] = lambda: [((), access.dropped)]
+        if (access_log := self._log) is not None:
+            metrics.gauges["lictor_access_log_dropped_total"] = lambda: [((), access_log.dropped)]
         if (spans := self._spans) is not None:
             metrics.gauges["lictor_spans_exported_total"] = lambda: [((), spans.exported)]
             metrics.gauges["lictor_spans_dropped_total"] = lambda: [

@@ -14,9 +14,10 @@ from proxy.message.head import NO_REQUEST, RequestHead
 from raftstate.model.observations import FailureStreak
 
 KINDS_MAX = 256
-"""Combinations of reason, status and destination that one log tracks at a time."""
+"""How many combinations of reason, status and destination one log tracks at a time."""
 GAPS = 3.0
-"""A streak ends when no failure occurs for this multiple of its usual gap, measured in time or in calls."""
+"""A streak ends when no failure occurs for this many times the average gap between its failures, in time or in
+calls."""
 RECOVERED_S = 3.0
 """The minimum time since the last failure before successful calls can end a streak."""
 IDLE_S_MIN, IDLE_S_MAX = 10.0, 60.0
@@ -79,7 +80,8 @@ class FailureLog:
         self.by_reason[reason] += 1
         key = (reason, status, destination, entry)
         streak = self._streaks.get(key)
-        # A recent streak resumes even if it had ended, or failures a few seconds apart would never add up.
+        # A recent streak resumes even if it had ended, because otherwise failures a few seconds apart would never add
+        # up.
         if streak is None or (now - streak.last > IDLE_S_MIN and streak.has_ended(calls - 1, now)):
             if streak is None and len(self._streaks) >= KINDS_MAX:
                 del self._streaks[min(self._streaks, key=lambda item: self._streaks[item].last)]
@@ -92,19 +94,19 @@ class FailureLog:
         self, calls: int, now: float, direction: str, source: str, destination: str, listener: str = ""
     ) -> Iterator[FailureStreak]:
         """Yield the streaks that have not ended. ``destination`` is the default for failures without one."""
-        for (reason, status, routed_to, entry), item in self._streaks.items():
-            if not item.has_ended(calls, now):
-                where = (direction, listener, source, routed_to or destination)
-                attempts = max(calls - item.calls_before, item.count)
+        for (reason, status, routed_to, entry), streak in self._streaks.items():
+            if not streak.has_ended(calls, now):
+                labels = (direction, listener, source, routed_to or destination)
+                attempts = max(calls - streak.calls_before, streak.count)
                 yield FailureStreak(
                     reason,
-                    item.origin,
+                    streak.origin,
                     status,
-                    *where,
-                    item.count,
+                    *labels,
+                    streak.count,
                     attempts,
-                    item.since,
-                    item.last,
-                    item.sample(),
+                    streak.since,
+                    streak.last,
+                    streak.sample(),
                     entry,
                 )

@@ -51,4 +51,4 @@ HELP: Final = {
     "lictor_worker_restarts_total": "Worker processes that were replaced.",
     "lictor_workers": "Worker processes that are serving.",
 }
-"""By metric name; for histograms without ``_bucket``, ``_sum`` and ``_count``."""
+"""Help texts by metric name. A histogram's name is listed without ``_bucket``, ``_sum`` and ``_count``."""

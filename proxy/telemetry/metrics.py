@@ -44,7 +44,7 @@ class Metrics:
         self.counters[name, tuple(labels.items())] += amount
 
     def pair(self, direction: str, source: str, destination: str) -> PairStats:
-        """Return the counters of a pair, made on first use."""
+        """Return the counters of a pair, created on first use."""
         return self.pairs[direction, source, destination]
 
     def snapshot(self) -> Snapshot:
@@ -60,7 +60,7 @@ class Metrics:
         )
 
     def as_dict(self) -> dict[str, object]:
-        """Return all metrics as builtins, for JSON."""
+        """Return all metrics as built-in types, for JSON."""
         return self.snapshot().as_dict()
 
     def render(self) -> str:
@@ -72,12 +72,12 @@ class Snapshot(msgspec.Struct):
     """Metrics of a sidecar, or of several worker processes, at one moment."""
 
     pairs: list[tuple[str, str, str, int, int, int, int]] = []
-    """Direction, source, destination; then as in :class:`PairStats`: total, active, bytes in, bytes out."""
+    """Direction, source and destination, then the :class:`PairStats` fields: total, active, bytes in, bytes out."""
     counters: list[tuple[str, Labels, float]] = []
     gauges: list[tuple[str, Labels, float]] = []
 
     def as_dict(self) -> dict[str, object]:
-        """Return all metrics as builtins, for JSON."""
+        """Return all metrics as built-in types, for JSON."""
         return {
             "pairs": [
                 {
@@ -155,11 +155,11 @@ def merged(snapshots: Iterable[Snapshot]) -> Snapshot:
         for name, labels, value in snapshot.counters:
             counters[name, labels] += value
         for name, labels, value in snapshot.gauges:
-            known = gauges.get((name, labels))
-            if known is None:
+            previous = gauges.get((name, labels))
+            if previous is None:
                 gauges[name, labels] = value
             else:
-                gauges[name, labels] = min(known, value) if name in _MERGED_BY_MIN else known + value
+                gauges[name, labels] = min(previous, value) if name in _MERGED_BY_MIN else previous + value
     return Snapshot(
         pairs=[(*key, *counts) for key, counts in sorted(pairs.items())],
         counters=[(*key, value) for key, value in sorted(counters.items())],

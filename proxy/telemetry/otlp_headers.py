@@ -29,7 +29,7 @@ PROTOCOLS = ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "OTEL_EXPORTER_OTLP_PROTOCOL"
 
 
 def traces_url(base: str) -> str:
-    """Return the collector's traces URL; ``base`` is its address, or already that URL."""
+    """Return the collector's traces URL; ``base`` is either its base URL or the traces URL itself."""
     base = base.rstrip("/")
     return base if base.endswith("/v1/traces") else f"{base}/v1/traces"
 
@@ -58,16 +58,16 @@ def resource_of(environment: Mapping[str, str]) -> Headers:
 
     Source: OpenTelemetry specification, "Resource SDK": ``OTEL_SERVICE_NAME`` has precedence.
     """
-    found: dict[str, str] = {}
+    attributes: dict[str, str] = {}
     for number, pair in enumerate(environment.get("OTEL_RESOURCE_ATTRIBUTES", "").split(","), start=1):
         if pair.strip():
             key, equals, value = pair.partition("=")
             if not equals or not key.strip():
                 raise ValueError(f"OTEL_RESOURCE_ATTRIBUTES: pair {number} must be NAME=VALUE")
-            found[unquote(key.strip())] = unquote(value.strip())
+            attributes[unquote(key.strip())] = unquote(value.strip())
     if name := environment.get("OTEL_SERVICE_NAME"):
-        found["service.name"] = name
-    return tuple(found.items())
+        attributes["service.name"] = name
+    return tuple(attributes.items())
 
 
 def headers_of(environment: Mapping[str, str]) -> Headers:

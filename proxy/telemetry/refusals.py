@@ -23,7 +23,7 @@ class LocalRejections:
     def __init__(self) -> None:
         self._counts: dict[tuple[str, str], CallerCounts] = {}
         self.revocation = ""
-        """Why this proxy's own identity is revoked, so that it rejects every call; empty if it is not."""
+        """Why this proxy's own identity is revoked, which makes it reject every call; empty if not revoked."""
         self._plan: Plan | None = None
         self._only_service = ""
         """The only service that ``_plan`` routes to; empty if it routes to several."""
@@ -45,12 +45,12 @@ class LocalRejections:
 
     def _destination(self, upstream: SidecarUpstream, routed_to: str) -> str:
         """Return a call's destination service; empty for an unrouted call on a listener with several services."""
-        named = upstream.denied or upstream.service or upstream.name
-        if not is_listener(named):
-            return named
+        name = upstream.denied or upstream.service or upstream.name
+        if not is_listener(name):
+            return name
         if upstream.plan is not self._plan:
-            behind = _services_behind(upstream.plan)
-            self._plan, self._only_service = upstream.plan, min(behind) if len(behind) == 1 else ""
+            services = _services_behind(upstream.plan)
+            self._plan, self._only_service = upstream.plan, min(services) if len(services) == 1 else ""
         return routed_to or self._only_service
 
     def add_ingress(self, gateway: str, destination: str, reply: LocalReply, now: float) -> None:

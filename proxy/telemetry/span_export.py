@@ -1,7 +1,7 @@
 """Exports spans to a collector, using OTLP over HTTP with JSON encoding.
 
-Exporting must not delay requests, and memory is bounded: spans are queued and sent in batches. Those that do not fit,
-or are not accepted in time, are dropped and counted by reason.
+Exporting must not delay requests, and memory is bounded: spans are queued and sent in batches. Spans that do not fit
+in the queue, or are not accepted in time, are dropped and counted by reason.
 
 Source: OpenTelemetry protocol 1.x, "OTLP/HTTP": retryable responses, ``Retry-After``, partial success.
 """
@@ -34,7 +34,7 @@ SPANS_MAX_BYTES = 8 * 1024 * 1024
 """The maximum size of the queued spans, excluding the batch in flight."""
 SPANS_PER_BATCH = 512
 EXPORT_S = 1.0
-"""How long spans are collected, unless a batch is full."""
+"""How long to collect spans before sending them, unless a batch fills up first."""
 EXPORT_TIMEOUT_S = 5.0
 BACKOFF_S = 0.5
 """The delay after a failure. It doubles with each further failure, up to the maximum below."""
@@ -91,7 +91,7 @@ class SpanExporter:
         self._not_before = 0.0
         """When the next request may be sent, by the loop's clock."""
         self._has_retry_after = False
-        """Whether that time comes from the collector's ``Retry-After``."""
+        """Whether ``_not_before`` comes from the collector's ``Retry-After``."""
         self._log = LimitedLog(log, interval_s=60.0)
 
     @property
@@ -161,18 +161,18 @@ class SpanExporter:
         """Retry a batch until it is accepted, rejected or too old."""
         clock = asyncio.get_running_loop().time
         give_up_at = clock() + GIVE_UP_S
-        left = True
+        is_pending = True
         try:
-            while left:
+            while is_pending:
                 await _wait_for(self._closing, self._not_before - clock())
                 if self._closing.is_set() and self._has_retry_after and clock() < self._not_before:
                     break
                 if not await self._send(batch):
-                    left = False
+                    is_pending = False
                 elif self._closing.is_set() or self._not_before > give_up_at:
                     break
         finally:
-            if left:  # also when cancelled
+            if is_pending:  # also when cancelled
                 self.dropped_by[STOPPING if self._closing.is_set() else UNREACHABLE] += len(batch)
 
     async def _send(self, batch: list[bytes]) -> bool:
@@ -262,7 +262,7 @@ def read_retry_after(value: str, now_s: float) -> float | None:
     if value.isascii() and value.isdigit():
         return min(float(value[:12]), RETRY_AFTER_S_MAX)
     try:
-        at = email.utils.parsedate_to_datetime(value)
-        return min(max(0.0, at.timestamp() - now_s), RETRY_AFTER_S_MAX)
+        retry_at = email.utils.parsedate_to_datetime(value)
+        return min(max(0.0, retry_at.timestamp() - now_s), RETRY_AFTER_S_MAX)
     except (ValueError, TypeError, OverflowError):
         return None

@@ -61,10 +61,10 @@ def attribute(key: str, value: str | int) -> Attribute:
 
 def split_host(host: bytes) -> tuple[str, int]:
     """Return the host and port (0 if absent) of a ``Host`` header or ``:authority``; ``("", 0)`` if invalid."""
-    found = _HOST.fullmatch(host[:TEXT_MAX])
-    if found is None:
+    match = _HOST.fullmatch(host[:TEXT_MAX])
+    if match is None:
         return "", 0
-    return found[1].strip(b"[]").decode("latin-1"), int(found[2] or 0)
+    return match[1].strip(b"[]").decode("latin-1"), int(match[2] or 0)
 
 
 def encode_span(entry: Entry, trace: RequestTrace, end_ns: int) -> bytes:
@@ -144,8 +144,8 @@ def _add_http(
             attributes.append(attribute("http.request.resend_count", trace.attempts - 1))
     if entry.code:
         attributes.append(attribute("http.response.status_code", entry.code))
-    failed = not entry.code or entry.code >= (500 if inbound else 400)
-    error = "" if not failed else str(entry.code) if entry.origin == "app" and entry.code else entry.origin
+    is_error = not entry.code or entry.code >= (500 if inbound else 400)
+    error = "" if not is_error else str(entry.code) if entry.origin == "app" and entry.code else entry.origin
     return f"{entry.method if entry.method in METHODS else 'HTTP'} {entry.destination}", error
 
 
@@ -158,8 +158,8 @@ def _add_grpc(
     number = trace.grpc_status
     if not number.isdigit() or len(number) > 9:
         return method, entry.origin if entry.origin != "app" else str(entry.code or "_OTHER")
-    at = int(number)
-    status = GRPC_STATUSES[at] if at < len(GRPC_STATUSES) else str(at)
+    code = int(number)
+    status = GRPC_STATUSES[code] if code < len(GRPC_STATUSES) else str(code)
     attributes.append(attribute("rpc.response.status_code", status))
-    failed = status in _SERVER_FAULTS if inbound else status != "OK"
-    return method, status if failed else ""
+    is_error = status in _SERVER_FAULTS if inbound else status != "OK"
+    return method, status if is_error else ""

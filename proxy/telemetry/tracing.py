@@ -20,7 +20,7 @@ from raftstate.model.sidecar import Key
 
 SAMPLED = 0x01
 _KNOWN_FLAGS = 0x03
-"""``sampled`` and ``random``; all others are sent as zero (section 3.2.2.5 of the specification)."""
+"""The ``sampled`` and ``random`` flags; all other flags are sent as zero (section 3.2.2.5 of the specification)."""
 _RANDOM = 0x02
 _TRACEPARENT = re.compile(rb"(?!ff)([0-9a-f]{2})-(?!0{32})([0-9a-f]{32})-(?!0{16})([0-9a-f]{16})-([0-9a-f]{2})(-.*)?")
 _PARENT = HeaderNames((b"traceparent",))
@@ -49,11 +49,11 @@ def read_traceparent(value: bytes) -> TraceParent | None:
 
     A later version may have more fields after a dash; version 00 has none, and version ff is invalid.
     """
-    found = _TRACEPARENT.fullmatch(value)
-    if found is None:
+    match = _TRACEPARENT.fullmatch(value)
+    if match is None:
         return None
-    version, trace_id, parent_id, flags, more = found.groups()
-    if more is not None and version == b"00":
+    version, trace_id, parent_id, flags, extra_fields = match.groups()
+    if extra_fields is not None and version == b"00":
         return None
     return TraceParent(trace_id.decode(), parent_id.decode(), int(flags, 16))
 
@@ -64,8 +64,8 @@ def _traceparent_of(values: list[bytes]) -> TraceParent | None:
 
 def trace_id_of(headers: Headers) -> str:
     """Return the trace id in a request's headers; empty without one."""
-    found = _traceparent_of(headers.values(b"traceparent"))
-    return found.trace_id if found is not None else ""
+    parent = _traceparent_of(headers.values(b"traceparent"))
+    return parent.trace_id if parent is not None else ""
 
 
 class RequestTrace:
@@ -92,11 +92,13 @@ class RequestTrace:
         self.parent_id = parent_id
         """The caller's span; empty if the trace begins here."""
         self.span_id = span_id
-        """Our own span, the parent of the next one."""
+        """This proxy's span, which is the parent of the next hop's span."""
         self.flags = flags
         self.began_ns = began_ns
-        """When the request arrived, in Unix nanoseconds. The event loop's clock may have only millisecond
-        resolution."""
+        """When the request arrived, in Unix nanoseconds.
+
+        The event loop's clock is not used, because it may have only millisecond resolution.
+        """
         self.state = state
         """``tracestate`` as received."""
         self.host = host
@@ -125,8 +127,10 @@ class RequestTrace:
 
     def propagate(self, headers: Headers) -> Headers:
         """Return the headers to forward. ``tracestate`` belongs to the ``traceparent`` with which it arrived."""
-        kept = headers.without(_PARENT if self.parent_id else _PARENT_AND_STATE)
-        return kept.plus(headers_of([(b"traceparent", self.traceparent())])) if self.trace_id else kept
+        other_headers = headers.without(_PARENT if self.parent_id else _PARENT_AND_STATE)
+        return (
+            other_headers.plus(headers_of([(b"traceparent", self.traceparent())])) if self.trace_id else other_headers
+        )
 
 
 class Tracer:
@@ -175,6 +179,6 @@ class Tracer:
 
     def _id(self, size: int) -> str:
         while True:
-            built = self._random(size)
-            if any(built):
-                return built.hex()
+            id_bytes = self._random(size)
+            if any(id_bytes):
+                return id_bytes.hex()

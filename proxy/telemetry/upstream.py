@@ -19,7 +19,7 @@ from raftstate.model.sidecar import SidecarSelf, SidecarUpstream
 log = logging.getLogger("lictor.proxy.outbound")
 
 ABANDONED_MIN_S = 0.5
-"""A client that closes sooner has not given up: some half-close right after sending a request."""
+"""A connection closed sooner does not count as abandoned: some clients half-close right after sending a request."""
 
 
 class UpstreamTelemetry:
@@ -83,13 +83,13 @@ class UpstreamTelemetry:
         if self._me is None or self._spec is None:
             return
         now, source, service = time.time(), self._me.service, self._spec.service
-        where = (
+        labels = (
             (observations.INGRESS, source, "") if is_listener(service) else (observations.OUTBOUND, source, service)
         )
-        yield from self._handshakes.streaks(self._handshake_count(), now, *where, self._name)
-        yield from self._connections.streaks(self.stats.total, now, *where, self._name)
-        yield from self._abandoned.streaks(self._finished_count(), now, *where, self._name)
-        yield from requests.streaks(request_count, now, *where, self._name)
+        yield from self._handshakes.streaks(self._handshake_count(), now, *labels, self._name)
+        yield from self._connections.streaks(self.stats.total, now, *labels, self._name)
+        yield from self._abandoned.streaks(self._finished_count(), now, *labels, self._name)
+        yield from requests.streaks(request_count, now, *labels, self._name)
 
     def not_forwarded(self, text: str, routed_to: str = "") -> None:
         """Count a call that was sent to no instance, for the mesh's topology. ``routed_to``: its route's service."""

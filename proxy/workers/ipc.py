@@ -1,7 +1,7 @@
 """Messages between a sidecar's parent process and its workers, over a private socketpair.
 
-Each message is a length (u32, big-endian) and MessagePack. The configuration, which has the private key, is sent only
-this way: never by a file or command line.
+Each message is a length (u32, big-endian) followed by MessagePack. The configuration contains the private key, so it
+is sent only this way, never through a file or the command line.
 
 After a package upgrade, a running parent starts workers of the new release. So tags and field names never change, and
 new fields have defaults.
@@ -70,7 +70,7 @@ class Reopen(msgspec.Struct, tag="reopen"):
 
 
 class Observe(msgspec.Struct, tag="observe"):
-    """Send the calls that match one of these taps, replacing earlier taps."""
+    """Replace the worker's taps. It sends each matching call as :class:`Observed`."""
 
     taps: tuple[Tap, ...]
 

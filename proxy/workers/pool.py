@@ -67,7 +67,7 @@ class WorkerPool:
             log.warning("not all workers have started yet: %s", str(error) or "timed out")
 
     def supervise(self, on_start: Callable[[WorkerProcess], None], on_exit: Callable[[WorkerProcess], None]) -> None:
-        """Keep the workers running from now on. ``on_start`` must send each its configuration."""
+        """Keep the workers running from now on. ``on_start`` must send each worker its configuration."""
         self._supervising = [
             self._tasks.spawn(self._keep_running(index, on_start, on_exit)) for index in range(self._size)
         ]
@@ -81,7 +81,7 @@ class WorkerPool:
         clock = asyncio.get_running_loop().time
         backoff_s = _BACKOFF_MIN_S
         while not self.stopping:
-            started = clock()
+            started_at = clock()
             try:
                 worker = self._spare.pop(index, None) or await self._spawn(index)
             except OSError as error:
@@ -89,7 +89,7 @@ class WorkerPool:
             else:
                 on_start(worker)
                 await self._run(worker, on_exit)
-            backoff_s = _BACKOFF_MIN_S if clock() - started > _STABLE_S else min(backoff_s * 2, _BACKOFF_MAX_S)
+            backoff_s = _BACKOFF_MIN_S if clock() - started_at > _STABLE_S else min(backoff_s * 2, _BACKOFF_MAX_S)
             await asyncio.sleep(backoff_s)
 
     async def _run(self, worker: WorkerProcess, on_exit: Callable[[WorkerProcess], None]) -> None:
@@ -110,7 +110,7 @@ class WorkerPool:
             log.warning("worker %d (pid %d) ended: %s; starting another", worker.index, pid, status)
 
     async def wait(self, timeout_s: float) -> None:
-        """Wait for draining workers to exit, for ``timeout_s`` and a grace period."""
+        """Wait for draining workers to exit, for up to ``timeout_s`` plus a grace period."""
         if self.workers:
             await asyncio.wait(self._supervising, timeout=timeout_s + EXIT_GRACE_S)
 

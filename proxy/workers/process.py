@@ -34,6 +34,7 @@ class WorkerProcess:
         self.process = process
         self.link = link
         self.applied = -1
+        """The number of the last update that the worker has applied; -1 before the first."""
         self.changed = asyncio.Event()
         """Set when ``applied`` grows, or the worker has ended."""
         self.exited = False
@@ -43,30 +44,33 @@ class WorkerProcess:
         self.demands: tuple[Demand, ...] = ()
         """Demand for shared rate limits that has not been passed on yet."""
         self.on_call: OnCall = lambda call: None
-        """Gets the calls that a tap matches."""
+        """Called with the calls that a tap matches."""
         self.on_unknown_keys: Callable[[Sequence[str]], None] = lambda providers: None
-        """Gets the JWT providers whose JWKS lacked a token's key."""
+        """Called with the JWT providers whose JWKS lacked a token's key."""
 
     @classmethod
     async def start(
         cls, index: int, public_fd: int, upstream_fds: dict[str, int], options: SidecarOptions
     ) -> WorkerProcess:
         """Start a process that serves on these listening sockets. Raises OSError."""
-        ours, theirs = socket.socketpair()
+        parent_sock, worker_sock = socket.socketpair()
         path = os.environ.get("PYTHONPATH")
         try:
             process = subprocess.Popen(  # noqa: ASYNC220 - a fork, milliseconds, once per worker
-                [sys.executable, "-P", "-m", "proxy.workers.worker", str(theirs.fileno())],
+                [sys.executable, "-P", "-m", "proxy.workers.worker", str(worker_sock.fileno())],
                 stdin=subprocess.DEVNULL,
-                pass_fds=(theirs.fileno(), public_fd, *upstream_fds.values()),
+                pass_fds=(worker_sock.fileno(), public_fd, *upstream_fds.values()),
                 env={**os.environ, "PYTHONPATH": _ROOT + (os.pathsep + path if path else "")},
             )
         finally:
-            theirs.close()
-        reader, writer = await asyncio.open_connection(sock=ours)
+            worker_sock.close()
+        reader, writer = await asyncio.open_connection(sock=parent_sock)
         worker = cls(index, process, Link(reader, writer, FromWorker))
-        own, log_level = replace(options, shared=True, worker=index), logging.getLogger().getEffectiveLevel()
-        worker.link.send(Init(public_fd, upstream_fds, own, log_level, forward_log=True))
+        worker_options, log_level = (
+            replace(options, shared=True, worker=index),
+            logging.getLogger().getEffectiveLevel(),
+        )
+        worker.link.send(Init(public_fd, upstream_fds, worker_options, log_level, forward_log=True))
         return worker
 
     async def receive_messages(self) -> None:

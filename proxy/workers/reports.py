@@ -61,11 +61,11 @@ class WorkerReports:
 
     def take_demands(self) -> tuple[Demand, ...]:
         """Return each worker's demand for shared rate limits since the last call."""
-        found: list[Demand] = []
+        demands: list[Demand] = []
         for worker in self._pool.workers.values():
-            found += worker.demands
+            demands += worker.demands
             worker.demands = ()
-        return tuple(found)
+        return tuple(demands)
 
     async def metrics(self) -> Snapshot:
         """Return the current metrics of all workers, including those that have exited."""

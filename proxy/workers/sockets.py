@@ -39,7 +39,7 @@ class WorkerSockets:
         self._store_sockets()
 
     def descriptors(self, worker: int) -> tuple[int, dict[str, int]]:
-        """Return one worker's descriptors: that of the mesh port, and those of the upstreams by name."""
+        """Return one worker's mesh port descriptor, and its upstream descriptors by name."""
         return self.mesh[worker].fileno(), {name: socks[worker].fileno() for name, socks in self.upstreams.items()}
 
     def close_unused(self, upstreams: Sequence[SidecarUpstream]) -> None:

@@ -36,7 +36,7 @@ log = logging.getLogger("lictor.proxy")
 
 MAX_WORKERS = 64
 APPLY_TIMEOUT_S = 5.0
-"""A worker that has not applied an update by then is replaced, because it may admit calls that are now denied."""
+"""A worker that does not apply an update in this time is replaced, because it may admit calls that are now denied."""
 
 
 class WorkerGroup:
@@ -72,8 +72,10 @@ class WorkerGroup:
     # Startup
 
     async def bind(self) -> BoundPorts:
-        """Bind all listening sockets and start the workers; nothing is accepted yet. Raises
-        :class:`PortUnavailable`."""
+        """Bind all listening sockets and start the workers; nothing is accepted yet.
+
+        Raises :class:`PortUnavailable`.
+        """
         sockets = self._worker_sockets
         try:
             sockets.bind(self._options)
@@ -116,17 +118,17 @@ class WorkerGroup:
     async def apply(self, update: SidecarUpdate) -> None:
         """Apply one update; return when every worker has applied it."""
         self._options.ticket_secret.advance(time.time())  # also with heartbeats, so that no old secret is kept
-        first = not self._configured.is_set()
+        is_first = not self._configured.is_set()
         sections = {name: value for name in update.__struct_fields__ if (value := getattr(update, name)) is not None}
         self._full_config = msgspec.structs.replace(self._full_config, **sections)
         self.config.apply(update)
-        if len(sections) == 1 and not first:
+        if len(sections) == 1 and not is_first:
             return  # a heartbeat
         self._sequence += 1
         if update.upstreams is not None:
             self._worker_sockets.close_unused(update.upstreams)
         self.pool.broadcast(Configure(self._sequence, self._delta_encoder.encode_delta(update)))
-        if not first:
+        if not is_first:
             await self._await_applied(self._sequence)
         elif not self.sockets.inherited or (self.config.ready and self.config.upstreams_known):
             self._configured.set()
@@ -214,8 +216,8 @@ class WorkerGroup:
 
     def unknown_keys(self) -> tuple[str, ...]:
         """Return the JWT providers whose JWKS lacked a token's key, since the last call."""
-        found, self._unknown_keys = tuple(self._unknown_keys), set()
-        return found
+        providers, self._unknown_keys = tuple(self._unknown_keys), set()
+        return providers
 
     def on_unknown_key(self, call: Callable[[], None]) -> None:
         """Register a callback for when :meth:`unknown_keys` has a new entry."""
@@ -242,7 +244,7 @@ class WorkerGroup:
     # Admin endpoint
 
     async def stats(self) -> dict[str, object]:
-        """Return all metrics as builtins, with the sessions of each worker."""
+        """Return all metrics as built-in types, with the sessions of each worker."""
         return await self.reports.stats()
 
     async def metrics_text(self) -> str:

@@ -64,21 +64,21 @@ class Worker:
         first = await self._link.receive()
         if not isinstance(first, Configure):
             return
-        # Before the listeners open: the app's first call must not find an upstream without instances.
+        # Apply it before the listeners open: the app's first call must not find an upstream without instances.
         await proxy.apply(self._delta_decoder.apply_delta(first.update))
-        running = asyncio.ensure_future(proxy.run(_no_updates()))
-        receiving = asyncio.ensure_future(self._receive_messages())
-        await asyncio.sleep(0)  # it serves from now on
+        proxy_task = asyncio.ensure_future(proxy.run(_no_updates()))
+        receive_task = asyncio.ensure_future(self._receive_messages())
+        await asyncio.sleep(0)  # let the proxy start serving
         self._link.send(Applied(first.number))
         try:
-            await asyncio.wait({running, receiving}, return_when=asyncio.FIRST_COMPLETED)
-            if receiving.done():
-                receiving.result()
+            await asyncio.wait({proxy_task, receive_task}, return_when=asyncio.FIRST_COMPLETED)
+            if receive_task.done():
+                receive_task.result()
         finally:
             await proxy.close()
-            for task in (running, receiving):
+            for task in (proxy_task, receive_task):
                 task.cancel()
-            await asyncio.gather(running, receiving, return_exceptions=True)
+            await asyncio.gather(proxy_task, receive_task, return_exceptions=True)
 
     async def _receive_messages(self) -> None:
         while (message := await self._link.receive()) is not None:
@@ -124,8 +124,8 @@ async def _main(descriptor: int) -> None:
     link = Link(reader, writer, ToWorker)
     init = await link.receive()
     if isinstance(init, Init):
-        line = f"%(asctime)s %(levelname)s worker {init.options.worker}: %(message)s"
-        logging.basicConfig(level=init.log_level, format=line, handlers=[log_handler()])
+        log_format = f"%(asctime)s %(levelname)s worker {init.options.worker}: %(message)s"
+        logging.basicConfig(level=init.log_level, format=log_format, handlers=[log_handler()])
         if init.forward_log:
             backlog = LogBacklog()
             backlog.on_pending(lambda: link.send(Logged(backlog.drain())))

@@ -34,7 +34,7 @@ class CacheFiles:
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._pending: dict[Path, Content | None] = {}
-        """None: remove the file."""
+        """The files to write, by path. A value of None removes the file."""
         self._dirty, self._urgent = asyncio.Event(), asyncio.Event()
         self._closing = self._failing = False
         self._tasks = Tasks("sidecar cache files")
@@ -42,17 +42,17 @@ class CacheFiles:
 
     def load(self, folder: str, kind: type[T]) -> list[T]:
         """Return the content of a folder's files, and remove those that are damaged. Blocks on the disk."""
-        found = []
+        contents = []
         for path in sorted((self._directory / folder).glob("*")):
             try:
                 if path.suffix == ".cache":
-                    found.append(msgspec.msgpack.decode(path.read_bytes(), type=kind))
+                    contents.append(msgspec.msgpack.decode(path.read_bytes(), type=kind))
                     continue
             except (OSError, ValueError, msgspec.DecodeError) as error:
                 log.warning("%s cannot be read and is removed from the cache: %s", path, error)
             with suppress(OSError):
                 path.unlink()  # damaged, or left by an interrupted write; it may hold a key
-        return found
+        return contents
 
     def put(self, folder: str, key: str, content: Content | None, *, urgent: bool = True) -> None:
         """Schedule writing a file, or removing it if the content is None.

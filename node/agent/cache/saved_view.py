@@ -14,7 +14,7 @@ from node.reads.views import canonical, difference
 
 FOLDER = "views"
 VOLATILE_QUERY_PREFIXES = ("health.", "catalog.")
-"""Queries for instances. Their files may lag by seconds; all others are written immediately."""
+"""The queries that return instances. Their files may lag by seconds; all other files are written immediately."""
 
 
 class CertificateKey(msgspec.Struct, frozen=True):
@@ -35,7 +35,7 @@ class ViewFile(msgspec.Struct, frozen=True):
     index: int
     rows: dict[str, Any]
     key: CertificateKey | None = None
-    """For the view of a certificate. It is removed when the certificate is replaced or deleted."""
+    """The private key, if this is a certificate's view. It is removed when the certificate is replaced or deleted."""
 
 
 def certificate_of(view: View) -> str:
@@ -107,7 +107,7 @@ class SavedView:
 
     def _changed(self) -> None:
         live = self.live
-        # A server that has restarted and has no quorum yet may know less than the file.
+        # A server that has restarted and has no quorum yet may have older data than the file.
         if not live.known or (self._restored is not None and live.index < self._restored.index):
             return
         self._restored = None

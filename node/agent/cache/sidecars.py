@@ -1,8 +1,8 @@
 """The views that each sidecar's configuration is built from, cached on disk.
 
 They are watched and saved for as long as the sidecar is registered, whether it runs or not, so the files are as
-current as the agent is. They are read only for a sidecar that starts while the restarted agent has reached no server.
-A running sidecar keeps its own configuration, and DNS and the HTTP API never answer from the files.
+current as the agent is. The files are used only when a sidecar starts before a restarted agent has reached any
+server. A running sidecar keeps its own configuration, and DNS and the HTTP API never answer from the files.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class SidecarFile(msgspec.Struct, frozen=True):
     id: str
     service: str
     gateway: str = ""
-    """The kind, if it is a gateway."""
+    """The gateway kind; empty for a sidecar."""
     views: frozenset[str] = frozenset()
     """Ids of the views that its last complete configuration was built from."""
 
@@ -94,8 +94,8 @@ class SidecarCache:
         """Stop watching the views. The files stay."""
         self._stopped = True
         await self._tasks.close()
-        for saved in self._saved.values():
-            saved.close()
+        for view in self._saved.values():
+            view.close()
 
     def views_for(self, sidecar_id: str, service: str, gateway: str) -> SidecarViews:
         """Return the source of views for one stream of a sidecar."""
@@ -143,20 +143,21 @@ class SidecarCache:
     async def _restore(self) -> None:
         """Let starting sidecars use the files while there is no leader. Ends when the servers have sent all views."""
         loop = asyncio.get_running_loop()
-        use_from = loop.time() + self._options.cache_after_s
-        restored = list(self._saved.values())
-        while restored := [item for item in restored if item.is_restored and item.refcount]:
+        use_files_at = loop.time() + self._options.cache_after_s
+        restored_views = list(self._saved.values())
+        while restored_views := [item for item in restored_views if item.is_restored and item.refcount]:
             has_leader = self._backend.contact().known_leader
-            for saved in restored:
+            for saved in restored_views:
                 if has_leader:
                     saved.prefer_live_rows()
-                elif loop.time() >= use_from:
+                elif loop.time() >= use_files_at:
                     saved.use_file()
             await asyncio.sleep(RESTORING_POLL_S)
 
     async def _sweep(self) -> None:
-        """Evict deregistered sidecars after a delay, because a restarting sidecar also deregisters. Time without a
-        leader does not count.
+        """Evict deregistered sidecars after a delay, because a restarting sidecar also deregisters.
+
+        Time without a leader does not count toward the delay.
         """
         retention_s = self._options.cache_retention_s
         while True:

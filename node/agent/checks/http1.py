@@ -1,7 +1,7 @@
 """The HTTP/1.1 client for health checks.
 
-A check only needs the status and the end of the body. Like Consul's, this client therefore accepts responses that
-stricter ones reject: long, numerous or malformed headers, repeated Content-Length, and a body after HEAD.
+A check only needs the status and the end of the body. So, like Consul's client, this one accepts responses that
+stricter clients reject: long, numerous or malformed headers, repeated Content-Length, and a body after HEAD.
 """
 
 from __future__ import annotations
@@ -68,8 +68,8 @@ async def request(
         if not (redirects and response.location and response.status in (301, 302, 303, 307, 308)):
             return response
         base = f"{'https' if target.tls else 'http'}://{host_port(target.host, target.port)}{target.path}"
-        before, target = target, parse_url(urljoin(base, response.location))
-        if target.host != before.host:
+        previous, target = target, parse_url(urljoin(base, response.location))
+        if target.host != previous.host:
             request_headers = {key: value for key, value in request_headers.items() if key not in _SAME_HOST_HEADERS}
         if response.status < 304 and method != "HEAD":
             method, body = "GET", b""

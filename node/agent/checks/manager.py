@@ -52,9 +52,9 @@ class CheckManager:
         self._runners: dict[str, asyncio.Task[Any]] = {}
         self._timers: dict[str, asyncio.TimerHandle] = {}
         self._aliased: dict[str, AliasedNode] = {}
-        """Views of other nodes, by the alias check that follows them."""
+        """Views of other nodes, by the ID of the alias check that watches them."""
         self._aliases: dict[str, set[str]] = {}
-        """Alias checks by the local service that they follow. The empty key holds those that follow the node."""
+        """Alias check IDs, by the local service that they alias. The empty key holds the aliases of the node."""
         self._targets: dict[str, str] = {}
         """The reverse mapping: the target of each alias check."""
         self._services: dict[str, str] = {}
@@ -106,8 +106,8 @@ class CheckManager:
             runner.cancel()
         if (timer := self._timers.pop(check_id, None)) is not None:
             timer.cancel()
-        if (aliased := self._aliased.pop(check_id, None)) is not None:
-            aliased.release_all()
+        if (aliased_node := self._aliased.pop(check_id, None)) is not None:
+            aliased_node.release_all()
         if (target := self._targets.pop(check_id, None)) is not None:
             self._aliases[target].remove(check_id)
             if not self._aliases[target]:
@@ -142,8 +142,8 @@ class CheckManager:
         self._timers.pop(check_id, None)
         check = self._local.checks.get(check_id)
         if check is not None:
-            last = f" (last output before timeout follows): {check.row.output}" if check.row.output else ""
-            self._set_status(check_id, CRITICAL, truncate(f"TTL expired{last}"))
+            last_output = f" (last output before timeout follows): {check.row.output}" if check.row.output else ""
+            self._set_status(check_id, CRITICAL, truncate(f"TTL expired{last_output}"))
 
     def _changed(self, item: Item) -> None:
         """Update the alias checks that depend on a changed service or check."""
@@ -163,11 +163,11 @@ class CheckManager:
             return
         node, service_id = check.definition.alias_node, check.definition.alias_service
         if node and node != self._local.node:
-            aliased = self._aliased[check_id]
-            if not (aliased.checks.known and aliased.rows.known):
+            aliased_node = self._aliased[check_id]
+            if not (aliased_node.checks.known and aliased_node.rows.known):
                 return
-            rows = [row for row in aliased.checks.typed(Check) if row.service_id in ("", service_id)]
-            if service_id not in aliased.rows.rows:  # an empty id means the node itself
+            rows = [row for row in aliased_node.checks.typed(Check) if row.service_id in ("", service_id)]
+            if service_id not in aliased_node.rows.rows:  # an empty id means the node itself
                 self._set_status(check_id, CRITICAL, f"Service {service_id} could not be found on node {node}")
                 return
         elif service_id and service_id not in self._local.services:
@@ -182,8 +182,10 @@ class CheckManager:
             # A node always has a liveness check, which is not part of its agent's local state.
             self._set_status(check_id, PASSING, "All checks passing." if rows or node else "No checks found.")
         else:
-            failing = next(row for row in rows if row.status == status)
-            self._set_status(check_id, status, truncate(f"Aliased check {failing.name!r} failing: {failing.output}"))
+            failing_check = next(row for row in rows if row.status == status)
+            self._set_status(
+                check_id, status, truncate(f"Aliased check {failing_check.name!r} failing: {failing_check.output}")
+            )
 
     async def _reap_loop(self) -> None:
         while True:

@@ -84,9 +84,9 @@ def _request(family: int, number: int, token: bytes) -> bytes:
 
 
 def _is_reply(family: int, packet: bytes, token: bytes) -> bool:
-    before, found, _ = packet.partition(token)
+    before, token_match, _ = packet.partition(token)
     return (
-        bool(found)
+        bool(token_match)
         and len(before) >= _HEADER.size
         and before[-_HEADER.size] == (129 if family == socket.AF_INET6 else 0)
     )

@@ -33,9 +33,9 @@ USER_AGENT = "Lictor Health Check"
 def http_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> Probe:
     """Send an HTTP request: 2xx passes, 429 warns."""
     headers: dict[str, list[str]] = dict(definition.header)
-    provided = {name.lower() for name, values in headers.items() if any(values)}
+    header_names = {name.lower() for name, values in headers.items() if any(values)}
     for name, value in (("User-Agent", USER_AGENT), ("Accept", "text/plain, text/*, */*")):
-        if name.lower() not in provided:
+        if name.lower() not in header_names:
             headers[name] = [value]
     method = definition.method or "GET"
     method = method.upper() if method.upper() in HTTPMethod.__members__ else method

@@ -29,10 +29,10 @@ async def no_resolution(host: str) -> list[str]:
 async def external_addresses(host: str) -> list[str]:
     """Return a host's non-internal addresses. Raises InternalAddressError if it has none, or OSError."""
     try:
-        found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        address_infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except ValueError as error:  # empty or overlong labels, for example
         raise OSError(errno.EINVAL, f"{host[:300]!r} is not a valid hostname: {error}") from error
-    addresses = list(dict.fromkeys(str(address[0]) for *_, address in found))
+    addresses = list(dict.fromkeys(str(address[0]) for *_, address in address_infos))
     allowed = [address for address in addresses if not internal_address_kind(address)]
     if addresses and not allowed:
         prefix = "" if host == addresses[0] else f"{host[:300]} resolves to "

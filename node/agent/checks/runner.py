@@ -1,4 +1,4 @@
-"""The check runner: repeats one probe with jitter and a timeout, never overlapping, and applies thresholds."""
+"""The check runner: repeats one probe with jitter and a timeout, and applies thresholds. Runs never overlap."""
 
 from __future__ import annotations
 
