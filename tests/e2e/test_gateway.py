@@ -101,14 +101,15 @@ def test_requests_are_counted_by_route_and_recorded_in_the_history(lictor: Mesh,
     def is_counted() -> bool:
         statuses = [get(f"{edge}/{path}")[0] for path in ("shop", "gone", "elsewhere")]
         (listener,) = api.get("/v1/mesh/gateways/edge").json()["Listeners"]
-        gone, site = (route["Traffic"] for route in listener["Routes"])
+        routes = {route["Name"]: route for route in listener["Routes"]}
+        gone, site = routes["gone"]["Traffic"], routes["site"]["Traffic"]
         return (
             statuses == [200, 503, 404]
             and listener["Traffic"] is not None
             and gone["ErrorsPerSecond"] > 0
             and site["P99Ms"] > 0
             and listener["Unmatched"]["ClientErrorsPerSecond"] > 0
-            and [route["Health"]["State"] for route in listener["Routes"]] == ["failing", "working"]
+            and [routes[name]["Health"]["State"] for name in ("gone", "site")] == ["failing", "working"]
         )
 
     def is_recorded() -> bool:
