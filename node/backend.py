@@ -1,7 +1,7 @@
 """The backend: how the HTTP API, DNS and the local agent read and write the cluster's state, on servers and clients.
 
-Values are builtins in Consul's shape or model types. :class:`QueryResult` gives either form, whether the value was
-read on this node or came over RPC.
+A value is either a model type or builtins in Consul's shape. :class:`QueryResult` gives either form, whether the
+value was read on this node or came over RPC.
 
 The RPCs that `Backend.operator` runs are in `node.verbs`.
 """
@@ -93,11 +93,10 @@ class QueryResult:
         )
 
     def ends_wait(self, min_index: int) -> bool:
-        """Whether this result ends a blocking query at `min_index`: the index has advanced, or a restore moved it
-        back.
+        """Whether this result ends a blocking query, because the index has passed `min_index` or was moved back.
 
-        A result from a server that has not applied `min_index` yet does not end the wait: that server is only
-        lagging.
+        A snapshot restore can move the index back. A lower index from a server that has not applied `min_index` yet
+        does not end the wait, because that server is only lagging.
         """
         return self.index > min_index or (self.index < min_index <= self.applied_index)
 
@@ -125,7 +124,7 @@ class ViewEvent:
 
     index: int
     reset: bool
-    """`upserts` is the whole view and replaces all rows held before. True for the first event."""
+    """Whether `upserts` is the whole view and replaces all previous rows. True for the first event."""
     upserts: Mapping[str, Any]
     """Model values or builtins by row key; `decode` converts them to one type."""
     deletes: tuple[str, ...] = ()

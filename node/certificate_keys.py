@@ -1,5 +1,7 @@
-"""Secrets in gateway certificate entries: a server encrypts them before they reach the log, and later writes that
-omit them keep the stored ones."""
+"""Handles the secrets in gateway certificate entries.
+
+A server encrypts each secret before it reaches the log. A later write that omits a secret keeps the stored value.
+"""
 
 from __future__ import annotations
 
@@ -67,8 +69,9 @@ async def changed_secrets(backend: Reads, command: Any) -> list[str]:
 
 
 def without_key(entry: dict[str, Any]) -> dict[str, Any]:
-    """Return an entry as the API shows it: without its secret fields, or any private key that an older server left in
-    it.
+    """Return an entry as the API shows it.
+
+    Its secret fields are removed, and so is any private key that an older server left in it.
     """
     kind = entry.get("Kind", INLINE_CERTIFICATE.name)
     return without_secrets(kind, sanitized(kind, entry))

@@ -1,5 +1,7 @@
-"""The settings of a cluster and its nodes: each key of ``cluster.toml`` with its type, range and default, and the
-equivalent Consul agent key if there is one."""
+"""The settings of a cluster and its nodes.
+
+Each key of ``cluster.toml`` is declared with its type, range and default, and its Consul equivalent if it has one.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +43,7 @@ def name_problem(node: str) -> str:
 
 
 def is_loopback(address: str) -> bool:
-    """Return whether the address is reachable only from this host. No name other than ``localhost`` counts."""
+    """Return whether the address is reachable only from this host. The only such hostname is ``localhost``."""
     return address == "localhost" or is_loopback_ip(address)
 
 
@@ -79,7 +81,7 @@ class Liveness(msgspec.Struct, frozen=True):
     deregister_after_s: Annotated[float, Setting(60, YEAR_S, consul="reconnect_timeout")] = 72 * 3600.0
     """A node is deregistered after being critical for this long."""
     remove_server_after_s: Annotated[float, Setting(1, YEAR_S)] = 72 * 3600.0
-    """A server dead for this long is removed from Raft, if three voters remain and most of them are healthy."""
+    """A server that is down for this long is removed from Raft, if three voters remain and a majority is healthy."""
 
 
 class DnsSettings(msgspec.Struct, frozen=True):
@@ -93,9 +95,9 @@ class DnsSettings(msgspec.Struct, frozen=True):
     udp_answers_max: Annotated[int, Setting(1, 100, "dns_config.udp_answer_limit", "udp_answer_limit")] = 3
     """Maximum addresses in a response to a client without EDNS; some of these clients cannot retry over TCP."""
     max_stale_s: Annotated[float, Setting(1, 10 * YEAR_S, consul="dns_config.max_stale")] = 10 * YEAR_S
-    """A node that has not heard from the servers for longer answers SERVFAIL."""
+    """A node responds with SERVFAIL if it has had no contact with the servers for longer than this."""
     recursors: Annotated[tuple[str, ...], Setting(consul="recursors")] = ()
-    """DNS servers that resolve names in other domains; without any, such queries get REFUSED."""
+    """DNS servers that resolve names in other domains. If there are none, such queries get REFUSED."""
     recursor_timeout_s: Annotated[float, Setting(0.1, 60, consul="dns_config.recursor_timeout")] = 2.0
     alt_domain: Annotated[str, Setting(consul="alt_domain", read=domain)] = ""
     """An additional DNS domain; empty for none."""
@@ -137,7 +139,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     https_cert_file: File = ""
     https_key_file: File = ""
     https_client_ca_file: File = ""
-    """The CA that must have issued the client certificates for the HTTPS API; if empty, none is required."""
+    """The CA that verifies client certificates for the HTTPS API. If empty, clients need no certificate."""
     dns_address: Address = "127.0.0.1"
     dns_port: int = 8600
     dns_more_addresses: Addresses = ()
@@ -152,7 +154,7 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     """Whether this agent runs health checks for external nodes. ``local`` also allows loopback and link-local
     targets, and is the default for a node that is reachable only from its own host."""
     grpc_address: Address = "127.0.0.1"
-    """Where local Envoys get their configuration (xDS). Loopback, because private keys are sent unencrypted."""
+    """The xDS address for local Envoys. It must be a loopback address, because private keys are sent unencrypted."""
     grpc_port: int
     grpc_tls_port: int = 0
     """The port for xDS over TLS."""

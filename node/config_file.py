@@ -74,7 +74,7 @@ def read_tables(document: Mapping[str, Any], path: Path, renamed: Mapping[str, s
     sections = dict(_sections(top))
     for section, table in sections.items():
         name = renamed.get(section, section)
-        name = section if name in sections else name  # another node has this name
+        name = section if name in sections else name  # ignore a rename to another node's name
         nodes[name] = _node(name, table, config)
     config = replace(config, workloads=read_workloads(top, sections))
     top.finish()
@@ -193,11 +193,11 @@ def _check_node(node: NodeConfig, table: TableReader, *, has_acls: bool) -> None
             f"plain HTTP on {address} would let anyone on the network control the mesh: keep 127.0.0.1 and set "
             "https_address and https_port for remote clients, or set api_open_to_network",
         )
-    network = [address for address in (node.http_address, node.https_address) if not is_loopback(address)]
-    if network and not has_acls:
+    exposed_addresses = [address for address in (node.http_address, node.https_address) if not is_loopback(address)]
+    if exposed_addresses and not has_acls:
         table.add_error(
             "https_address" if is_loopback(node.http_address) else "http_address",
-            f"the API on {network[0]} must be protected by ACLs: set cluster.acl_enabled = true, and leave "
+            f"the API on {exposed_addresses[0]} must be protected by ACLs: set cluster.acl_enabled = true, and leave "
             'acl_default_policy at "deny"',
         )
 
@@ -234,7 +234,7 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
             )
     in_use: dict[tuple[str, str, int], str] = {}
     for node in config.nodes.values():
-        # A peer's section may have only the address to dial. Its default listen addresses then mean nothing.
+        # A peer's section may have only the address to dial. Its default listen addresses then do not apply.
         binds_advertised = node.bind_address == node.advertise_address or node.bind_address in ANY_ADDRESS
         host = "loopback" if binds_advertised and is_loopback(node.advertise_address) else node.advertise_address
         ports = (
@@ -248,9 +248,9 @@ def _check_cluster(config: ClusterConfig, problems: list[str]) -> None:
             ("grpc_tls_port", node.grpc_address, node.grpc_tls_port),
         )
         for key, address, port in ports:
-            where = f"nodes.{node.name}.{key}"
+            key_path = f"nodes.{node.name}.{key}"
             # Only nodes on the same host can conflict; different hosts may use the same ports.
-            if port and (other := in_use.setdefault((host, address, port), where)) != where:
+            if port and (other := in_use.setdefault((host, address, port), key_path)) != key_path:
                 problems.append(
-                    f"{where}: {host_port(address, port)} is already used by {other}: choose another port"
+                    f"{key_path}: {host_port(address, port)} is already used by {other}: choose another port"
                 )

@@ -25,7 +25,7 @@ _HOST = re.compile(r"[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?")
 
 
 class TableReader:
-    """Reads one table of the file. An invalid key is recorded, never raised, and its default is used."""
+    """Reads one table of the file. For an invalid key, it records an error and uses the default."""
 
     def __init__(self, path: str, table: Any, problems: list[str], directory: Path) -> None:
         """``directory``: the file's directory, from which relative paths are resolved."""
@@ -114,16 +114,16 @@ def integer(table: TableReader, key: str, default: int, low: int = 0, high: int 
 
 def duration_s(table: TableReader, key: str, default: float, low_s: float, high_s: float) -> float:
     """A duration, in seconds."""
-    provided = table.get(key, None, str, 'a duration in quotes, like "500ms" or "10s"')
-    if provided is None:
+    duration_text = table.get(key, None, str, 'a duration in quotes, like "500ms" or "10s"')
+    if duration_text is None:
         return default
     try:
-        value = round(parse_duration_s(provided), 9)
+        value = round(parse_duration_s(duration_text), 9)
     except ValueError as error:
         table.add_error(key, str(error))
         return default
     if not low_s <= value <= high_s:
-        table.add_error(key, f"must be between {low_s:g}s and {high_s:g}s, not {provided}")
+        table.add_error(key, f"must be between {low_s:g}s and {high_s:g}s, not {duration_text}")
         return default
     return value
 
@@ -193,9 +193,9 @@ def directory(table: TableReader, key: str, default: Path) -> Path:
 def text_map(table: TableReader, key: str, default: object = None) -> dict[str, str]:
     """A table of strings."""
     value = table.get(key, {}, dict, "a table of strings")
-    bad = [name for name, item in value.items() if not isinstance(item, str)]
-    if bad:
-        table.add_error(f"{key}.{bad[0]}", f"must be a string in quotes, not {value[bad[0]]!r}")
+    invalid_names = [name for name, item in value.items() if not isinstance(item, str)]
+    if invalid_names:
+        table.add_error(f"{key}.{invalid_names[0]}", f"must be a string in quotes, not {value[invalid_names[0]]!r}")
     return {name: item for name, item in value.items() if isinstance(item, str)}
 
 

@@ -45,13 +45,13 @@ class ServiceConfig(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     command: Annotated[tuple[str, ...], Setting(read=command)] = ()
-    """Empty: only the sidecar is started."""
+    """The app's command. If empty, only the sidecar is started."""
     port: int = 0
-    """The port of the first replica; each further one uses the next. 0 means that the app accepts no calls."""
+    """The first replica's port. Further replicas use consecutive ports. 0 means that the app accepts no calls."""
     upstreams: tuple[str, ...] = ()
     replicas: Annotated[int, Setting(1, REPLICAS_MAX)] = 1
     node: str = ""
-    """Empty: the replicas are spread over the client agents."""
+    """The node to run on. If empty, the replicas are spread over the client agents."""
     env: dict[str, str] = {}
 
     def instances(self) -> Iterator[tuple[str, int]]:
@@ -106,7 +106,7 @@ def _sections(top: TableReader, key: str) -> Iterator[tuple[str, TableReader]]:
 
 
 def _conflicts(workloads: Workloads, nodes: Collection[str]) -> Iterator[str]:
-    """Yield unknown nodes, and the names and ports that are used twice."""
+    """Yield an error for each unknown node, and for each name or port that is used twice."""
     names = {name: f"nodes.{name}" for name in nodes}
     ports: dict[int, str] = {}
     sections = [(f"services.{s.name}", s.node, list(s.instances())) for s in workloads.services]

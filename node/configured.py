@@ -53,9 +53,9 @@ class ConfiguredAgent:
         self._registered = registered or Registered()
         self._applied: ConsulAgent | None = None
         self._checks_by_service: dict[str, list[ConfiguredCheck]] = {}
-        """Checks by the ID of their service, which a program may register, deregister and register again."""
+        """The configured checks by service ID. They are registered again each time that their service reappears."""
         self._present: set[str] = set()
-        """Which of those services were registered when last seen."""
+        """The IDs in ``_checks_by_service`` whose services are currently registered."""
         self._tasks = Tasks("configuration")
         self._stop = agent.local.listen(self._changed)
 
@@ -137,8 +137,8 @@ class ConfiguredAgent:
                 await self._run_or_log("autopilot", self._backend.apply(SetAutopilot(config, 0)))
 
     async def _write_entry(self, entry: dict[str, Any]) -> None:
-        kind, name, checked = checked_entry(entry)
-        command = SetConfigEntry(kind=kind, name=name, entry=checked, cas_index=0)
+        kind, name, valid_entry = checked_entry(entry)
+        command = SetConfigEntry(kind=kind, name=name, entry=valid_entry, cas_index=0)
         (await self._backend.apply(await with_sealed_keys(self._backend, command))).unwrap()
 
     @staticmethod

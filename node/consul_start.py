@@ -49,27 +49,29 @@ class ConsulStart:
         Raises NodeError.
         """
         self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-        node, states = self._agent.node, self._directory / "data"
+        node, state_dir = self._agent.node, self._directory / "data"
         setup_logging(str(self._agent.tables["cluster"]["log_level"]))
         if self._agent.server and not self._agent.dev and not self.file.exists():
             reject_foreign_data(self._directory, node)
-        adopt_state(states, node, server=self._agent.server, others=self._other_nodes())
+        adopt_state(state_dir, node, server=self._agent.server, others=self._other_nodes())
         config = self.write(self._agent)
         joining = self._agent.joining
         if joining.secret and joining.port:
-            local = config.node(self._agent.node)
+            node_config = config.node(self._agent.node)
             info = AgentInfo(
-                local.name,
-                local.advertise_address,
-                local.is_server,
-                local.rpc_port,
+                node_config.name,
+                node_config.advertise_address,
+                node_config.is_server,
+                node_config.rpc_port,
                 joining.port,
                 joining.bootstrap_expect,
                 config.datacenter,
             )
-            bind = local.bind_address if local.is_server else str(self._agent.tables["node"]["bind_address"])
+            bind = (
+                node_config.bind_address if node_config.is_server else str(self._agent.tables["node"]["bind_address"])
+            )
             self.join_port = JoinPort(info, SharedSecret(joining.secret), bind)
-        if self._tls.cert(certified_name(states / node) or node).exists():
+        if self._tls.cert(certified_name(state_dir / node) or node).exists():
             pass  # it has already joined
         elif not joining.secret:
             from node.tls.certificates import ensure_local_pki
@@ -154,13 +156,13 @@ class ConsulStart:
                 log.info(
                     "join: %s is looking for its cluster at %s", self._agent.node, ", ".join(joining.addresses) or "…"
                 )
-                found = await port.discover(joining.addresses, joining.attempts_max, joining.interval_s)
+                cluster = await port.discover(joining.addresses, joining.attempts_max, joining.interval_s)
             else:
-                found = await self._wait_for_join(config, port)
-            if found.is_initial_server:
-                self._bootstrap(found.servers, config)
+                cluster = await self._wait_for_join(config, port)
+            if cluster.is_initial_server:
+                self._bootstrap(cluster.servers, config)
             else:
-                await self._join(found)
+                await self._join(cluster)
         finally:
             await port.stop()
 
@@ -206,14 +208,14 @@ class ConsulStart:
             for server in found.servers:
                 token = create_token(key, role, int(time.time()) + TOKEN_TTL_S, shared=True)
                 try:
-                    joined = await join((server.address, server.rpc_port), token, self._agent.node)
+                    result = await join((server.address, server.rpc_port), token, self._agent.node)
                 except NodeError as error:
                     log.warning("join: %s does not accept this agent yet: %s", server.node, error)
                     continue
-                install(self._tls, self._agent.node, joined.key, joined.reply.certificate, joined.reply.trusted)
-                if joined.reply.cluster_key:
-                    write_private(self._tls.cluster_key, joined.reply.cluster_key)
-                cluster_tables = tomllib.loads(joined.reply.settings)
+                install(self._tls, self._agent.node, result.key, result.reply.certificate, result.reply.trusted)
+                if result.reply.cluster_key:
+                    write_private(self._tls.cluster_key, result.reply.cluster_key)
+                cluster_tables = tomllib.loads(result.reply.settings)
                 cluster_tables.get("nodes", {}).pop(self._agent.node, None)
                 write_private(
                     self._servers, toml_of(cluster_tables | {"joined": {"node": self._agent.node}}).encode()

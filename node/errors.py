@@ -44,7 +44,7 @@ class NoLeader(NodeError):
 
     def __init__(self, message: str = "", *, leader: str | None = None, lost_quorum: bool = False) -> None:
         self.leader, self.lost_quorum = leader, lost_quorum
-        """``lost_quorum``: too many servers are down to elect one."""
+        """``lost_quorum`` means that too many servers are down to elect a leader."""
         super().__init__(message or "No cluster leader: retry once an election has ended")
 
 

@@ -1,6 +1,6 @@
 """The services that a node provides to local programs: the agent, the HTTP API, DNS, and xDS for Envoy.
 
-`node.main` imports this module after starting Raft, because the import takes longer than that start.
+`node.main` imports this module after starting Raft, because importing it takes longer than starting Raft.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class HostServices:
         certificate: Certificate | None = None,
         configured_scripts: frozenset[tuple[str, ...]] = frozenset(),
     ) -> None:
-        """``node_warnings``: the state of the node's certificate and clock. ``certificate``: see `Renaming`.
+        """``node_warnings``: the state of the node's certificate and clock. ``certificate``: see `NodeRenamer`.
 
         ``configured_scripts`` is explained in `AgentOptions`.
         """

@@ -1,4 +1,4 @@
-"""Tracks instances that an upstream no longer routes to, until they are deregistered. Pure.
+"""Tracks instances that an upstream no longer routes to, until they are deregistered. Does no I/O.
 
 A routing change does not affect calls in flight, but those calls must end promptly if their instance is deregistered
 later. The agent therefore keeps watching such instances, and notifies the sidecar when one is deregistered.
@@ -18,13 +18,13 @@ from raftstate.model.sidecar import (
 )
 
 DEPARTED_SERVICES_MAX = 50
-"""Maximum number of services watched for this purpose."""
+"""Maximum number of services that are watched only for such instances."""
 DEREGISTERED_MAX = 256
 """How many of the most recently deregistered instances are sent to the sidecar with each upstream update."""
 
 
 class Departures:
-    """For one upstream: instances that it no longer routes to, and those of them that were deregistered."""
+    """Tracks the instances that one upstream no longer routes to, and records which of them are deregistered."""
 
     def __init__(self) -> None:
         self._routed_to: Instances = {}
@@ -57,22 +57,25 @@ class Departures:
             self._unrouted[key] = endpoint
 
     def update(self, routed_to: Instances, registered: Mapping[str, Instances]) -> None:
-        """Update with the instances that are routed to now, and the registered ones of each watched service."""
+        """Record the instances that are routed to, and detect deregistrations.
+
+        ``registered`` has the registered instances of each watched service.
+        """
         before, self._routed_to = self._routed_to, routed_to
         departed = before.keys() - routed_to.keys() if before is not routed_to else set()
         unrouted = self._unrouted | {key: before[key] for key in sorted(departed)}
         self._unrouted = {}
         if not unrouted and not self._deregistered:
             return
-        known = set[Key]().union(*registered.values())
+        registered_keys = set[Key]().union(*registered.values())
         for key, endpoint in unrouted.items():
             if key in routed_to or (endpoint.gateway and drains_after_deregistration(endpoint.service_id)):
                 continue
-            if endpoint.service in registered and key not in known:
+            if endpoint.service in registered and key not in registered_keys:
                 self._deregistered[key] = endpoint
             else:
                 self._unrouted[key] = endpoint
-        for key in known.intersection(self._deregistered):
+        for key in registered_keys.intersection(self._deregistered):
             del self._deregistered[key]
         while len(self._deregistered) > DEREGISTERED_MAX:
             del self._deregistered[next(iter(self._deregistered))]

@@ -1,7 +1,7 @@
 """Runs the health checks of external nodes that the servers assign to this agent.
 
-Heartbeat responses tell the agent when its assignment has changed, and it then fetches the new one. A result is
-written as soon as the status changes. A change of output alone is written at most once a minute.
+Heartbeat responses tell the agent when its assignment has changed, and the agent then fetches it. A result is
+written as soon as the status changes. If only the output changes, it is written at most once a minute.
 """
 
 from __future__ import annotations
@@ -56,10 +56,10 @@ def external_check_capabilities(options: AgentOptions) -> str:
 
 def definition_of(check: Check) -> CheckDefinition:
     """Return the definition of a catalog check. Raises BadJson."""
-    provided: dict[str, Any] = {name: check.definition[name] for name in _FIELDS if name in check.definition}
-    # the default is true for an agent's own checks, but false in Consul's catalog
-    provided.setdefault("H2PINGUseTLS", False)
-    definition = convert(provided, CheckDefinition)
+    fields: dict[str, Any] = {name: check.definition[name] for name in _FIELDS if name in check.definition}
+    # H2PINGUseTLS defaults to true for an agent's own checks, but to false in Consul's catalog.
+    fields.setdefault("H2PINGUseTLS", False)
+    definition = convert(fields, CheckDefinition)
     return msgspec.structs.replace(
         definition, check_id=check.check_id, interval=definition.interval or DEFAULT_INTERVAL_S
     )
@@ -84,12 +84,12 @@ class _RunningCheck:
     async def addresses(self, host: str) -> list[str]:
         """Resolve a host to the addresses that may be probed. Raises OSError."""
         try:
-            found = await external_addresses(host)
+            addresses = await external_addresses(host)
         except InternalAddressError:
             self.blocked = True
             raise
         self.blocked = False
-        return found
+        return addresses
 
     def is_due(self, now: float) -> bool:
         """Whether the latest result should be written to the catalog."""
@@ -137,7 +137,7 @@ class ExternalChecker:
         self._apply(assignment)
 
     def _apply(self, assignment: AssignedChecks) -> None:
-        """Start new checks, stop reassigned ones, and compare the rest with the catalog."""
+        """Start new checks, stop reassigned checks, and write results that differ from the catalog."""
         by_key = {(assigned.check.node, assigned.check.check_id): assigned for assigned in assignment.checks}
         if bool(by_key) != bool(self._running):
             log.info("this agent now runs %d external checks", len(by_key))
@@ -165,8 +165,10 @@ class ExternalChecker:
 
         try:
             definition, probe = self._probe(running)
-            after_s = definition.deregister_critical_service_after
-            running.remove_after_s = max(after_s, REAP_AFTER_MIN_S) if after_s and assigned.check.service_id else 0.0
+            deregister_after_s = definition.deregister_critical_service_after
+            running.remove_after_s = (
+                max(deregister_after_s, REAP_AFTER_MIN_S) if deregister_after_s and assigned.check.service_id else 0.0
+            )
         except (BadJson, ValueError) as error:
             report(CRITICAL, f"cannot run this check: {error}")
             return

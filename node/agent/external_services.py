@@ -35,7 +35,7 @@ class _Views(NamedTuple):
 
 
 class ExternalServices:
-    """Watches the services in one gateway's entry, and rebuilds only those whose views have changed."""
+    """Watches the services in one gateway's entry, and rebuilds a service only if its views change."""
 
     def __init__(self, gateway: str, view_set: ViewSet) -> None:
         self._view_set = view_set
@@ -60,10 +60,10 @@ class ExternalServices:
         if not self._hosts_are_current():
             same_agents, same_nodes = self._agents.unchanged(), self._nodes.unchanged()
             self._hosts_are_current = lambda: same_agents() and same_nodes()
-            with_agent = {check.node for check in self._agents.typed(Check)}
-            rows = [node for node in self._nodes.typed(Node) if node.node in with_agent]
-            found = {address for node in rows for address in (node.address, *node.tagged_addresses.values())}
-            self._hosts = tuple(sorted(found - {""}))
+            agent_nodes = {check.node for check in self._agents.typed(Check)}
+            rows = [node for node in self._nodes.typed(Node) if node.node in agent_nodes]
+            addresses = {address for node in rows for address in (node.address, *node.tagged_addresses.values())}
+            self._hosts = tuple(sorted(addresses - {""}))
         return self._hosts
 
     def includes(self, service: str) -> bool:
@@ -85,8 +85,8 @@ class ExternalServices:
             name = self._stale.pop()
             if (service := self._build(name, rules)) != self._by_name.get(name):
                 self._by_name[name], self._services = service, None
-                if required := required_by_intentions(service.intentions):
-                    self._jwts[name] = required
+                if requirements := required_by_intentions(service.intentions):
+                    self._jwts[name] = requirements
                 else:
                     self._jwts.pop(name, None)
         if self._services is None:
@@ -144,11 +144,11 @@ def without_gateways(upstream: SidecarUpstream) -> SidecarUpstream:
     If the upstream includes an external service, it is replaced by an error.
     """
     instances = itertools.chain(upstream.endpoints, *upstream.targets.values())
-    if (found := next((instance for instance in instances if instance.gateway), None)) is None:
+    if (external := next((instance for instance in instances if instance.gateway), None)) is None:
         return upstream
     text = (
-        f"{found.service} is an external service, and only a current Lictor sidecar can reach it through the "
-        f"terminating gateway {found.gateway}; restart an older sidecar, or replace Envoy with a Lictor sidecar"
+        f"{external.service} is an external service, and only a current Lictor sidecar can reach it through the "
+        f"terminating gateway {external.gateway}; restart an older sidecar, or replace Envoy with a Lictor sidecar"
     )
     return msgspec.structs.replace(upstream, error=text, endpoints=(), plan=None, targets={})
 
@@ -180,7 +180,10 @@ def service_of(
 def external_endpoints_of(
     instances: tuple[InstanceHealth, ...], defaults: Entry | None
 ) -> tuple[ExternalEndpoint, ...]:
-    """Return a service's endpoints: its healthy instances (all, if none is healthy) and its ``Destination``."""
+    """Return a service's endpoints: its healthy instances and the addresses in its ``Destination``.
+
+    If no instance is healthy, all instances are used.
+    """
     candidates = [row for row in instances if row.service.kind == KIND_TYPICAL and row.service.port]
     healthy = [row for row in candidates if row.status() != CRITICAL]
     endpoints = {ExternalEndpoint(row.dial_address(), row.service.port): None for row in healthy or candidates}

@@ -1,4 +1,5 @@
-"""The certificates of a gateway's listeners, with their private keys, which a server decrypts."""
+"""The certificates and private keys of a gateway's listeners. The keys are fetched from a server, which decrypts
+them."""
 
 from __future__ import annotations
 
@@ -88,31 +89,34 @@ class GatewayCertificates:
 
     def retain(self, listeners: Iterable[Listener]) -> None:
         """Stop watching the certificates that none of these listeners uses."""
-        referenced = {item for listener in listeners for item in _certificate_refs(listener)}
-        self._pending &= referenced
-        for unused in self._entries.keys() - referenced:
-            view, stop_listening = self._entries.pop(unused)
+        used_refs = {item for listener in listeners for item in _certificate_refs(listener)}
+        self._pending &= used_refs
+        for unused_ref in self._entries.keys() - used_refs:
+            view, stop_listening = self._entries.pop(unused_ref)
             stop_listening()
             self._views.release(view)
             for table in (self._ready, self._with_keys, self._missing_keys):
-                table.pop(unused, None)
+                table.pop(unused_ref, None)
 
     def for_listener(self, listener: Listener) -> tuple[ListenerCertificate, ...] | None:
-        """Return a listener's certificates in order, skipping missing ones; None while one has yet to arrive."""
-        found: list[ListenerCertificate] = []
+        """Return a listener's certificates in order, skipping any that do not exist.
+
+        Returns None while a certificate or key has yet to arrive.
+        """
+        certificates: list[ListenerCertificate] = []
         complete = True
-        for item in _certificate_refs(listener):
-            if item in self._ready:
-                found += self._ready[item]
+        for ref in _certificate_refs(listener):
+            if ref in self._ready:
+                certificates += self._ready[ref]
                 continue
-            resolved = self._mesh_certificate() if item.kind == INGRESS else self._stored(item)
-            if resolved is None:
-                self._pending.add(item)
+            ref_certificates = self._mesh_certificate() if ref.kind == INGRESS else self._stored(ref)
+            if ref_certificates is None:
+                self._pending.add(ref)
                 complete = False
             else:
-                self._pending.discard(item)
-                found += resolved
-        return tuple(found) if complete else None
+                self._pending.discard(ref)
+                certificates += ref_certificates
+        return tuple(certificates) if complete else None
 
     def _mesh_certificate(self) -> tuple[ListenerCertificate] | None:
         leaf = self._leaf.leaf
@@ -121,7 +125,10 @@ class GatewayCertificates:
         return (ListenerCertificate(leaf.cert_pem, leaf.private_key_pem, mesh_issued=True),)
 
     def _stored(self, ref: CertificateRef) -> tuple[ListenerCertificate, ...] | None:
-        """Return an entry's certificate, or an empty tuple; None while it or its key has yet to arrive."""
+        """Return an entry's certificate, or an empty tuple if it has no certificate.
+
+        Returns None while the certificate or its key has yet to arrive.
+        """
         view = self._view(ref)
         if not view.known:
             return None
@@ -131,10 +138,10 @@ class GatewayCertificates:
         elif ref.kind == FILE_SYSTEM_CERTIFICATE.name:
             self._ready[ref] = (ListenerCertificate(certificate, str(view.row[KEY_FIELD]), from_files=True),)
         elif key := self._key(ref, view, certificate):
-            found = self._with_keys[ref] = ListenerCertificate(certificate, key)
-            if not self._cache_key(view, found):
-                return (found,)
-            self._ready[ref] = (found,)
+            with_key = self._with_keys[ref] = ListenerCertificate(certificate, key)
+            if not self._cache_key(view, with_key):
+                return (with_key,)
+            self._ready[ref] = (with_key,)
         else:
             self._missing_keys[ref] = certificate
             self._start_fetch()
@@ -144,8 +151,8 @@ class GatewayCertificates:
         """Return a certificate's key; empty if it must be fetched."""
         if (last := self._with_keys.get(ref)) is not None and last.certificate == certificate:
             return last.private_key
-        cached = self._cache.private_key(view, certificate) if self._cache is not None else ""
-        return self._fetched.get(certificate) or cached
+        cached_key = self._cache.private_key(view, certificate) if self._cache is not None else ""
+        return self._fetched.get(certificate) or cached_key
 
     def _cache_key(self, view: View, found: ListenerCertificate) -> bool:
         """Cache a key for the gateway's next start; return False if that must be tried again."""
@@ -184,7 +191,7 @@ class GatewayCertificates:
         if self._fetched.keys() >= set(missing.values()):
             self._retry_s = RETRY_MIN_S
         else:
-            self._changed()  # the keys that did arrive need not wait
+            self._changed()  # apply the keys that did arrive before waiting to retry
             await asyncio.sleep(self._retry_s)
             self._retry_s = min(2 * self._retry_s, RETRY_MAX_S)
         self._fetching = False

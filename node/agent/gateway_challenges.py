@@ -21,12 +21,15 @@ class GatewayChallenges:
 
     def pending(self) -> tuple[AcmeChallenge, ...]:
         """Return the pending challenges."""
-        if self._pending is None:  # only once there is a listener, because older servers do not support the query
+        if self._pending is None:  # acquired on first use, because older servers do not support the query
             self._pending = self._views.acquire("public_certificates.challenges")
         return self._pending.typed(AcmeChallenge)
 
     def listeners_of(self, spec: GatewayEntry) -> tuple[Listener, ...]:
-        """Return a gateway's listeners, plus one for HTTP-01 challenges if they need it and no other serves them."""
+        """Return a gateway's listeners.
+
+        A listener for HTTP-01 challenges is added if a certificate needs them and there is no plain HTTP listener.
+        """
         has_http = any(listener.protocol == "http" and listener.tls is None for listener in spec.listeners)
         in_use = any(listener.port == HTTP_PORT or listener.name == ACME_LISTENER for listener in spec.listeners)
         if (

@@ -56,7 +56,7 @@ class GatewayListeners:
         certificates: GatewayCertificates,
         require_hosts: Callable[[frozenset[str]], None],
     ) -> None:
-        """``source`` is the gateway's identity and ``address`` the bind address of its listeners; empty for all.
+        """``source`` is the gateway's identity. Its listeners bind to ``address``, or to all addresses if empty.
 
         ``require_hosts`` requests a leaf certificate that also covers the given hosts.
         """
@@ -83,10 +83,10 @@ class GatewayListeners:
                 existing = listener, self._new_feed(listener)
             else:
                 del before[listener.name]
-            served = self._certificates.for_listener(listener)
-            if served is None:  # keep serving the current certificates until the new keys arrive
-                served = certificates_of(existing[1].listener)
-            settings = ingress_listener(listener, served, self._challenges.pending())
+            certificates = self._certificates.for_listener(listener)
+            if certificates is None:  # keep serving the current certificates until the new keys arrive
+                certificates = certificates_of(existing[1].listener)
+            settings = ingress_listener(listener, certificates, self._challenges.pending())
             existing[1].listener = msgspec.structs.replace(settings, also_ipv6=not self._address)
             self._feeds[listener.name] = listener, existing[1]
         for _, feed in before.values():

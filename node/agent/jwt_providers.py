@@ -25,23 +25,23 @@ Subscription = tuple[tuple[KeySource, str], KeySet, Callable[[], None]]
 
 def required_by_intentions(intentions: Iterable[Intention]) -> tuple[JwtRequirement, ...]:
     """Return the JWT requirements of intentions."""
-    found = (
+    requirements = (
         jwt
         for intention in intentions
         for jwt in (intention.jwt, *(permission.jwt for permission in intention.permissions))
     )
-    return tuple(jwt for jwt in found if jwt is not None)
+    return tuple(jwt for jwt in requirements if jwt is not None)
 
 
 def required_by_routes(listeners: Iterable[SidecarUpstream | None]) -> tuple[JwtRequirement, ...]:
     """Return the JWT requirements of the routes on a gateway's listeners."""
-    found: list[JwtRequirement | None] = []
+    requirements: list[JwtRequirement | None] = []
     for plan in (listener.plan for listener in listeners if listener is not None and listener.plan is not None):
         rules = [rule for route in plan.http_routes.values() for rule in route.rules]
-        found += [plan.jwt if rule.listener_jwt else rule.action.jwt for rule in rules]
+        requirements += [plan.jwt if rule.listener_jwt else rule.action.jwt for rule in rules]
         if isinstance(start := plan.nodes.get(plan.start), RouterNode):
-            found += [route.jwt for route in start.routes]
-    return tuple(filter(None, dict(zip(map(id, found), found, strict=True)).values()))
+            requirements += [route.jwt for route in start.routes]
+    return tuple(filter(None, dict(zip(map(id, requirements), requirements, strict=True)).values()))
 
 
 class JwtProviders:

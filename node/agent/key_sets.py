@@ -1,7 +1,7 @@
 """The JWKS of JWT providers. The agent fetches each key set once for all of its sidecars.
 
 A fetched set is cached on disk and stays in use while its source is unreachable, even after a restart. A new set
-replaces it even if it has no usable key, because that is how an issuer revokes its last key.
+replaces the cached set even if it contains no usable key, because that is how an issuer revokes its last key.
 """
 
 from __future__ import annotations
@@ -119,10 +119,10 @@ class KeySet(Observable):
     async def _watch_file(self, path: Path) -> None:
         last_seen: object = None
         while True:
-            requested = self._pop_refetch_request()
+            was_requested = self._pop_refetch_request()
             try:
-                found = await asyncio.to_thread(path.stat)
-                stamp = found.st_mtime_ns, found.st_size, found.st_ino
+                file_stat = await asyncio.to_thread(path.stat)
+                stamp = file_stat.st_mtime_ns, file_stat.st_size, file_stat.st_ino
                 if stamp != last_seen:
                     last_seen = stamp
                     self._replace((await asyncio.to_thread(_read, path)).decode("utf-8-sig"))
@@ -131,7 +131,7 @@ class KeySet(Observable):
                 if text != last_seen:
                     last_seen = text
                     self._fail(f"{path}: {text}", str(path))
-            await self._wait_for_refresh(FILE_POLL_S, was_requested=requested)
+            await self._wait_for_refresh(FILE_POLL_S, was_requested=was_requested)
 
     async def _watch_url(self, remote: RemoteKeys) -> None:
         try:
@@ -141,10 +141,10 @@ class KeySet(Observable):
             pass  # there is no usable cache file; the set is fetched below
         cache_s = max(parse_duration_s(remote.cache_duration) or CACHE_TTL_S, CACHE_TTL_MIN_S)
         while True:
-            requested = self._pop_refetch_request()
-            fetched = await self._fetch(remote)
-            delay_s = cache_s if fetched and self.text else min(cache_s, RETRY_S)
-            await self._wait_for_refresh(delay_s, was_requested=requested)
+            was_requested = self._pop_refetch_request()
+            succeeded = await self._fetch(remote)
+            delay_s = cache_s if succeeded and self.text else min(cache_s, RETRY_S)
+            await self._wait_for_refresh(delay_s, was_requested=was_requested)
 
     def _pop_refetch_request(self) -> bool:
         requested = self._refetch_requested.is_set()
@@ -152,7 +152,7 @@ class KeySet(Observable):
         return requested
 
     async def _wait_for_refresh(self, delay_s: float, *, was_requested: bool) -> None:
-        """Release the requests that wait for a refresh, and sleep until the next one is due or requested."""
+        """Announce that a requested refresh has finished, then sleep until the next refresh is due or requested."""
         if was_requested:
             self.refreshes += 1
             self.notify()
@@ -234,11 +234,11 @@ class KeySets:
     def acquire(self, source: KeySource, issuer: str = "") -> KeySet:
         """Return a key set, which is kept current until `release`. ``issuer`` is used for OIDC discovery."""
         key = msgspec.json.encode(source) + issuer.encode()
-        found = self._sets.get(key)
-        if found is None:
-            found = self._sets[key] = KeySet(source, issuer, self._directory / file_name(key.decode()), self._tasks)
-        found.refcount += 1
-        return found
+        key_set = self._sets.get(key)
+        if key_set is None:
+            key_set = self._sets[key] = KeySet(source, issuer, self._directory / file_name(key.decode()), self._tasks)
+        key_set.refcount += 1
+        return key_set
 
     def release(self, key_set: KeySet) -> None:
         """Release a key set returned by `acquire`."""

@@ -74,9 +74,9 @@ class LeafEntry(Observable):
         return self.leaf is not None and self.hosts <= self.leaf_hosts
 
     async def wait(self, min_index: int, timeout_s: float) -> Leaf:
-        """Return the leaf once its index exceeds ``min_index``, or the current one after the timeout.
+        """Return the leaf once its index exceeds ``min_index``, or the current leaf after the timeout.
 
-        Raises :class:`node.errors.NodeError` if there is none.
+        Raises :class:`node.errors.NodeError` if there is no leaf.
         """
 
         def has_result() -> bool:
@@ -89,7 +89,7 @@ class LeafEntry(Observable):
 
 
 class LeafManager:
-    """All leaves of this node, by service and instance. The API's leaf for a whole service has no instance."""
+    """All leaves of this node, by service and instance. A leaf for a whole service has an empty instance."""
 
     def __init__(
         self,
@@ -123,8 +123,8 @@ class LeafManager:
     def entry(self, service: str, instance: str = "") -> LeafEntry:
         """Return a leaf's entry. From the first call on, the leaf is requested and renewed."""
         key = (service, instance)
-        found = self._entries.get(key)
-        if found is None:
+        entry = self._entries.get(key)
+        if entry is None:
             if len(self._entries) >= ENTRIES_MAX:
                 raise Busy(
                     f"this agent has reached its limit of {ENTRIES_MAX} leaf certificates; request fewer services "
@@ -136,14 +136,14 @@ class LeafManager:
                     "Lictor and Consul may reject it; use only letters, digits, '.', '-' and '_' in service names",
                     service,
                 )
-            found = self._entries[key] = LeafEntry(service, instance)
-            self._tasks.spawn(self._renewal_loop(found))
-        found.used_at = asyncio.get_running_loop().time()
-        found.token = caller_token.get() or found.token
-        return found
+            entry = self._entries[key] = LeafEntry(service, instance)
+            self._tasks.spawn(self._renewal_loop(entry))
+        entry.used_at = asyncio.get_running_loop().time()
+        entry.token = caller_token.get() or entry.token
+        return entry
 
     def require_hosts(self, entry: LeafEntry, hosts: frozenset[str]) -> None:
-        """Request a leaf that also covers these hosts, unless the current one does."""
+        """Request a leaf that also covers these hosts, unless the current leaf already covers them."""
         if entry.hosts != hosts:
             entry.hosts = hosts
             if not entry.covers_hosts:
@@ -151,8 +151,8 @@ class LeafManager:
 
     def cached(self, service: str, instance: str = "") -> Leaf | None:
         """Return the current leaf, if any, without requesting one."""
-        found = self._entries.get((service, instance))
-        return found.leaf if found is not None else None
+        entry = self._entries.get((service, instance))
+        return entry.leaf if entry is not None else None
 
     def _roots_changed(self) -> None:
         for entry in self._entries.values():
@@ -194,13 +194,13 @@ class LeafManager:
                 entry.notify()
                 log.warning("cannot get a new leaf certificate for %s %s: %s", entry.service, entry.instance, error)
                 return None
-        if (early_s := self._valid_in_s(leaf)) > 0:
+        if (valid_in_s := self._valid_in_s(leaf)) > 0:
             log.warning(
                 "the new leaf certificate of %s %s is not valid for another %.0f s, because the clocks of this "
                 "host and the server differ; retrying until they agree",
                 entry.service,
                 entry.instance,
-                early_s,
+                valid_in_s,
             )
             return None
         # If hosts are missing, the signing server has not seen the gateway's entry yet.
@@ -254,7 +254,7 @@ class LeafManager:
         return active is None or _leaf_keys().signed_by(leaf.cert_pem, active.root_cert, active.intermediate_certs)
 
     def _valid_in_s(self, leaf: Leaf) -> float:
-        """Return in how many seconds the leaf becomes valid; 0 or less if it is."""
+        """Return the seconds until the leaf becomes valid; 0 or less if its validity has already started."""
         return (_parse_time(leaf.valid_after) - utc_now()).total_seconds()
 
     def _renew_in_s(self, leaf: Leaf) -> float:
@@ -262,8 +262,8 @@ class LeafManager:
         lifetime_s = (not_after - not_before).total_seconds()
         # Derived from the serial number, so that each call for one leaf returns the same time.
         jitter = random.Random(leaf.serial_number).uniform(-RENEW_JITTER, RENEW_JITTER)
-        due = not_before + datetime.timedelta(seconds=lifetime_s * (RENEWAL_FRACTION + jitter))
-        return (due - utc_now()).total_seconds()
+        renew_at = not_before + datetime.timedelta(seconds=lifetime_s * (RENEWAL_FRACTION + jitter))
+        return (renew_at - utc_now()).total_seconds()
 
 
 def _leaf_keys() -> ModuleType:

@@ -1,4 +1,4 @@
-"""Leaf certificates, their keys and CSRs. Pure, except for key generation.
+"""Leaf certificates, their keys and CSRs. Does no I/O.
 
 :mod:`node.agent.leaf` imports this module on first use, because the cryptography package takes 7 MiB that an agent
 without sidecars never needs.
@@ -31,8 +31,8 @@ def create_csr(spiffe_id: SpiffeId, instance: str) -> tuple[str, str]:
         .sign(key, hashes.SHA256())
     )
     pem = serialization.Encoding.PEM
-    private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
-    return private.decode(), request.public_bytes(pem).decode()
+    key_pem = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
+    return key_pem.decode(), request.public_bytes(pem).decode()
 
 
 def build_leaf(service: str, chain_pem: str, key_pem: str, index: int, create_index: int) -> Leaf:

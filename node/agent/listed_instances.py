@@ -59,8 +59,8 @@ def instances_by_key(view: View) -> Instances:
     """Return the instances in a view by their keys."""
 
     def keyed() -> Instances:
-        found = _instances(view)
-        return dict(zip(map(_key, found), map(_endpoint, found), strict=True))
+        instances = _instances(view)
+        return dict(zip(map(_key, instances), map(_endpoint, instances), strict=True))
 
     return view.memo("by key", keyed)
 

@@ -1,6 +1,6 @@
 """Connects to the listeners of a gateway on this host. Only addresses in the gateway's configuration are dialled.
 
-A probe never sends a request, and performs a handshake only where the gateway itself responds to it.
+A probe never sends a request, and performs a handshake only if the gateway itself terminates that handshake.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, _SETTINGS
 async def probe_listener(listeners: Mapping[str, SidecarUpstream], name: str, host: str = "") -> ProbeResult:
     """Connect to one of a gateway's listeners and, with ``host``, perform a handshake as a client of that host.
 
-    An empty cause means success. The text then describes the handshake, if there was one.
+    In the result, an empty cause means success, and the text then describes the handshake, if there was one.
     """
     spec = listeners[name]
     ip = {"": LOOPBACK, "0.0.0.0": LOOPBACK, "::": "::1"}.get(spec.bind_address, spec.bind_address)
@@ -41,8 +41,8 @@ async def probe_listener(listeners: Mapping[str, SidecarUpstream], name: str, ho
     if not is_ip(ip) or spec.listener is None:
         return ProbeResult(address=address)
     if host and spec.listener.tls is not None and (selected := _selected(listeners, spec.bind_port, host)) != name:
-        by = f"listener {selected}" if selected else "no listener"
-        return ProbeResult("route", f"the SNI of a client for {host} selects {by}", address)
+        selected_text = f"listener {selected}" if selected else "no listener"
+        return ProbeResult("route", f"the SNI of a client for {host} selects {selected_text}", address)
     try:
         with socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET) as sock:
             sock.setblocking(False)
@@ -59,19 +59,19 @@ async def probe_listener(listeners: Mapping[str, SidecarUpstream], name: str, ho
         return ProbeResult("tls", f"the TLS handshake failed: {error.reason or error}", address)
     except OSError as error:
         if isinstance(error, ConnectionResetError) and stage == _CONNECTING:
-            return ProbeResult(address=address)  # accepted and closed at once, as by a TCP listener without a route
+            return ProbeResult(address=address)  # a TCP listener without a route closes at once
         return ProbeResult("refused", os.strerror(error.errno) if error.errno else str(error), address)
 
 
 def _selected(listeners: Mapping[str, SidecarUpstream], port: int, host: str) -> str:
     """Return the listener that a TLS client reaches on a port; empty if there is none."""
-    on_port = {
+    names_by_hostname = {
         spec.listener.hostname: spec.name for spec in listeners.values() if spec.listener and spec.bind_port == port
     }
-    if len(on_port) == 1:
-        return next(iter(on_port.values()))
-    hostname = Hostnames(on_port).match("" if is_ip(host) else host)
-    return "" if hostname is None else on_port[hostname]
+    if len(names_by_hostname) == 1:
+        return next(iter(names_by_hostname.values()))
+    hostname = Hostnames(names_by_hostname).match("" if is_ip(host) else host)
+    return "" if hostname is None else names_by_hostname[hostname]
 
 
 async def _handshake(sock: socket.socket, listener: GatewayListener, host: str) -> tuple[str, str]:
@@ -110,8 +110,8 @@ async def _tls_handshake(sock: socket.socket, tls: ListenerTls, host: str) -> tu
     if not needs_certificate:  # otherwise the gateway would log and count a rejected client
         await loop.sock_sendall(sock, outgoing.read())
     cause, text = _check_certificate(session.getpeercert(binary_form=True) or b"", host, time.time())
-    required = "; clients need a certificate" if needs_certificate else ""
-    return cause, text if cause else f"{session.version()}, {text}{required}"
+    suffix = "; clients need a certificate" if needs_certificate else ""
+    return cause, text if cause else f"{session.version()}, {text}{suffix}"
 
 
 async def _receive(sock: socket.socket) -> bytes:
@@ -121,7 +121,7 @@ async def _receive(sock: socket.socket) -> bytes:
 
 
 def _check_certificate(der: bytes, host: str, now: float) -> tuple[str, str]:
-    """Return whether clients of ``host`` would reject a certificate, as a cause, and a description of it."""
+    """Check a certificate as a client of ``host`` would. Return the cause of a failure, if any, and a description."""
     # Imported late: client agents do not otherwise need `cryptography`.
     from cryptography import x509
 
@@ -132,13 +132,13 @@ def _check_certificate(der: bytes, host: str, now: float) -> tuple[str, str]:
         names = names_of(leaf)
     except (ValueError, x509.InvalidVersion, x509.DuplicateExtension, x509.UnsupportedGeneralNameType) as error:
         return "certificate", f"it serves a certificate that cannot be parsed: {error}"
-    serves = f"it serves a certificate for {named(sorted(names) or ['no host'])} (serial {leaf.serial_number:x})"
+    description = f"it serves a certificate for {named(sorted(names) or ['no host'])} (serial {leaf.serial_number:x})"
     not_before, not_after = leaf.not_valid_before_utc, leaf.not_valid_after_utc
     if not covers(names, host):
-        return "certificate", f"{serves}, which is not valid for {host}"
+        return "certificate", f"{description}, which is not valid for {host}"
     if not not_before <= datetime.fromtimestamp(now, UTC) < not_after:
         return (
             "certificate",
-            f"{serves}, which is valid only from {not_before:%Y-%m-%d %H:%M} to {not_after:%Y-%m-%d %H:%M} UTC",
+            f"{description}, which is valid only from {not_before:%Y-%m-%d %H:%M} to {not_after:%Y-%m-%d %H:%M} UTC",
         )
-    return "", serves
+    return "", description

@@ -1,6 +1,6 @@
 """The local state: services and checks registered on this node, in memory.
 
-Changed only on the event loop, by the agent. Listeners are called with each changed item and must not block.
+Only the agent changes it, on the event loop. Listeners are called with each changed item and must not block.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ NODE_ITEM: Item = ("node", "")
 
 
 class SidecarOrigin(msgspec.Struct, frozen=True):
-    """Who registered a sidecar. Its process registers it again each time it reconnects to the agent."""
+    """Who registered a sidecar. A sidecar process registers itself each time it reconnects to the agent."""
 
     digest: str = ""
     """Digest of the definition that the process sent; empty if no sidecar process registered the service."""
@@ -69,7 +69,7 @@ class LocalCheck:
     standalone: bool = field(default=False)
     """Whether it was registered on its own rather than with its service."""
     awaits_first_run: bool = field(default=False)
-    """Loaded from disk and not run since, so the status in the catalog still applies."""
+    """Whether the check has not run since it was loaded from disk, so its status in the catalog still applies."""
 
 
 class LocalState:
@@ -82,7 +82,7 @@ class LocalState:
         self.ports: Counter[int] = Counter()
         """How many services use each port."""
         self._checks_by_service: dict[str, dict[str, LocalCheck]] = {}
-        """By service id; empty for checks of the node."""
+        """By service ID. Node checks are stored under the empty string."""
         self._listeners: list[Callable[[Item], None]] = []
 
     def listen(self, listener: Callable[[Item], None]) -> Callable[[], None]:
@@ -113,19 +113,19 @@ class LocalState:
         return dropped
 
     def gateway_of(self, row: ServiceInstance) -> LocalService | None:
-        """Return the gateway if this row is the proxy registration of its process; otherwise None."""
-        found = self.services.get(row.proxy.destination_service_id) if row.proxy is not None else None
-        return found if found is not None and serves_gateway(row, found.row.kind, found.row.service) else None
+        """If ``row`` is the proxy registration of a gateway process, return that gateway; otherwise None."""
+        service = self.services.get(row.proxy.destination_service_id) if row.proxy is not None else None
+        return service if service is not None and serves_gateway(row, service.row.kind, service.row.service) else None
 
     def put_check(self, definition: CheckDefinition, *, standalone: bool = False) -> LocalCheck:
-        """Add or replace a check. One that is replaced keeps its status and output."""
+        """Add or replace a check. A replaced check keeps its status and output."""
         service = self.services.get(definition.service_id)
         row = definition.to_row(self.node, service.row if service else None)
-        before, since = self.checks.get(definition.check_id), None
+        before, critical_since = self.checks.get(definition.check_id), None
         if before is not None and before.row.service_id == row.service_id:
             row = msgspec.structs.replace(row, status=before.row.status, output=before.row.output)
-            since = before.critical_since
-        check = LocalCheck(definition, row, since, standalone)
+            critical_since = before.critical_since
+        check = LocalCheck(definition, row, critical_since, standalone)
         if before is not None:
             del self._checks_by_service[before.row.service_id][definition.check_id]
         self.checks[definition.check_id] = check
@@ -183,7 +183,7 @@ class LocalState:
         service.row = msgspec.structs.replace(service.row, tags=tags)
 
     def checks_of(self, service_id: str) -> list[LocalCheck]:
-        """Return the checks of one service, or with an empty id those of the node."""
+        """Return the checks of one service, or the node's checks if ``service_id`` is empty."""
         return list(self._checks_by_service.get(service_id, {}).values())
 
     def health(self, service_id: str) -> tuple[str, list[Check]]:
@@ -194,6 +194,6 @@ class LocalState:
 
 
 def worst(statuses: Iterable[str]) -> str:
-    """Return the worst status; passing when there is none."""
-    found = set(statuses)
-    return CRITICAL if CRITICAL in found else WARNING if WARNING in found else PASSING
+    """Return the worst status; passing if ``statuses`` is empty."""
+    distinct = set(statuses)
+    return CRITICAL if CRITICAL in distinct else WARNING if WARNING in distinct else PASSING

@@ -1,7 +1,8 @@
 """The agent's reports to its server about the traffic and state of its sidecars.
 
-The server delays its response until the next report is due: seconds while a user is watching, and much longer
-otherwise. When a user starts watching, the pending responses notify all agents at once, without an extra message.
+The server delays its response until the next report is due. The delay is a few seconds while a user is watching
+traffic, and much longer otherwise. When a user starts watching, the server sends the pending responses, which
+notifies all agents at once without an extra message.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ class MeshReports:
             self._tasks.spawn(self._probe(request))
 
     def _report_now(self) -> None:
-        """Send an extra report if a user is watching. Its response is delayed too, so at most one is in flight."""
+        """Send an extra report if a user is watching, unless an earlier extra report still awaits its response."""
 
         async def report() -> None:
             with contextlib.suppress(NodeError, msgspec.ValidationError):  # the next regular report follows
@@ -136,7 +137,7 @@ class MeshReports:
         return AgentTraffic(pairs, tuple(self._sidecars()), self._since)
 
     def _sidecars(self) -> list[SidecarState]:
-        found = []
+        states = []
         for sidecar_id, service in self._local.services.items():
             proxy = service.row.proxy
             if service.row.kind != KIND_CONNECT_PROXY or proxy is None:
@@ -150,5 +151,5 @@ class MeshReports:
             expires = leaf.valid_before if leaf is not None else ""
             kind = app.row.kind if (app := self._local.services.get(instance)) is not None else ""
             state = SidecarState(name, instance, ready, expires, problem[:MESSAGE_CHARS_MAX], kind=kind)
-            found.append(self._traffic.with_reported_state(sidecar_id, state))
-        return found
+            states.append(self._traffic.with_reported_state(sidecar_id, state))
+        return states

@@ -15,11 +15,11 @@ async def jwks_url(issuer: str, fetch: Callable[[URL], Awaitable[dict[str, Any]]
     """Return the URL at which an issuer publishes its keys. Raises Refused."""
     url = checked_url(f"{issuer.removesuffix('/')}/.well-known/openid-configuration", "Issuer")
     document = await fetch(url)
-    if (reported := document.get("issuer")) != issuer:
+    if (document_issuer := document.get("issuer")) != issuer:
         raise Refused(
-            f"{url} is for the issuer {str(reported)[:200]!r}, not {issuer!r}: correct the provider's Issuer"
+            f"{url} is for the issuer {str(document_issuer)[:200]!r}, not {issuer!r}: correct the provider's Issuer"
         )
-    found = checked_url(str(document.get("jwks_uri") or ""), f"jwks_uri in {url}")
-    if url.scheme == "https" and found.scheme != "https":
+    keys_url = checked_url(str(document.get("jwks_uri") or ""), f"jwks_uri in {url}")
+    if url.scheme == "https" and keys_url.scheme != "https":
         raise Refused(f"jwks_uri in {url} is not an https:// URL: to use it anyway, set JSONWebKeySet.Remote.URI")
-    return found
+    return keys_url

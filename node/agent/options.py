@@ -36,7 +36,7 @@ class AgentOptions:
     configured_scripts: frozenset[tuple[str, ...]] = frozenset()
     """Commands of the checks in the agent's own configuration files, which are always allowed to run."""
     sync_interval_s: float = 60.0
-    """Period of the full comparison with the catalog; jittered."""
+    """Interval between full syncs with the catalog, before jitter is added."""
     register_wait_s: float = 5.0
     """How long a registration waits for the catalog before it is left to anti-entropy."""
     heartbeat_s: float = 3.0
@@ -50,7 +50,7 @@ class AgentOptions:
     cache_retention_s: float = 60.0
     """How long a deregistered sidecar stays in that cache, counted while the cluster has a leader."""
     sidecar_port_min: int = 21000
-    """Automatic ports of ``Connect.SidecarService``: Consul's range 21000 to 21255."""
+    """Start of the port range that is assigned to ``Connect.SidecarService``. The default range is Consul's."""
     sidecar_port_max: int = 21255
 
     def may_run(self, command: tuple[str, ...]) -> bool:

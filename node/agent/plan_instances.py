@@ -21,7 +21,7 @@ from raftstate.model.sidecar import Endpoint, Instances, by_key
 
 
 class PlanInstances:
-    """Watches the services that a plan routes to, and those whose instances it recently stopped routing to.
+    """Watches the services that a plan routes to, and the services with instances that it recently routed to.
 
     The exposed dictionaries are replaced rather than mutated. Unchanged values keep their object identity.
     """
@@ -49,8 +49,8 @@ class PlanInstances:
     @property
     def protocol(self) -> str:
         """The protocol that the instances of all targets have registered, or ``""``."""
-        registered = set(self._protocols.values())
-        return registered.pop() if len(registered) == 1 else ""
+        protocols = set(self._protocols.values())
+        return protocols.pop() if len(protocols) == 1 else ""
 
     @property
     def bad_filter(self) -> str:
@@ -67,7 +67,7 @@ class PlanInstances:
         if not all(self._views[service][0].known for service in self._stale if service in self._by_service):
             return False
         endpoints: dict[str, tuple[Endpoint, ...] | None] = dict.fromkeys(self._dropped)
-        resolved: dict[str, Target | None] = dict.fromkeys(self._dropped)
+        changed_targets: dict[str, Target | None] = dict.fromkeys(self._dropped)
         for service in sorted(self._stale):
             view = self._views[service][0]
             if view.known:
@@ -76,13 +76,16 @@ class PlanInstances:
                 protocol = self._protocols[service] = registered_protocol(view)
                 endpoints[id] = self._endpoints_of(id, target, view)
                 current = msgspec.structs.replace(target, protocol=protocol) if protocol else target
-                if id in resolved or self.targets.get(id) != current:
-                    resolved[id] = current
+                if id in changed_targets or self.targets.get(id) != current:
+                    changed_targets[id] = current
         if self._stale or self._dropped:
             self._last_routed = None
         self._stale.clear()
         self._dropped.clear()
-        self.endpoints, self.targets = with_items(self.endpoints, endpoints), with_items(self.targets, resolved)
+        self.endpoints, self.targets = (
+            with_items(self.endpoints, endpoints),
+            with_items(self.targets, changed_targets),
+        )
         return True
 
     def remember(self, endpoints: Iterable[Endpoint]) -> None:
@@ -132,8 +135,8 @@ class PlanInstances:
             return ()
 
     def _routed_to(self) -> Instances:
-        if len(self._plan_targets) == 1 and not (only := next(iter(self._plan_targets.values()))).subset:
-            return self._registered[only.service]  # already keyed, which matters with thousands of instances
+        if len(self._plan_targets) == 1 and not (target := next(iter(self._plan_targets.values()))).subset:
+            return self._registered[target.service]  # already keyed, which matters with thousands of instances
         return by_key(chain.from_iterable(self.endpoints.values()))
 
     def _acquire(self, service: str) -> None:

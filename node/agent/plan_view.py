@@ -1,4 +1,4 @@
-"""The routing plan in a view, which a server sends whole or, for a gateway's listener, as rows."""
+"""Reads the routing plan from a view. A server sends a plan as one row, or as many rows for a gateway's listener."""
 
 from __future__ import annotations
 

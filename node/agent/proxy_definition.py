@@ -43,7 +43,7 @@ class ProxyDefinition(ServiceProxy, frozen=True):
         return f"Proxy.Expose: {problem}" if problem else ""
 
     def _upstream_problem(self) -> str:
-        bound = set()
+        bind_addresses = set()
         for upstream in self.upstreams:
             if not upstream.destination_name and not upstream.destination_port:
                 return "upstream destination name cannot be empty"
@@ -56,18 +56,18 @@ class ProxyDefinition(ServiceProxy, frozen=True):
                 if not tolerated(f"{problem}. The name is used as a service name"):
                     return problem
             if not upstream.local_bind_port:
-                continue  # the sidecar chooses one
+                continue  # the sidecar chooses the port
             address = f"{upstream.bind_address}:{upstream.local_bind_port}"
-            if address in bound:
+            if address in bind_addresses:
                 return (
                     "upstreams cannot contain duplicates by local bind address and port; "
                     f'"{address}" is specified twice'
                 )
-            bound.add(address)
+            bind_addresses.add(address)
         return ""
 
     def with_ports_of(self, other: ProxyDefinition) -> ProxyDefinition:
-        """Return a copy with unset upstream ports taken from ``other``, where the sidecar chose them."""
+        """Return a copy in which unset upstream ports are filled in with the ports that ``other`` has."""
         ports = {upstream.label: upstream.local_bind_port for upstream in other.upstreams}
         return self.with_ports(ports)
 

@@ -70,7 +70,7 @@ class Registrations:
         self._checks, self._streams, self._ttl_states = checks, streams, ttl_states
         self._changes: set[asyncio.Future[None]] = set()
         self._locks = WeakValueDictionary[str, asyncio.Lock]()
-        """By service ID or check. A lock is dropped when nothing holds it or waits for it."""
+        """By `_lock_name`. A lock is dropped when nothing holds it or waits for it."""
 
     def restore(self, services: Sequence[SavedService], checks: Sequence[SavedCheck]) -> None:
         """Restore the registrations that a previous agent process saved."""
@@ -114,12 +114,12 @@ class Registrations:
         await self._register_one(definition, replace_checks)
         origin: SidecarOrigin | None = None
         if sidecar is None:
-            # A sidecar that has registered itself inherits tags and metadata, which subsets are selected by.
+            # A sidecar that has registered itself inherits tags and metadata, because subsets filter on them.
             port = before.service.port if before is not None else 0
-            updated, replace_checks = self._streams.definitions.updated_sidecar(service_id, port), False
-            if updated is None:
+            sidecar_update, replace_checks = self._streams.definitions.updated_sidecar(service_id, port), False
+            if sidecar_update is None:
                 return
-            sidecar, origin = updated
+            sidecar, origin = sidecar_update
         try:
             await self._register_one(sidecar, replace_checks, origin)
         except Refused:
@@ -138,7 +138,7 @@ class Registrations:
         origin: SidecarOrigin | None = None,
         wait_s: float | None = None,
     ) -> None:
-        """``origin`` is None unless the sidecar is registering itself."""
+        """Register one service or sidecar. ``origin`` is None unless the sidecar is registering itself."""
         service_id = definition.service_id()
         async with self._lock(service_id):
             before = self._as_saved(service_id)
@@ -148,10 +148,10 @@ class Registrations:
                 proxy = definition.proxy.with_ports_of(before.service.proxy)
                 definition = msgspec.structs.replace(definition, proxy=proxy)
             # Re-registering a connected sidecar, as Nomad does every 30 s, does not change its health.
-            provided = msgspec.structs.replace(
+            with_stream_checks = msgspec.structs.replace(
                 definition, checks=self._streams.definitions.checks_of(service_id), check=None
             )
-            checks = {check.check_id: check for check in provided.all_checks() or definition.all_checks()}
+            checks = {check.check_id: check for check in with_stream_checks.all_checks() or definition.all_checks()}
             if before is not None and not replace_checks:
                 checks = {check.check_id: check for check in before.checks} | checks
             without_checks = msgspec.structs.replace(definition, check=None, checks=())
@@ -160,10 +160,10 @@ class Registrations:
             saved = SavedService(without_checks, tuple(checks.values()), token, origin or NO_ORIGIN)
             self._apply_service(saved)
             # Write to the disk and the catalog at the same time, and wait for both.
-            saving = asyncio.ensure_future(self._store.save(service_id, saved))
+            save_task = asyncio.ensure_future(self._store.save(service_id, saved))
             rejection = await self._sync.wait_for_push(("service", service_id), self._wait_s(service_id, wait_s))
             try:
-                await saving
+                await save_task
             except OSError as error:
                 # The previous file is intact, because files are replaced atomically.
                 self._roll_back_memory(service_id, before)
@@ -195,8 +195,10 @@ class Registrations:
             await self._sync.wait_for_push(("service", service_id), wait_s)
 
     def _wait_s(self, service_id: str, wait_s: float | None = None) -> float:
-        """Return how long a registration waits for the catalog. Without a leader, sidecars and gateways do not
-        wait: they serve nothing until they are registered."""
+        """Return how long a registration waits for the catalog.
+
+        Without a leader, sidecars and gateways do not wait, because they cannot serve until registration returns.
+        """
         service = self._local.services.get(service_id)
         if service is not None and service.row.kind and not self._sync.has_leader:
             return 0.0
@@ -243,10 +245,11 @@ class Registrations:
         problem = definition.problem()
         if problem:
             raise BadDefinition(problem)
-        local = self._options.datacenter
-        if definition.proxy is not None and (foreign := definition.proxy.foreign_datacenter(local)):
+        local_dc = self._options.datacenter
+        if definition.proxy is not None and (other_dc := definition.proxy.foreign_datacenter(local_dc)):
             raise BadDefinition(
-                f"an upstream's Datacenter is {foreign[:80]!r}, but this cluster has only one datacenter, {local!r}"
+                f"an upstream's Datacenter is {other_dc[:80]!r}, "
+                f"but this cluster has only one datacenter, {local_dc!r}"
             )
         for check in definition.all_checks():
             self._require_valid_check(check)
@@ -257,7 +260,7 @@ class Registrations:
             raise BadDefinition(f"Invalid check: {problem}")
 
     def _sidecar_port(self, service_id: str) -> int:
-        """Return the sidecar's current port, or else the first one that is neither registered nor in use."""
+        """Return the sidecar's current port, or else the first port that is unregistered and free."""
         existing = self._local.services.get(service_id + SIDECAR_SUFFIX)
         if existing is not None and existing.row.port:
             return existing.row.port
@@ -308,12 +311,12 @@ class Registrations:
             elif (saved := self._as_saved(check.row.service_id)) is not None:
                 others = tuple(item for item in saved.checks if item.check_id != check_id)
                 await self._store.save(check.row.service_id, msgspec.structs.replace(saved, checks=others))
-            self._drop_check(check_id)  # after the disk: if that fails, nothing has changed
+            self._drop_check(check_id)  # done last, so that a failed disk write changes nothing
             await self._sync.wait_for_push(("check", check_id), self._options.register_wait_s)
 
     @staticmethod
     def _lock_name(service_id: str, check_id: str) -> str:
-        """Return the lock name for a check. A service's checks use its lock, because they are registered with it."""
+        """Return the lock name for a check. A check of a service shares the lock of that service."""
         return service_id or f"check {check_id}"
 
     async def update_ttl(self, check_id: str, status: str, output: str) -> None:
@@ -327,7 +330,7 @@ class Registrations:
         await self._sync.wait_for_push(("check", check_id), self._options.register_wait_s)
 
     async def set_maintenance(self, service_id: str, enable: bool, reason: str) -> None:
-        """Put a service (or with an empty id the node) in or out of maintenance. Raises NotRegistered."""
+        """Set maintenance mode for a service, or for the node if ``service_id`` is empty. Raises NotRegistered."""
         if service_id and service_id not in self._local.services:
             raise unknown_service(service_id)
         check_id = f"_service_maintenance:{service_id}" if service_id else "_node_maintenance"
@@ -361,7 +364,7 @@ class Registrations:
         self._local.drop_check(check_id)
 
     async def _run_shielded(self, work: Coroutine[Any, Any, None]) -> None:
-        """Finish a change even if the request is cancelled halfway: file and memory must agree."""
+        """Finish a change even if the request is cancelled halfway, so that disk and memory stay consistent."""
         task = asyncio.ensure_future(work)
         self._changes.add(task)
         task.add_done_callback(self._changes.discard)

@@ -56,8 +56,10 @@ class NodeRenamer:
         return not self.done and self.certificate is not None and self.certificate.has_old_name
 
     def start(self, on_change: Callable[[], None]) -> None:
-        """Start the rename unless it is running. ``on_change`` is called once the old name is known, and at the
-        end."""
+        """Start the rename unless it is already running.
+
+        ``on_change`` is called once the old name is known, and again when the rename is complete.
+        """
         if not self.done and not len(self._tasks):
             self._tasks.spawn(self._retry_loop(on_change))
 
@@ -66,18 +68,18 @@ class NodeRenamer:
         await self._tasks.close()
 
     async def _retry_loop(self, on_change: Callable[[], None]) -> None:
-        logged = ""
+        last_error = ""
         while not self.done:
             try:
                 await self._rename(on_change)
                 self.done, self.old_name = True, ""
             except (NodeError, OSError) as error:
-                if logged != str(error):
-                    logged = str(error)
+                if last_error != str(error):
+                    last_error = str(error)
                     log.warning(
                         "cannot rename this node to %s yet, so it keeps its old name in the cluster: %s",
                         self._node,
-                        logged,
+                        last_error,
                     )
                 await asyncio.sleep(random.uniform(RETRY_MIN_S, RETRY_MAX_S))
         on_change()

@@ -60,5 +60,5 @@ class RequestRules:
 
 
 def _entries_for(entries: View, service: str) -> list[dict[str, Any]]:
-    found = entries.rows.get(f"{entries.params['kind']}{SEPARATOR}{service}")
-    return [found] if isinstance(found, dict) else []
+    entry = entries.rows.get(f"{entries.params['kind']}{SEPARATOR}{service}")
+    return [entry] if isinstance(entry, dict) else []

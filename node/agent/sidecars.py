@@ -1,7 +1,7 @@
 """The configuration stream of one sidecar, built from views of the catalog.
 
-A change in a view is sent in the next event loop iteration. A section is sent when it differs from the one sent
-last. Sections that are not known yet, because no server was reached, are omitted: the sidecar keeps those it has.
+A change in a view is sent in the next event loop iteration. A section is sent when it differs from the version sent
+last. A section is omitted if it is not known yet because no server was reached. The sidecar then keeps its own copy.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ from raftstate.model.sidecar_changes import Accepts, DeltaEncoder
 ENVOY_PID = "of Envoy"
 """Stands in for the process ID in messages about an Envoy's stream."""
 FIRST_UPDATE_WAIT_S = 3.0
-"""How long the first update waits for all sections; after that it is sent with those that are known."""
+"""How long the first update waits for all sections; after that it is sent with the known sections."""
 PROVIDERS_WAIT_S = 0.25
 """How long an update waits for the JWT providers that it requires. Without them, valid JWTs are rejected."""
 
@@ -107,7 +107,7 @@ class SidecarFeed:
         self._certificates: GatewayCertificates | None = None
         self._external: ExternalServices | None = None
         self.watch: Watch | None = None
-        """What the sidecar is asked to report; None for one that reports nothing."""
+        """What the sidecar is asked to report; None if the sidecar sends no reports."""
         self.supports_gateways = False
         """Whether the sidecar supports terminating gateways. Older releases do not."""
         self.is_older = False
@@ -167,14 +167,14 @@ class SidecarFeed:
     @property
     def limits(self) -> tuple[RequestLimits, ...]:
         """The rate limits sent to the sidecar, including those of a gateway's external services."""
-        found: tuple[RequestLimits, ...] = self._sent.get("limits", ())
-        return (*found, *_collect_field(self._sent.get("external"), "limits"))
+        own_limits: tuple[RequestLimits, ...] = self._sent.get("limits", ())
+        return (*own_limits, *_collect_field(self._sent.get("external"), "limits"))
 
     @property
     def tests(self) -> tuple[RequestTests, ...]:
         """The faults and mirrors sent to the sidecar, including those of a gateway's external services."""
-        found: tuple[RequestTests, ...] = self._sent.get("tests", ())
-        return (*found, *_collect_field(self._sent.get("external"), "tests"))
+        own_tests: tuple[RequestTests, ...] = self._sent.get("tests", ())
+        return (*own_tests, *_collect_field(self._sent.get("external"), "tests"))
 
     @property
     def rules(self) -> str:
@@ -186,15 +186,15 @@ class SidecarFeed:
     def unsupported_configuration(self) -> str:
         """The configuration that a sidecar of an older release cannot apply; empty if there is none."""
         intentions: tuple[Intention, ...] = self._sent.get("intentions", ())
-        requested = any(
+        requires_jwt = any(
             ALLOW_JWT in (intention.action, *(permission.action for permission in intention.permissions))
             for intention in intentions
         )
-        found = (
+        problems = (
             self.rules and f"{self.rules}: not applied",
-            "requests that require a JWT are rejected" if requested else "",
+            "requests that require a JWT are rejected" if requires_jwt else "",
         )
-        return "; ".join(filter(None, found))
+        return "; ".join(filter(None, problems))
 
     def dependencies(self) -> Dependencies:
         """Return the state of the upstreams, listeners and JWT providers in the sidecar's configuration."""
@@ -255,22 +255,24 @@ class SidecarFeed:
         self._wake.set()
 
     def suspend(self, token_error: str) -> None:
-        """End the stream because the sidecar's ACL token is no longer valid. The last update makes the sidecar reject
-        incoming calls: it cannot learn of revoked intentions any more."""
+        """End the stream because the sidecar's ACL token is no longer valid.
+
+        The last update makes the sidecar reject incoming calls, because it can no longer learn of revoked intentions.
+        """
         self.token_error = token_error
         self._suspended.set()
         self.close(deregistered=True)
 
     async def until_suspended(self) -> str:
-        """Return ``token_error`` once there is one."""
+        """Wait until the stream is suspended, and return ``token_error``."""
         await self._suspended.wait()
         return self.token_error
 
     def mark_starting(self, *, takes_over: bool) -> None:
-        """Note that the sidecar has no configuration yet, so that it gets the cached one if no server is reachable.
+        """Record that the sidecar has no configuration yet, so that the cache is used if no server is reachable.
 
-        With ``takes_over``, it replaces a process that is serving, and gets nothing until the configuration is
-        complete.
+        ``takes_over`` means that the sidecar replaces a process that is still serving. It then gets no configuration
+        until all sections are known.
         """
         self._views.is_starting, self._takes_over = True, takes_over
 
@@ -343,14 +345,14 @@ class SidecarFeed:
                         continue
                 else:
                     providers_deadline = None
-                changed = {
+                changed_sections = {
                     name: value
                     for name, value in sections.items()
                     if value is not None and self._sent.get(name, msgspec.UNSET) != value
                 }
-                if changed:
-                    self._sent.update(changed)
-                    yield self._delta_encoder.encode_delta(self._update(changed), self.accepts)
+                if changed_sections:
+                    self._sent.update(changed_sections)
+                    yield self._delta_encoder.encode_delta(self._update(changed_sections), self.accepts)
                     continue
                 if self._probe_requests:
                     probes, self._probe_requests = tuple(self._probe_requests), []
@@ -387,9 +389,9 @@ class SidecarFeed:
         bundle = next(iter(self._roots.typed(CARoots)), None)
         intentions, revocations = self._intentions, self._revocations
         self._upstreams = self._current_upstreams()
-        found: list[SidecarUpstream | None] = [self._upstream(upstream) for upstream in self._upstreams]
+        upstreams: list[SidecarUpstream | None] = [self._upstream(upstream) for upstream in self._upstreams]
         if self._listeners is not None and not self._listeners.known:
-            found.append(None)
+            upstreams.append(None)
         ordered_intentions = (
             intentions.memo("by precedence", lambda: by_precedence(intentions.typed(Intention)))
             if intentions.known
@@ -402,13 +404,13 @@ class SidecarFeed:
             "self": self._self_section(bundle) if bundle is not None and self._entries_known else None,
             "leaf": leaf.leaf,
             "roots": _bundle(bundle) if bundle is not None and bundle.roots else None,
-            # Withhold intentions until the headers to strip are known: without them, a sidecar denies all calls.
+            # Withhold intentions until the headers to strip are known. Meanwhile the sidecar denies all calls.
             "intentions": ordered_intentions if self._trust.known else None,
             "jwt_providers": self._providers.for_requirements(
                 (
                     *required_by_intentions(ordered_intentions),
                     *egress_jwts,
-                    *(required_by_routes(found) if self._listeners else ()),
+                    *(required_by_routes(upstreams) if self._listeners else ()),
                 )
             )
             if ordered_intentions is not None
@@ -418,7 +420,7 @@ class SidecarFeed:
             "revocations": revocations.typed(Revocation) if revocations.known else None,
             "limits": rules.limits(service, self._defaults.row) if rules is not None else None,
             "tests": rules.tests(service) if rules is not None else None,
-            "upstreams": None if None in found else tuple(found),
+            "upstreams": None if None in upstreams else tuple(upstreams),
             "registered": True,
             **({"shares": self._shares} if self._shares or self._sent.get("shares") else {}),
             **({"watch": self.watch} if self.watch is not None else {}),
@@ -494,12 +496,12 @@ class SidecarFeed:
         """Return an upstream's configuration; None while it is not known."""
         if not upstream.resolve(self._sources) or not self._entries_known:
             return None
-        found = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL)
-        if found is not None and not self.supports_gateways:
-            found = without_gateways(found)
-        if found is None or upstream not in self._mirrors.feeds:
-            return found
-        return msgspec.structs.replace(found, mirror_only=True)
+        config = upstream.configuration(self._defaults.row, flat=self.accepts < Accepts.ALL)
+        if config is not None and not self.supports_gateways:
+            config = without_gateways(config)
+        if config is None or upstream not in self._mirrors.feeds:
+            return config
+        return msgspec.structs.replace(config, mirror_only=True)
 
 
 def _bundle(roots: CARoots) -> tuple[str, ...]:

@@ -50,12 +50,12 @@ class AgentStore:
         return self._read(SavedService), self._read(SavedCheck)
 
     async def save(self, id: str, saved: SavedService | SavedCheck) -> None:
-        """Persist; returns once it is durable. Raises Unwritable."""
+        """Save a registration, and return once the write is durable. Raises Unwritable."""
         async with self._lock:
             await asyncio.to_thread(write_private, self._file(type(saved), id), msgspec.json.encode(saved))
 
     async def forget(self, kind: type[SavedService | SavedCheck], id: str) -> None:
-        """Remove; returns once it is durable."""
+        """Delete a registration's file, and return once the deletion is durable."""
         async with self._lock:
             await asyncio.to_thread(remove, self._file(kind, id))
 

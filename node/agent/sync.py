@@ -1,9 +1,10 @@
 """Anti-entropy: keeps this node's catalog rows equal to the agent's local state.
 
 A changed item is pushed immediately. Two views watch this node's rows in the catalog, and anything that differs is
-pushed again: after a restart, a snapshot restore, or a change by someone else. As in Consul, rows that were not
-registered with this agent are removed only by the periodic comparison, so clients that write them through
-``/v1/catalog/register`` can rely on them for a while.
+pushed again. Rows can differ after a restart, a snapshot restore, or a change by someone else.
+
+As in Consul, rows that were not registered with this agent are removed only by the periodic comparison, so clients
+that write them through ``/v1/catalog/register`` can rely on them for a while.
 
 A node's catalog row contains its host's ID. While another host has this node's name, nothing is pushed. Once that
 host has failed, its rows are removed and this host replaces it.
@@ -33,11 +34,11 @@ from raftstate.state.refusal import CONFLICT
 log = logging.getLogger("lictor.agent.sync")
 
 PUSHES_MAX = 16
-"""Writes in flight at once; one per item."""
+"""Maximum number of writes in flight. Each item has at most one."""
 RETRY_MIN_S, RETRY_MAX_S = 0.5, 3.0
 PUSH_TIMEOUT_S = 10.0
 PAUSE_FACTOR = 20
-"""Comparisons use at most 5% of a CPU. With many services each takes longer, so they run less often."""
+"""The pause after a comparison, as a multiple of its duration. This limits comparisons to 5% of a CPU."""
 SETTLE_S = 3.0
 """The delay after the last write until the views are assumed to reflect all writes."""
 VERSION_DELAY_S = 5.0
@@ -84,7 +85,7 @@ class AntiEntropy:
         self._adopted = self._muted = False
         self._leaving = False
         self._owns_name = False
-        """Whether the catalog has no other host under this node's name. Not known before the first comparison."""
+        """Whether the catalog has no other host under this node's name. False until the first comparison."""
         self.conflicting_host_id = ""
         """Id of the other host that has this node's name."""
         self._pushed_at = float("-inf")
@@ -184,13 +185,13 @@ class AntiEntropy:
                 self._in_flight[item] = self._tasks.spawn(self._push(item))
 
     def _waits_for_gateway(self, item: Item) -> bool:
-        """Whether this item must wait for its gateway's push. Servers accept it only if the gateway exists."""
+        """Whether this item must wait for its gateway's push. Servers reject a proxy without its gateway."""
         service = self._local.services.get(item[1]) if item[0] == "service" else None
         gateway = self._local.gateway_of(service.row) if service is not None else None
         if gateway is None:
             return False
-        before: Item = ("service", gateway.row.id)
-        return before in self._dirty or before in self._in_flight
+        gateway_item: Item = ("service", gateway.row.id)
+        return gateway_item in self._dirty or gateway_item in self._in_flight
 
     async def _push(self, item: Item) -> None:
         rejection: NodeError | None = None
@@ -276,7 +277,7 @@ class AntiEntropy:
             return await self._backend.apply(command, timeout_s=PUSH_TIMEOUT_S)
 
     def _token_for(self, item: Item) -> str:
-        """Return the ACL token secret for an item. A push may outlive its request, so it is not the caller's."""
+        """Return the ACL token secret for an item. The caller's token is not used: a push may outlive its request."""
         kind, name = item
         check = self._local.checks.get(name) if kind == "check" else None
         service = self._local.services.get(check.row.service_id if check is not None else name)
@@ -297,7 +298,7 @@ class AntiEntropy:
         )
 
     def _compare_soon(self) -> None:
-        """Compare in a later turn of the loop, when all events of this one have been applied."""
+        """Compare in a later event loop iteration, after all events of the current iteration have been applied."""
         if not self._compare_due:
             self._compare_due = True
             asyncio.get_running_loop().call_at(self._next_compare_at, self._compare_due_now)
@@ -313,8 +314,10 @@ class AntiEntropy:
             self.compare_now()
 
     def _compare(self, *, is_settled: bool = False) -> None:
-        """Mark the items that differ. ``is_settled`` means that no write can be in flight, so outputs are compared
-        too."""
+        """Mark the items that differ from the catalog.
+
+        ``is_settled`` means that no write can be in flight, so check outputs are compared too.
+        """
         self._compare_due = False
         catalog, health = self._catalog, self._health
         if catalog is None or health is None or not (catalog.connected and health.connected):
@@ -332,17 +335,16 @@ class AntiEntropy:
         if not self._owns_name:
             self._owns_name, self.conflicting_host_id = True, ""
             self._start_pushes()
-        fresh = {
-            view for view in (catalog, health) if is_settled or view.index >= self._pushed_index
-        }  # the other views do not show our own writes yet: a comparison would undo or repeat them
-        if len(fresh) < 2 and self._recompare_timer is None:
+        # Skip a view that does not show our own writes yet, because comparing it would undo or repeat them.
+        current_views = {view for view in (catalog, health) if is_settled or view.index >= self._pushed_index}
+        if len(current_views) < 2 and self._recompare_timer is None:
             # Compare again later: after a write that changed no row, no event would trigger a comparison.
             self._recompare_timer = asyncio.get_running_loop().call_later(SETTLE_S, self._recompare)
-        found = self._services_that_differ(catalog) if catalog in fresh else []
-        if health in fresh:
-            found += self._checks_that_differ(health, with_output=is_settled)
-        self._prune_due = self._prune_due and len(fresh) < 2
-        for item in found:
+        stale_items = self._services_that_differ(catalog) if catalog in current_views else []
+        if health in current_views:
+            stale_items += self._checks_that_differ(health, with_output=is_settled)
+        self._prune_due = self._prune_due and len(current_views) < 2
+        for item in stale_items:
             if item not in self._dirty and item not in self._in_flight and item not in self._rejections:
                 self.mark(item)
 
@@ -366,7 +368,7 @@ class AntiEntropy:
             )
 
     async def _remove_other_host(self) -> None:
-        """Remove the rows of the failed host; the comparison after that registers this one."""
+        """Remove the rows of the failed host; the next comparison then registers this host."""
         try:
             await self._backend.apply(commands.DeregisterNode(node=self._local.node), timeout_s=PUSH_TIMEOUT_S)
         except NodeError as error:
@@ -403,39 +405,39 @@ class AntiEntropy:
         return self._version_push.when() <= loop.time()
 
     def _services_that_differ(self, catalog: View) -> list[Item]:
-        found: list[Item] = []
+        items: list[Item] = []
         node, services = node_and_services(catalog)
         if self._node_is_due(node):
-            found.append(NODE_ITEM)
+            items.append(NODE_ITEM)
         for service_id, service in self._local.services.items():
             remote = services.get(service_id)
             if remote is not None and service.row.enable_tag_override and remote.tags != service.row.tags:
                 self._local.set_tags(service_id, remote.tags)
             if remote is None or remote != without_indexes(service.row):
-                found.append(("service", service_id))
+                items.append(("service", service_id))
         if self._prune_due:
-            found.extend(("service", stray) for stray in services if stray not in self._local.services)
-        return found
+            items.extend(("service", remote_id) for remote_id in services if remote_id not in self._local.services)
+        return items
 
     def _checks_that_differ(self, health: View, *, with_output: bool) -> list[Item]:
-        found: list[Item] = []
+        items: list[Item] = []
         checks = {row.check_id: row for row in health.typed(Check)}
         if SERF_HEALTH not in checks:
-            found.append(NODE_ITEM)
+            items.append(NODE_ITEM)
         for check_id, check in self._local.checks.items():
             row = checks.get(check_id)
             # A new output alone is not worth a write: it is pushed with the next change or periodic comparison.
             normalize = without_indexes if with_output else without_output
             if row is None or normalize(row) != normalize(check.row):
-                found.append(("check", check_id))
+                items.append(("check", check_id))
         if not self._prune_due:
-            return found
+            return items
         # The checks of a service that is not registered here are removed with it.
-        found.extend(
-            ("check", stray)
-            for stray, row in checks.items()
-            if stray not in self._local.checks
-            and stray != SERF_HEALTH
+        items.extend(
+            ("check", remote_id)
+            for remote_id, row in checks.items()
+            if remote_id not in self._local.checks
+            and remote_id != SERF_HEALTH
             and (not row.service_id or row.service_id in self._local.services)
         )
-        return found
+        return items

@@ -1,4 +1,5 @@
-"""A sidecar's configuration from its registration and configuration entries, and the instances of a target. Pure.
+"""Builds a sidecar's configuration from its registration and configuration entries, and converts the instances of a
+target to endpoints. Does no I/O.
 
 The registration takes precedence over ``service-defaults``, which takes precedence over ``proxy-defaults``.
 """
@@ -51,11 +52,11 @@ def sidecar_config(config: dict[str, Any], defaults: Entry | None, proxy_default
 def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None) -> dict[str, Any]:
     """Return the configuration of an upstream to ``service``. ``defaults`` is the caller's ``service-defaults``."""
     config = normalize_config(config)
-    parts = defaults.get("UpstreamConfig") if defaults else None
-    if not isinstance(parts, Mapping):
+    section = defaults.get("UpstreamConfig") if defaults else None
+    if not isinstance(section, Mapping):
         return config
-    merged = _upstream_part(parts.get("Defaults"))
-    for override in parts.get("Overrides") or ():
+    merged = _upstream_part(section.get("Defaults"))
+    for override in section.get("Overrides") or ():
         if isinstance(override, Mapping) and override.get("Name") == service:
             merged = _merged(merged, _upstream_part(override))
     return _merged(merged, config)
@@ -63,15 +64,15 @@ def upstream_config(config: dict[str, Any], service: str, defaults: Entry | None
 
 def upstream_overrides(defaults: Entry | None) -> dict[str, dict[str, Any]]:
     """Return the configuration for each service that has an override in the caller's ``service-defaults``."""
-    parts = defaults.get("UpstreamConfig") if defaults else None
-    if not isinstance(parts, Mapping):
+    section = defaults.get("UpstreamConfig") if defaults else None
+    if not isinstance(section, Mapping):
         return {}
-    common = _upstream_part(parts.get("Defaults"))
-    found: dict[str, dict[str, Any]] = {}
-    for override in parts.get("Overrides") or ():
+    common = _upstream_part(section.get("Defaults"))
+    overrides: dict[str, dict[str, Any]] = {}
+    for override in section.get("Overrides") or ():
         if isinstance(override, Mapping) and (name := override.get("Name")):
-            found[name] = _merged(found.get(name, common), _upstream_part(override))
-    return found
+            overrides[name] = _merged(overrides.get(name, common), _upstream_part(override))
+    return overrides
 
 
 def normalize_config(config: Mapping[str, Any]) -> dict[str, Any]:
@@ -79,7 +80,7 @@ def normalize_config(config: Mapping[str, Any]) -> dict[str, Any]:
 
     Single-item lists from HCL blocks become objects, names become lower case, and numeric strings become numbers.
     """
-    found = {}
+    normalized = {}
     for name, value in settings_of(config).items():
         if isinstance(value, list) and len(value) == 1 and isinstance(value[0], Mapping):
             value = value[0]
@@ -87,8 +88,8 @@ def normalize_config(config: Mapping[str, Any]) -> dict[str, Any]:
             value = normalize_config(value)
         elif isinstance(value, str) and value.isascii() and value.isdigit() and name not in _DURATION_KEYS:
             value = int(value)
-        found[name] = value
-    return found
+        normalized[name] = value
+    return normalized
 
 
 def _merged(base: dict[str, Any], override: dict[str, Any]) -> dict[str, Any]:
@@ -101,21 +102,21 @@ def _merged(base: dict[str, Any], override: dict[str, Any]) -> dict[str, Any]:
 def _upstream_part(part: Any) -> dict[str, Any]:
     if not isinstance(part, Mapping):
         return {}
-    found: dict[str, Any] = {}
+    config: dict[str, Any] = {}
     if part.get("Protocol"):
-        found["protocol"] = part["Protocol"]
+        config["protocol"] = part["Protocol"]
     if part.get("ConnectTimeoutMs"):
-        found["connect_timeout_ms"] = part["ConnectTimeoutMs"]
+        config["connect_timeout_ms"] = part["ConnectTimeoutMs"]
     if part.get("BalanceOutboundConnections"):
-        found["balance_outbound_connections"] = part["BalanceOutboundConnections"]
+        config["balance_outbound_connections"] = part["BalanceOutboundConnections"]
     limits = part.get("Limits")
     if isinstance(limits, Mapping):
-        found["limits"] = {name: limits[field] for field, name in _LIMITS.items() if limits.get(field) is not None}
+        config["limits"] = {name: limits[field] for field, name in _LIMITS.items() if limits.get(field) is not None}
     passive = part.get("PassiveHealthCheck")
     if isinstance(passive, Mapping):
         values = {name: passive[field] for field, name in _PASSIVE.items() if passive.get(field) is not None}
-        found["passive_health_check"] = values
-    return found
+        config["passive_health_check"] = values
+    return config
 
 
 def protocol_of(config: Mapping[str, Any]) -> str:
@@ -143,7 +144,7 @@ def mode_of(defaults: Entry | None, proxy_defaults: Entry | None) -> str:
 def exposed_paths(
     registered: tuple[ExposedPath, ...], defaults: Entry | None, proxy_defaults: Entry | None
 ) -> tuple[ExposedPath, ...]:
-    """Return the paths that a sidecar exposes: the first list that is not empty."""
+    """Return the paths that a sidecar exposes, from the first of the three sources that has any."""
     try:
         return registered or exposed_by(defaults).paths or exposed_by(proxy_defaults).paths
     except BadEntry:  # such entries are rejected when they are written
@@ -155,8 +156,8 @@ def upstream_protocol(config: Mapping[str, Any], instances: str, plan: Plan) -> 
 
     A plan that routes by request determines the protocol itself.
     """
-    routes = isinstance(plan.nodes.get(plan.start), RouterNode)
-    return (plan.protocol if routes else "") or protocol_of(config) or instances or plan.protocol or "tcp"
+    has_router = isinstance(plan.nodes.get(plan.start), RouterNode)
+    return (plan.protocol if has_router else "") or protocol_of(config) or instances or plan.protocol or "tcp"
 
 
 def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: str = "") -> Endpoint:
@@ -167,18 +168,18 @@ def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: 
     """
     service, proxy = row.service, row.service.proxy
     status = row.status()
-    served = proxy.destination_service_name if proxy is not None else service.service
-    is_gateway = bool(destination) and served != destination and served.lower() != destination.lower()
+    own_name = proxy.destination_service_name if proxy is not None else service.service
+    is_gateway = bool(destination) and own_name != destination and own_name.lower() != destination.lower()
     if is_gateway and target is not None and target.filter:
         raise BadFilter(
-            f"the terminating gateway {served} does not support subsets; register each subset as a separate service"
+            f"the terminating gateway {own_name} does not support subsets; register each subset as a separate service"
         )
     return Endpoint(
         node=service.node,
         address=row.dial_address(),
         port=service.port,
-        service=destination if is_gateway else served,
-        gateway=served if is_gateway else "",
+        service=destination if is_gateway else own_name,
+        gateway=own_name if is_gateway else "",
         service_id=proxy.destination_service_id if proxy is not None else service.id,
         weight=service.weights.warning if status == WARNING else service.weights.passing,
         zone=service.locality.get("Zone", "") or row.node.meta.get("zone", ""),
@@ -203,9 +204,11 @@ def endpoint_sort_key(endpoint: Endpoint) -> tuple[str, str, int]:
 def endpoints_of(
     rows: Iterable[InstanceHealth], target: Target | None = None, destination: str = ""
 ) -> tuple[Endpoint, ...]:
-    """Return the instances of a service, or of one target of it. ``destination`` as for :func:`endpoint_of`. Raises
-    :class:`raftstate.model.filter.BadFilter`."""
+    """Return the endpoints of a service, or of one of its targets.
+
+    See :func:`endpoint_of` for ``destination``. Raises :class:`raftstate.model.filter.BadFilter`.
+    """
     destination = destination or (target.service if target is not None else "")
     matches = selector(target) if target is not None else None
-    found = [(endpoint_of(row, target, destination), row) for row in rows]  # raises for a subset behind a gateway
-    return tuple(sorted([item for item, row in found if matches is None or matches(row)], key=endpoint_sort_key))
+    pairs = [(endpoint_of(row, target, destination), row) for row in rows]  # raises for a subset behind a gateway
+    return tuple(sorted([item for item, row in pairs if matches is None or matches(row)], key=endpoint_sort_key))

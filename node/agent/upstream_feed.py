@@ -56,7 +56,7 @@ class UpstreamFeed:
 
     @property
     def name(self) -> str:
-        """Its name in the sidecar's configuration."""
+        """The upstream's name in the sidecar's configuration."""
         return self._upstream.label
 
     @property
@@ -79,8 +79,8 @@ class UpstreamFeed:
         ``sources`` holds the intentions with this sidecar as their source, if an upstream is specified by port.
         """
         upstream = self._upstream
-        awaited = (self._by_name, self._proxies, self._on_port, sources if upstream.destination_port else None)
-        if any(view is not None and not view.known for view in awaited):
+        required_views = (self._by_name, self._proxies, self._on_port, sources if upstream.destination_port else None)
+        if any(view is not None and not view.known for view in required_views):
             return False
         resolution = self._resolution_with(sources)
         if resolution != self._resolution or (self._chain is None and resolution.service):

@@ -1,4 +1,4 @@
-"""Tests whether the upstream ports of the sidecars on this host accept connections, without opening one.
+"""Tests whether the upstream ports of the sidecars on this host accept connections, without opening a connection.
 
 A sidecar forwards every connection that it accepts, so a probe never completes the TCP handshake. With
 ``TCP_QUICKACK`` off, Linux holds back the final ACK for 200 ms, and the probe resets the connection before that.
@@ -71,15 +71,15 @@ def _key(spec: SidecarUpstream) -> str:
 
 def _listening() -> set[str]:
     """Return the addresses of the listening sockets. The kernel lists them before all connections."""
-    found: set[str] = set()
+    addresses: set[str] = set()
     for name in ("tcp", "tcp6"):
         try:
             with Path("/proc/net", name).open(encoding="ascii") as table:
                 rows = (line.split() for line in itertools.islice(table, 1, None))
-                found.update(row[1] for row in itertools.takewhile(lambda row: row[3] == _LISTEN, rows))
+                addresses.update(row[1] for row in itertools.takewhile(lambda row: row[3] == _LISTEN, rows))
         except OSError:
             continue
-    return found
+    return addresses
 
 
 def _probe_socket(ip: str) -> socket.socket:
@@ -102,9 +102,9 @@ def _can_probe() -> bool:
     try:
         with socket.create_server((LOOPBACK, 0)) as server, _probe_socket(LOOPBACK) as sock:
             sock.connect_ex(server.getsockname())
-            accepted = select.poll()
-            accepted.register(server, select.POLLIN)
-            return not accepted.poll(10)
+            poller = select.poll()
+            poller.register(server, select.POLLIN)
+            return not poller.poll(10)
     except OSError:
         return False
 

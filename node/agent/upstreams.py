@@ -1,8 +1,8 @@
 """Resolves an upstream ``NAME[=SERVICE][:PORT]`` to a service. Pure.
 
-The result is the service SERVICE or NAME. If that does not exist, it is the only service registered on PORT that the
-source may reach. Any other number of candidates is an error. The port of the sidecar's own app resolves
-to that app.
+The upstream resolves to the service named SERVICE, or else NAME. If no such service exists, it resolves to the
+service on PORT that the source may reach. It is an error if there is no such service, or more than one. The port of
+the sidecar's own app resolves to that app.
 """
 
 from __future__ import annotations
@@ -54,9 +54,15 @@ def resolve(
 
 
 def _by_port(label: str, port: int, source: Identity, rows: list[ServiceInstance], policy: Policy) -> Resolution:
-    found = sorted({row.service for row in rows if row.kind != KIND_CONNECT_PROXY and row.service != source.service})
+    candidates = sorted(
+        {row.service for row in rows if row.kind != KIND_CONNECT_PROXY and row.service != source.service}
+    )
     reachable = sorted(
-        {row.service for row in rows if row.service in found and policy.decide(source, row.service, row.id).allowed}
+        {
+            row.service
+            for row in rows
+            if row.service in candidates and policy.decide(source, row.service, row.id).allowed
+        }
     )
     if len(reachable) == 1:
         return Resolution(service=reachable[0])
@@ -69,14 +75,14 @@ def _by_port(label: str, port: int, source: Identity, rows: list[ServiceInstance
                 f"specify one, such as {label}={reachable[0]}:{port}"
             )
         )
-    if found:
+    if candidates:
         return Resolution(
             error=(
-                f"upstream {label!r}: port {port} belongs to {', '.join(found)}, but no intention lets {caller} "
+                f"upstream {label!r}: port {port} belongs to {', '.join(candidates)}, but no intention lets {caller} "
                 f"reach it; create one: lictor intentions create -from {shlex.quote(caller)} "
-                f"-to {shlex.quote(found[0])}"
+                f"-to {shlex.quote(candidates[0])}"
             ),
-            denied=found[0],
+            denied=candidates[0],
         )
     return Resolution(
         error=(

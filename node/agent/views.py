@@ -29,7 +29,7 @@ RETRY_DELAY_S = 0.5
 FALLBACK_QUERIES = {"gateway.plan": "discovery.chain"}
 """Fallbacks for queries that 0.3.0 servers do not support. Each has the same parameters and equivalent rows."""
 OPTIONAL_QUERIES = frozenset({"gateway.trust"})
-"""Unsupported queries that have no fallback. Their views keep their current rows, initially none."""
+"""Queries that older servers do not support and that have no fallback. Their views keep their rows, or stay empty."""
 UNSUPPORTED_RETRY_S = 60.0
 """Delay before retrying a query that a server did not support."""
 T = TypeVar("T")
@@ -89,25 +89,25 @@ class View(Observable):
 
         The results are kept under ``name``: ``compute`` is called only for rows that have changed.
         """
-        existing, stale = self._mapped.get(name), self._stale.get(name)
-        if existing is None or stale is None:
-            existing = {key: compute(key, row) for key, row in self.rows.items()}
+        results, stale = self._mapped.get(name), self._stale.get(name)
+        if results is None or stale is None:
+            results = {key: compute(key, row) for key, row in self.rows.items()}
         elif stale:
             rows = self.rows
-            same_keys = all(key in existing and key in rows for key in stale)
-            existing = existing | {key: compute(key, rows[key]) for key in stale if key in rows}
+            same_keys = all(key in results and key in rows for key in stale)
+            results = results | {key: compute(key, rows[key]) for key in stale if key in rows}
             if not same_keys:  # rows were added or removed, so restore the query's order
-                existing = dict(zip(rows, map(existing.__getitem__, rows), strict=True))
-        self._mapped[name], self._stale[name] = existing, set()
-        return cast("dict[str, T]", existing)
+                results = dict(zip(rows, map(results.__getitem__, rows), strict=True))
+        self._mapped[name], self._stale[name] = results, set()
+        return cast("dict[str, T]", results)
 
     def memo(self, key: Any, compute: Callable[[], T]) -> T:
         """Return the result of ``compute``, computed once for each change of the view."""
-        existing = self._memos.get(key)
-        if existing is None or existing[0] != self._revision:
-            existing = (self._revision, compute())
-            self._memos[key] = existing
-        return cast(T, existing[1])
+        cached = self._memos.get(key)
+        if cached is None or cached[0] != self._revision:
+            cached = (self._revision, compute())
+            self._memos[key] = cached
+        return cast(T, cached[1])
 
     def apply(self, event: ViewEvent) -> None:
         """Apply one event of the stream, and notify waiters and listeners."""
@@ -241,7 +241,7 @@ class ViewSource(Protocol):
 
 
 class ViewSet:
-    """The views that one reader has acquired; ``listener`` is called after each change of one."""
+    """The views that one reader has acquired; ``listener`` is called whenever any of them changes."""
 
     def __init__(self, views: ViewSource, listener: Callable[[], None]) -> None:
         self._views, self._listener = views, listener

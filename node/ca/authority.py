@@ -179,8 +179,8 @@ class MeshCa:
         active = next((root for root in roots if root.active), None)
         if active is None:
             return
-        since = x509.load_pem_x509_certificate(active.root_cert.encode()).not_valid_before_utc
-        if (utc_now() - since).total_seconds() < self.leaf_ttl_s() + RETIRE_MARGIN_S:
+        active_since = x509.load_pem_x509_certificate(active.root_cert.encode()).not_valid_before_utc
+        if (utc_now() - active_since).total_seconds() < self.leaf_ttl_s() + RETIRE_MARGIN_S:
             return
         for root in roots:
             if not root.active:
@@ -190,24 +190,24 @@ class MeshCa:
     # -- leaves ----------------------------------------------------------------------------------------------------
 
     def sign(self, csr_pem: str, *, service: str, instance: str, node: str) -> str:
-        """Return the chain for a leaf, PEM: the leaf, then the cross-signed root while an older root is trusted.
+        """Sign a leaf and return its PEM chain. While an older root is trusted, this includes the cross-signed root.
 
         Raises LeafRejected, NoLeader (no root yet).
         """
         signer = self._active_signer()
         roots = self._roots()
         revocations: tuple[Revocation, ...] = tuple(self._run_query("connect.revocations", {}).value)
-        registered = self._instance_of(node, instance) if instance else None
+        instance_row = self._instance_of(node, instance) if instance else None
         plan = authorize(
             parse_csr(csr_pem),
             LeafRequest(service, instance, node),
             trust_domain=roots.trust_domain,
             datacenter=self._datacenter,
-            registered_service=registered.service if registered is not None else None,
+            registered_service=instance_row.service if instance_row is not None else None,
             revocations=revocations,
             local_instances=() if instance else self._instances(node, service),
         )
-        if registered is not None and registered.kind in GATEWAYS:
+        if instance_row is not None and instance_row.kind in GATEWAYS:
             plan = replace(plan, hosts=self._hosts_of(service))
         serial = x509.random_serial_number()
         now = utc_now()
@@ -217,8 +217,10 @@ class MeshCa:
         return leaf + "".join(signer.root.intermediate_certs if len(roots.roots) > 1 else ())
 
     def _hosts_of(self, gateway: str) -> tuple[str, ...]:
-        """Return the host names of a gateway whose ``ingress-gateway`` entry enables TLS. They come only from the
-        entry, so an agent cannot request others."""
+        """Return the hostnames of a gateway whose ``ingress-gateway`` entry enables TLS.
+
+        They come only from the entry, so an agent cannot request other names.
+        """
         api_gateway, ingress_gateway = (
             self._run_query("config.get", {"kind": kind, "name": gateway}).value
             for kind in (API_GATEWAY.name, INGRESS)
@@ -231,7 +233,9 @@ class MeshCa:
 
     def _instances(self, node: str, service: str) -> list[str]:
         """Return the ids of a service's instances on a node."""
-        existing: CatalogNode | None = self._run_query("catalog.node", {"node": node}).value
+        catalog_node: CatalogNode | None = self._run_query("catalog.node", {"node": node}).value
         return (
-            [row.id for row in existing.services.values() if row.service == service] if existing is not None else []
+            [row.id for row in catalog_node.services.values() if row.service == service]
+            if catalog_node is not None
+            else []
         )

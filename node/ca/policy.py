@@ -36,7 +36,7 @@ class LeafRequest:
 
     service: str
     instance: str
-    """Empty: a leaf for the service as a whole."""
+    """Empty if the leaf is for the service as a whole."""
     node: str
     """The requesting node, as its certificate names it."""
 

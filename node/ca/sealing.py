@@ -1,6 +1,6 @@
 """Encryption of the CA's private key with AES-256-GCM under the cluster key, for log, snapshots and backups.
 
-Format: a version byte, a 12-byte nonce, ciphertext and tag. The root's id is authenticated with them.
+Format: a version byte, a 12-byte nonce, ciphertext and tag. The root's ID is the associated data.
 """
 
 from __future__ import annotations
@@ -32,9 +32,9 @@ def unseal(sealed: bytes, cluster_key: bytes, root_id: str) -> bytes:
     """Decrypt what `seal` returned. Raises SealError."""
     if sealed[:1] != VERSION:
         raise SealError(f"the encrypted key of root {root_id} has an unknown format: upgrade this server")
-    nonce, text = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
+    nonce, ciphertext = sealed[1 : 1 + NONCE_BYTES], sealed[1 + NONCE_BYTES :]
     try:
-        return AESGCM(cluster_key).decrypt(nonce, text, _associated_data(root_id))
+        return AESGCM(cluster_key).decrypt(nonce, ciphertext, _associated_data(root_id))
     except (InvalidTag, ValueError):
         raise SealError(
             f"the key of root {root_id} cannot be decrypted with this server's cluster key: copy cluster.key from "

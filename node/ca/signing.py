@@ -76,12 +76,12 @@ def _ca_builder(
 
 def create_root(trust_domain: str, key: ec.EllipticCurvePrivateKey, now: datetime.datetime) -> CARoot:
     """Create a self-signed root that is not active yet."""
-    public = key.public_key()
-    key_id = x509.SubjectKeyIdentifier.from_public_key(public).digest
+    public_key = key.public_key()
+    key_id = x509.SubjectKeyIdentifier.from_public_key(public_key).digest
     # The key's id makes the names of successive roots differ, so that verifiers find chains by name.
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"Lictor CA {key_id[:6].hex()}")])
     validity = now - SKEW, now + datetime.timedelta(days=ROOT_DAYS)
-    certificate = _ca_builder(name, name, public, validity, trust_domain).sign(key, hashes.SHA256())
+    certificate = _ca_builder(name, name, public_key, validity, trust_domain).sign(key, hashes.SHA256())
     return CARoot(
         id=certificate.fingerprint(hashes.SHA1()).hex(":"),  # noqa: S303 - Consul's id of a root, not a protection
         name="Lictor CA Root Cert",
@@ -94,7 +94,7 @@ def create_root(trust_domain: str, key: ec.EllipticCurvePrivateKey, now: datetim
 
 
 def cross_sign(new_root: CARoot, old: Signer, trust_domain: str, now: datetime.datetime) -> str:
-    """Return the new root signed by the old one, PEM, for verifiers that trust only the old root."""
+    """Return the new root signed by the old root, in PEM, for verifiers that trust only the old root."""
     new = x509.load_pem_x509_certificate(new_root.root_cert.encode())
     key = new.public_key()
     assert isinstance(key, ec.EllipticCurvePublicKey)
@@ -108,7 +108,7 @@ def cross_sign(new_root: CARoot, old: Signer, trust_domain: str, now: datetime.d
 
 
 def sign_leaf(plan: LeafPlan, signer: Signer, *, now: datetime.datetime, ttl_s: float, serial: int) -> str:
-    """Return a leaf, PEM. It expires with its root at the latest."""
+    """Return a leaf in PEM. It expires no later than its root."""
     names = [x509.NameAttribute(NameOID.COMMON_NAME, plan.spiffe_id.service[:64])]
     if plan.instance:
         names.append(x509.NameAttribute(NameOID.USER_ID, plan.instance))

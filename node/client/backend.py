@@ -103,7 +103,7 @@ class RpcBackend:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         outcome_unknown = False
-        failures = busy = 0
+        failures = busy_count = 0
         last_error: NodeError = NoLeader()
         while (remaining_s := deadline - loop.time()) > 0:
             sent = False
@@ -124,8 +124,8 @@ class RpcBackend:
                     break  # otherwise this server may be the partitioned one, so try another
             except Busy as error:
                 last_error = error
-                busy += 1
-                if busy >= BUSY_ATTEMPTS_MAX:
+                busy_count += 1
+                if busy_count >= BUSY_ATTEMPTS_MAX:
                     break
             failures += 1
             backoff_s = min(RETRY_S_MAX, RETRY_S_MIN * 2 ** min(failures, 5)) * random.uniform(0.5, 1.0)
@@ -200,10 +200,10 @@ class RpcBackend:
 
     async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:
         if mode == "stale" and (cached := self.cache.get(name, params, _cache_token(name))) is not None:
-            if (usable := self._usable_result(cached)) is not None:
-                return usable
-            result, applied = await self._query_server(name, params, mode, 0, 0.0)
-            cached.store(result, applied)
+            if (cached_result := self._usable_result(cached)) is not None:
+                return cached_result
+            result, applied_index = await self._query_server(name, params, mode, 0, 0.0)
+            cached.store(result, applied_index)
             return result
         return (await self._query_server(name, params, mode, 0, 0.0))[0]
 
@@ -229,7 +229,7 @@ class RpcBackend:
     ) -> tuple[QueryResult, int]:
         """Run a query for the cache, retrying without a time limit until a server responds or rejects it.
 
-        A server rejects it if the token that the result depends on is gone, and the readers must find that out.
+        A server rejects the query if its ACL token no longer exists. That error must reach the readers.
         """
         while True:
             try:
@@ -303,8 +303,8 @@ class RpcBackend:
         """See Backend.operator. RPCs about this node are handled locally."""
         params = dict(params or {})
         if verb == Block.verb:
-            requested = decode_verb(Block, params)
-            return {"Blocked": self._faults.block(requested.peers, one_way=requested.one_way)}
+            request = decode_verb(Block, params)
+            return {"Blocked": self._faults.block(request.peers, one_way=request.one_way)}
         if verb == GetKnownServers.verb:
             servers = [{"Node": name, "Address": address} for name, address in self.link.known.current().items()]
             return {"Servers": servers, "Connected": self.link.server}

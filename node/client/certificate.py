@@ -28,7 +28,7 @@ class ClientCertificate:
         send_request: Callable[[str, str], Awaitable[CertificateReply]],
         on_changed: Callable[[], None],
     ) -> None:
-        """``ask(csr_pem, node)`` asks the servers to sign a CSR for a name."""
+        """``send_request(csr_pem, node)`` asks the servers to sign a CSR for a name."""
         self._files, self._node, self._datacenter = files, node, datacenter
         self._send_request, self._on_changed = send_request, on_changed
         previous = certified_name(node.data_dir)

@@ -86,8 +86,11 @@ class QueryCache:
     def get(
         self, name: str, params: Mapping[str, Any], token: str = "", *, follow: bool = False
     ) -> CachedQuery | None:
-        """Return the query if it is cached. With `follow`, or on a second read soon after the first, cache it if
-        there is room. `token`: the secret that the result depends on, if any."""
+        """Return the cached query, or None if it is not cached.
+
+        If there is room, the query is added to the cache when `follow` is set or when it is read twice in a short
+        time. `token` is the ACL token secret that the result depends on, if any.
+        """
         now = asyncio.get_running_loop().time()
         key = canonical(name, params) + token
         existing = self._queries.get(key)
@@ -122,8 +125,10 @@ class QueryCache:
             while query.waiters or loop.time() - query.used_at < IDLE_TIMEOUT_S:
                 index = query.result.index if query.result is not None else 0
                 # Idleness is checked only when a wait ends, which is enough: unused queries are few and cheap.
-                result, applied = await self._send_query(query.name, query.params, index, WAIT_S if index else 0.0)
-                query.store(result, applied)
+                result, applied_index = await self._send_query(
+                    query.name, query.params, index, WAIT_S if index else 0.0
+                )
+                query.store(result, applied_index)
         except BadRequest as error:
             query.failure = error
         except NodeError as error:

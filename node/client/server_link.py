@@ -25,11 +25,11 @@ RACE_AFTER_S = 0.15
 """If a host has not accepted the connection within this time, another server is dialled in parallel."""
 RACE_AFTER_S_MAX = 1.0
 RACE_HANDSHAKE_AFTER_S = 1.0
-"""The same for a host that has accepted the connection but not completed the handshake. Its server is usually busy
-with other connections, so dialling another too soon would double the load on all servers."""
+"""Replaces `RACE_AFTER_S` if the host has accepted the connection but not completed the handshake. Such a server is
+usually busy with other connections, so dialling another server too soon would double the load on all servers."""
 TIMEOUT_FACTOR_MAX = 4.0
 """Each failed round of dialling doubles the timeout, up to this factor. When all agents reconnect at once, servers
-need longer for each; with a fixed timeout, agents would give up just before being served."""
+take longer to accept each agent. With a fixed timeout, agents would give up just before being served."""
 BACKOFF_S_MIN, BACKOFF_S_MAX = 0.05, 1.0
 OVERLOADED_S_MIN, OVERLOADED_S_MAX = 1.0, 4.0
 """The backoff after servers report that they are overloaded."""
@@ -155,7 +155,7 @@ class ServerLink:
             log.info("rpc: leaving server %s: %s", connection.peer.node, reason)
             self._avoid = connection.peer.node
             self._draining = [item for item in self._draining if not item.closed] + [connection]
-            self._connection = None  # new calls wait for the next one
+            self._connection = None  # new calls wait for the next connection
             self._connected.clear()
             self._lost.set()
             connection.drain()
@@ -223,37 +223,41 @@ class ServerLink:
             self._lost.set()
 
     async def _dial_any(self, timeout_factor: float) -> ClientConnection | None:
-        """Dial the servers, trying the one just lost last. If one is slow, dial the next too; the first to respond
-        wins."""
+        """Dial the servers in random order, and return the first connection that succeeds.
+
+        The server that was just lost is tried last. If a server is slow, the next server is dialled in parallel.
+        """
         race_after_s = min(RACE_AFTER_S * timeout_factor**2, RACE_AFTER_S_MAX)
-        order = self.known.candidates()
-        random.shuffle(order)
+        candidates = self.known.candidates()
+        random.shuffle(candidates)
         current = self.known.current()
-        order.sort(key=lambda item: (item[0] == self._avoid, current.get(item[0]) != item[1]))
+        candidates.sort(key=lambda item: (item[0] == self._avoid, current.get(item[0]) != item[1]))
         self._avoid, self._overloaded, self._foreign_server = "", False, ""
         failures: list[str] = []
-        running: set[asyncio.Task[ClientConnection]] = set()
+        attempts: set[asyncio.Task[ClientConnection]] = set()
         try:
-            for name, address in order:
+            for name, address in candidates:
                 reached = asyncio.Event()
-                dialling = self._dial(name, address, DIAL_TIMEOUT_S * timeout_factor, reached.set)
-                running.add(asyncio.get_running_loop().create_task(dialling))
-                done, running = await asyncio.wait(running, timeout=race_after_s, return_when=asyncio.FIRST_COMPLETED)
+                attempt = self._dial(name, address, DIAL_TIMEOUT_S * timeout_factor, reached.set)
+                attempts.add(asyncio.get_running_loop().create_task(attempt))
+                done, attempts = await asyncio.wait(
+                    attempts, timeout=race_after_s, return_when=asyncio.FIRST_COMPLETED
+                )
                 if not done and reached.is_set():
                     extra_wait_s = max(0.0, RACE_HANDSHAKE_AFTER_S - race_after_s)
-                    done, running = await asyncio.wait(
-                        running, timeout=extra_wait_s, return_when=asyncio.FIRST_COMPLETED
+                    done, attempts = await asyncio.wait(
+                        attempts, timeout=extra_wait_s, return_when=asyncio.FIRST_COMPLETED
                     )
                 if (winner := self._winner(done, failures)) is not None:
                     return winner
-            while running:
-                done, running = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+            while attempts:
+                done, attempts = await asyncio.wait(attempts, return_when=asyncio.FIRST_COMPLETED)
                 if (winner := self._winner(done, failures)) is not None:
                     return winner
             self._failures = failures
             return None
         finally:
-            for task in running:
+            for task in attempts:
                 task.cancel()
                 task.add_done_callback(_close_unused)
 
@@ -293,7 +297,7 @@ class ServerLink:
 
     async def _heartbeat_loop(self, connection: ClientConnection) -> None:
         """Send heartbeats, and replace a server that does not respond or knows no leader."""
-        leaderless = 0
+        leaderless_beats = 0
         move_at = asyncio.get_running_loop().time() + REBALANCE_S * random.uniform(0.75, 1.25)
         while not connection.closed:
             try:
@@ -309,8 +313,8 @@ class ServerLink:
             self._last_response_at = asyncio.get_running_loop().time()
             if reply.known_leader:
                 self._leader_known_at = self._last_response_at
-            leaderless = 0 if reply.known_leader else leaderless + 1
-            if leaderless >= NO_LEADER_HEARTBEATS_MAX and await self._other_server_has_leader(connection):
+            leaderless_beats = 0 if reply.known_leader else leaderless_beats + 1
+            if leaderless_beats >= NO_LEADER_HEARTBEATS_MAX and await self._other_server_has_leader(connection):
                 self.replace(connection, "it has no leader, but another server does")
                 return
             interval_s = max(self._liveness.heartbeat_s, min(reply.beat_every_s, HEARTBEAT_INTERVAL_S_MAX))

@@ -38,7 +38,7 @@ def default_advertise_address(host: Interfaces) -> str:
     """
     ipv4 = [address.address for address in host_addresses(host) if address.address.version == 4]
     private = [item for item in ipv4 if item.is_private and not item.is_loopback and not item.is_link_local]
-    # Carrier-grade NAT addresses (100.64.0.0/10), which overlay networks also use, count only if there is no other.
+    # Carrier-grade NAT addresses (100.64.0.0/10), which overlay networks also use, are only a fallback.
     candidates = list(
         dict.fromkeys(map(str, private or [item for item in ipv4 if in_networks(item, NETWORKS["6598"])]))
     )

@@ -19,14 +19,14 @@ class Joining:
     addresses: tuple[str, ...] = ()
     """``HOST`` or ``HOST:PORT`` of other agents' join ports."""
     port: int = 8301
-    """This agent's join port, Consul's ``serf_lan``; 0 for none."""
+    """This agent's join port, Consul's ``serf_lan``; 0 disables it."""
     secret: str = ""
     """The ``encrypt`` key, with which hosts authenticate each other."""
     bootstrap_expect: int = 0
     """The number of servers that bootstrap the cluster; 0 if this agent joins a running one."""
     interval_s: float = 30.0
     attempts_max: int = 0
-    """0: no limit."""
+    """The maximum number of join attempts; 0 means no limit."""
 
 
 @dataclass(frozen=True)

@@ -18,7 +18,7 @@ T = TypeVar("T", ServiceDefinition, CheckDefinition)
 
 @dataclass(frozen=True)
 class ConfiguredService:
-    """A service of the configuration, and the token with which it is registered."""
+    """A service defined in the configuration, and the token with which it is registered."""
 
     definition: ServiceDefinition
     token: str = ""
@@ -26,7 +26,7 @@ class ConfiguredService:
 
 @dataclass(frozen=True)
 class ConfiguredCheck:
-    """A check of the configuration, and the token with which it is registered."""
+    """A check defined in the configuration, and the token with which it is registered."""
 
     definition: CheckDefinition
     token: str = ""

@@ -77,16 +77,16 @@ IGNORED: dict[str, dict[str, tuple[Any, ...]]] = {
 
 def ignored_settings(values: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
     """Yield each key whose value has no effect, and what happens instead. ``values`` is by full key name."""
-    for instead, keys in IGNORED.items():
-        for key, harmless in keys.items():
-            if key in values and values[key] not in harmless:
-                yield key, instead
+    for behavior, keys in IGNORED.items():
+        for key, harmless_values in keys.items():
+            if key in values and values[key] not in harmless_values:
+                yield key, behavior
     if values.get("acl.enabled") is not True:
         for key in _acl_settings(values):
             yield key, "ACLs are disabled, so every request is allowed. Set acl.enabled = true"
     grpc_tls = values.get("ports.grpc_tls")
-    inherited = values.get("tls.defaults.verify_incoming") and "tls.grpc.verify_incoming" not in values
-    if inherited and isinstance(grpc_tls, int) and grpc_tls > 0:
+    inherits_verify = values.get("tls.defaults.verify_incoming") and "tls.grpc.verify_incoming" not in values
+    if inherits_verify and isinstance(grpc_tls, int) and grpc_tls > 0:
         yield "tls.defaults.verify_incoming (for gRPC)", _NO_CLIENT_CERTIFICATES
 
 

@@ -32,7 +32,7 @@ KINDS: dict[str, tuple[tuple[type, ...], str]] = {
     "tables": ((list, dict), "a table or a list of tables"),
     "any": ((dict,), "a table"),
 }
-"""By kind: the types of its values, and how an error names them."""
+"""For each kind, the Python types that it accepts and its description in error messages."""
 
 READ = """
     node_name:str node_id:str server:bool bootstrap:bool bootstrap_expect:int data_dir:str domain:str
@@ -240,7 +240,9 @@ HARMLESS: dict[str, tuple[Any, ...]] = {
     "ports.sidecar_max_port": (0, 21255),
     "unix_sockets.mode": ("", "660", "0660"),
 }
-"""Values of unsupported keys that match what Lictor does anyway. For other keys, these are false, 0 and empty values.
+"""Values of unsupported keys that are accepted, because they match what Lictor does anyway.
+
+An unsupported key that is not listed here accepts only false, 0 and empty values.
 """
 
 OLD_NAMES = {
@@ -277,8 +279,11 @@ OLD_NAMES = {
 
 @dataclass(frozen=True)
 class Key:
-    """How one key is handled. ``text`` is the ``cluster.toml`` key (``node`` is the node's own section), the reason,
-    or the alternative."""
+    """How one key is handled.
+
+    For a copied key, ``text`` is the ``cluster.toml`` key, in which ``node`` stands for the node's own section. For a
+    key that is not needed, it is the reason. For an unsupported key, it is the alternative.
+    """
 
     kind: str
     handling: Literal["copied", "read", "not needed", "unsupported"]

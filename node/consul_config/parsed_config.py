@@ -19,7 +19,7 @@ class ParsedConfig:
     values: dict[str, Any] = field(default_factory=dict)
     """The values of the keys that are copied or read."""
     notes: dict[str, list[str]] = field(default_factory=dict)
-    """By reason: the keys that are not needed."""
+    """The keys that Lictor does not need, grouped by reason."""
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
@@ -59,11 +59,11 @@ def classify_keys(config: Mapping[str, Any]) -> ParsedConfig:
     for old, name in OLD_NAMES.items():
         if old in flat and flat.setdefault(name, flat[old]) != flat[old]:
             parsed.warnings.append(f"{old} has no effect: {name} is set too, and takes precedence")
-    ignored = dict(ignored_settings(flat))
-    parsed.warnings += [f"{key} has no effect: {instead}" for key, instead in ignored.items()]
+    ignored_keys = dict(ignored_settings(flat))
+    parsed.warnings += [f"{key} has no effect: {behavior}" for key, behavior in ignored_keys.items()]
     for name, value in flat.items():
         if name not in OLD_NAMES:
-            _store(parsed, name, value, warned=name in ignored)
+            _store(parsed, name, value, warned=name in ignored_keys)
     return parsed
 
 

@@ -167,19 +167,19 @@ def _apply_step(addresses: _Addresses, words: list[str]) -> _Addresses:
 
 def _has_flag(item: HostAddress, pattern: str) -> bool:
     """Whether the interface has all of the interface flags, or the address has one of the address flags."""
-    requested = [flag.strip() for flag in pattern.lower().split("|")]
-    if unknown := [flag for flag in requested if flag not in (*_INTERFACE_FLAGS, *_ADDRESS_FLAGS)]:
+    flags = [flag.strip() for flag in pattern.lower().split("|")]
+    if unknown := [flag for flag in flags if flag not in (*_INTERFACE_FLAGS, *_ADDRESS_FLAGS)]:
         raise BadTemplate(f"the template flag {unknown[0]!r} is not supported: specify the address directly")
-    interface_flags = {flag for flag in requested if flag in _INTERFACE_FLAGS}
+    interface_flags = {flag for flag in flags if flag in _INTERFACE_FLAGS}
     if interface_flags and interface_flags <= item.interface.flags:
         return True
-    return any(_ADDRESS_FLAGS[flag](item) for flag in requested if flag in _ADDRESS_FLAGS)
+    return any(_ADDRESS_FLAGS[flag](item) for flag in flags if flag in _ADDRESS_FLAGS)
 
 
 def _has_type(item: HostAddress, pattern: str) -> bool:
     kinds = {"ip": (4, 6), "ipv4": (4,), "ipv6": (6,), "unix": ()}
-    requested = [kinds[kind] for kind in pattern.lower().split("|")]
-    return any(item.address.version in versions for versions in requested)
+    version_sets = [kinds[kind] for kind in pattern.lower().split("|")]
+    return any(item.address.version in versions for versions in version_sets)
 
 
 def _is_in_rfc_range(item: HostAddress, pattern: str) -> bool:

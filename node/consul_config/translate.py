@@ -176,10 +176,10 @@ class _Translation:
         parsed = self._parsed
         bind = self._address("bind_addr", "0.0.0.0")
         self._set("node.bind_address", "bind_addr", bind)
-        advertise = next((key for key in ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6")
+        advertise_key = next((key for key in ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6")
                           if parsed.given(key)), "")  # fmt: skip
-        if advertise:
-            self._set("node.advertise_address", advertise, self._address(advertise, ""))
+        if advertise_key:
+            self._set("node.advertise_address", advertise_key, self._address(advertise_key, ""))
         elif bind in ("0.0.0.0", "::"):
             try:
                 self._set(
@@ -208,11 +208,11 @@ class _Translation:
         self._set("node.http_port", "ports.http", port)
         if not port:
             return
-        resolved = self._set_listen_addresses(
+        listen_addresses = self._set_listen_addresses(
             "http", "addresses.http" if addresses else "client_addr", " ".join(addresses)
         )
-        if network := [address for address in resolved if not is_loopback(address)]:
-            self._expose_api(f"plain HTTP at {', '.join(network)}, port {port}")
+        if exposed := [address for address in listen_addresses if not is_loopback(address)]:
+            self._expose_api(f"plain HTTP at {', '.join(exposed)}, port {port}")
 
     def _set_listen_addresses(self, protocol: str, key: str, text: str = "") -> list[str]:
         """Set the addresses on which HTTP or DNS is served, and return them."""
@@ -240,7 +240,7 @@ class _Translation:
         return max(self._parsed.integer(f"ports.{name}", default), 0)  # in Consul, -1 disables a port
 
     def _client_addresses(self) -> list[str]:
-        """Return the addresses in `client_addr`; none if it is invalid, which is reported elsewhere."""
+        """Return the addresses in `client_addr`, or an empty list if it is invalid (which is reported elsewhere)."""
         try:
             return resolve(self._parsed.text("client_addr", "127.0.0.1"), self._host.interfaces)
         except BadAddress:
@@ -270,10 +270,10 @@ class _Translation:
             )
             port = 0
         if not port:
-            unused = [key for key in self._parsed.values if key.startswith(("tls.defaults.", "tls.https."))]
-            if unused and not self._port("grpc_tls", 0):
+            unused_keys = [key for key in self._parsed.values if key.startswith(("tls.defaults.", "tls.https."))]
+            if unused_keys and not self._port("grpc_tls", 0):
                 reason = "nodes always use mutual TLS, with certificates that they get when they join"
-                self._parsed.notes.setdefault(reason, []).extend(unused)
+                self._parsed.notes.setdefault(reason, []).extend(unused_keys)
             return False
         has_address = self._parsed.given("addresses.https")
         if not has_address and len(self._client_addresses()) > 1:
@@ -287,19 +287,19 @@ class _Translation:
         for name in ("cert_file", "key_file"):
             if source_key := self._tls(name):
                 self._set(f"node.https_{name}", source_key, self._path(source_key))
-        verify = self._tls("verify_incoming")
-        if verify and self._parsed.boolean(verify):
+        verify_key = self._tls("verify_incoming")
+        if verify_key and self._parsed.boolean(verify_key):
             if ca_file := self._tls("ca_file"):
                 self._set("node.https_client_ca_file", ca_file, self._path(ca_file))
             else:
-                self._parsed.add_error(verify, "needs tls.https.ca_file, the CA that signs client certificates")
+                self._parsed.add_error(verify_key, "needs tls.https.ca_file, the CA that signs client certificates")
         if issued_by_node_ca:
             self._set("node.https_cert_file", "tls.https.cert_file", f"tls/{self._node()}-https.pem")
             self._set("node.https_key_file", "tls.https.key_file", f"tls/{self._node()}-https-key.pem")
         return issued_by_node_ca
 
     def _grpc_tls(self) -> None:
-        """Read the settings for xDS over TLS. It needs a certificate, which Consul's servers would generate."""
+        """Read the settings for xDS over TLS. Unlike Consul's servers, Lictor generates no certificate for it."""
         port = self._port("grpc_tls", 0)
         files = {name: self._tls(name, "grpc") for name in ("cert_file", "key_file")}
         if port and (all(files.values()) or "https_cert_file" in self._tables["node"]):
@@ -309,9 +309,9 @@ class _Translation:
                     self._set(f"node.grpc_tls_{name}", source_key, self._path(source_key))
             return
         keys = ("ports.grpc_tls", "tls.grpc.cert_file", "tls.grpc.key_file")
-        if unused := [key for key in keys if key in self._parsed.values]:
+        if unused_keys := [key for key in keys if key in self._parsed.values]:
             reason = "without a port and a certificate, gRPC is served in plaintext on loopback"
-            self._parsed.notes.setdefault(reason, []).extend(unused)
+            self._parsed.notes.setdefault(reason, []).extend(unused_keys)
 
     def _tls(self, name: str, protocol: str = "https") -> str:
         """Return the key that configures this setting for HTTPS or gRPC; empty if none does."""
@@ -339,8 +339,8 @@ class _Translation:
         if token and not self._server:
             self._parsed.notes.setdefault("the servers create the first token", []).append(key)
             return ""
-        local = all(map(is_loopback, (self._address("bind_addr", "0.0.0.0"), *self._client_addresses())))
-        if token and len(token) < TOKEN_CHARS_MIN and not local:
+        is_local = all(map(is_loopback, (self._address("bind_addr", "0.0.0.0"), *self._client_addresses())))
+        if token and len(token) < TOKEN_CHARS_MIN and not is_local:
             self._parsed.add_error(
                 key,
                 f"must have at least {TOKEN_CHARS_MIN} characters if the host is reachable from the network: "

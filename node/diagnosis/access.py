@@ -32,30 +32,32 @@ class Access:
     def chain_entries(self, service: str) -> dict[str, list[str]]:
         """Return, by kind, the other services to which a service's own entries send its calls."""
         entries = self._evidence.entries
-        found = {
+        services_by_kind = {
             kind: services_of(kind, entries[kind, service]) for kind in CHAIN_KINDS if (kind, service) in entries
         }
         return {
-            kind: others for kind, names in found.items() if (others := [name for name in names if name != service])
+            kind: others
+            for kind, names in services_by_kind.items()
+            if (others := [name for name in names if name != service])
         }
 
     def targets(self, service: str) -> list[str]:
         """Return the services that may receive the calls to a service. Services that only redirect are omitted."""
         if service not in self._targets:
-            reached, found = [service], []
-            for name in reached:
+            queue, destinations = [service], []
+            for name in queue:
                 others = {item for names in self.chain_entries(name).values() for item in names}
-                reached += sorted(others.difference(reached))
+                queue += sorted(others.difference(queue))
                 if name in self._evidence.services or not others:
-                    found.append(name)
-            self._targets[service] = found
+                    destinations.append(name)
+            self._targets[service] = destinations
         return self._targets[service]
 
     @cached_property
     def sole_targets(self) -> set[str]:
         """The services that are the only destination of some route or upstream."""
         evidence = self._evidence
-        called = {
+        callees = {
             upstream.service
             for proxy in evidence.proxies
             if proxy.dependencies
@@ -63,11 +65,11 @@ class Access:
         }
         for (kind, _), entry in evidence.entries.items():
             if "Parents" in entry or kind in GATEWAYS:
-                called.update(services_of(kind, entry))
-        return {targets[0] for name in called if len(targets := self.targets(name)) == 1}
+                callees.update(services_of(kind, entry))
+        return {targets[0] for name in callees if len(targets := self.targets(name)) == 1}
 
     def denial(self, source: str, service: str, what: str) -> Finding | None:
-        """Return a finding if the intentions deny all calls of a pair. ``what``: the route or upstream."""
+        """Return a finding if intentions deny all calls to ``service``. ``what`` names the route or upstream."""
         targets = self.targets(service)
         if not targets or any(self._allows(source, target) for target in targets):
             return None
@@ -84,7 +86,10 @@ class Access:
         return failing("denied", text, f"to allow these calls: {command}", level, service=target, source=source)
 
     def _allows(self, source: str, target: str) -> bool:
-        """Whether any instance of ``source`` may call any of ``target``. A missing target is reported elsewhere."""
+        """Whether any instance of ``source`` may call any instance of ``target``.
+
+        True if the target does not exist, because that is reported elsewhere.
+        """
         evidence = self._evidence
         callees = evidence.proxies_of(target)
         exists = target in evidence.services or ("service-defaults", target) in evidence.entries

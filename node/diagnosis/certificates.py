@@ -21,21 +21,21 @@ UNUSED = "no listener uses it"
 
 
 def certificates(evidence: Evidence) -> Iterator[Declared]:
-    """Yield each certificate entry. ``Hosts`` is absent from the details if they are not known."""
-    used = {key for (kind, _), entry in evidence.entries.items() for key in references_of_entry(kind, entry)}
+    """Yield each certificate entry. Its details omit ``Hosts`` if the hosts are not known."""
+    used_entries = {key for (kind, _), entry in evidence.entries.items() for key in references_of_entry(kind, entry)}
     files: dict[str, tuple[str, CertificateFile]] = {}
     is_complete = True
     for proxy in evidence.proxies:
-        reported = proxy.observations.files if proxy.observations is not None else ()
-        is_complete &= len(reported) < FILES_MAX and (not proxy.kind or proxy.observations is not None)
-        for item in reported:
+        proxy_files = proxy.observations.files if proxy.observations is not None else ()
+        is_complete &= len(proxy_files) < FILES_MAX and (not proxy.kind or proxy.observations is not None)
+        for item in proxy_files:
             if item.path not in files or item.expires < files[item.path][1].expires:
                 files[item.path] = proxy.node, item
     acme_statuses = {certificate.name: certificate for certificate in evidence.mesh.certificates}
     for (kind, name), entry in evidence.entries.items():
         if kind not in CERTIFICATE_KINDS:
             continue
-        is_used, now = (kind, name) in used, evidence.mesh.now
+        is_used, now = (kind, name) in used_entries, evidence.mesh.now
         if kind == INLINE_CERTIFICATE.name:
             yield _loaded(kind, name, _parsed(entry.get("Certificate", "")), "", now, is_used=is_used)
         elif kind == FILE_SYSTEM_CERTIFICATE.name and entry.get("Certificate") in files:
@@ -56,17 +56,18 @@ def certificates(evidence: Evidence) -> Iterator[Declared]:
 
 
 def _loaded(kind: str, name: str, file: CertificateFile, node: str, now: float, *, is_used: bool) -> Declared:
-    what = f"the certificate {name}{f' on {node}' if node else ''}"
+    """Return the state of a certificate that was loaded. ``node`` is empty for an inline certificate."""
+    subject = f"the certificate {name}{f' on {node}' if node else ''}"
     remedy = (
         f"replace {file.path} and its key on {node}" if node else f"write the {kind} entry with a valid certificate"
     )
     level = STOPPED if is_used else INFO
     if file.error:
-        return Declared(kind, name, failing("certificate", f"{what} is unusable: {file.error}", remedy, level))
+        return Declared(kind, name, failing("certificate", f"{subject} is unusable: {file.error}", remedy, level))
     date = f"{datetime.fromtimestamp(file.expires, UTC):%Y-%m-%d %H:%M} UTC"
     finding = Finding(text=f"it expires on {date}" if is_used else UNUSED)
     if file.expires <= now and is_used:
-        finding = failing("certificate", f"{what} expired on {date}", remedy, node=node)
+        finding = failing("certificate", f"{subject} expired on {date}", remedy, node=node)
     return Declared(kind, name, finding, details=_details(file.names, file.expires))
 
 
@@ -89,7 +90,7 @@ def _parsed(text: str) -> CertificateFile:
 
 
 def covered_hosts(ids: Sequence[str], known: Mapping[str, Declared]) -> frozenset[str] | None:
-    """Return the names in a listener's certificates; None if it has none, or if some are not known."""
+    """Return the names in a listener's certificates; None if it has no certificates, or if any is unknown."""
     if not ids or any(id not in known or "Hosts" not in known[id].details for id in ids):
         return None
     return frozenset(host for id in ids for host in known[id].details["Hosts"])

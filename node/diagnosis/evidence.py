@@ -35,7 +35,7 @@ class ProxyState(Wire, frozen=True):
 
     @property
     def named(self) -> str:
-        """The instance and its node."""
+        """The proxy's display name: its instance and node."""
         return f"{self.instance} on {self.node}"
 
 
@@ -82,10 +82,10 @@ class Evidence:
 
     @cached_property
     def _by_service(self) -> dict[str, list[ProxyState]]:
-        found: dict[str, list[ProxyState]] = {}
+        by_service: dict[str, list[ProxyState]] = {}
         for proxy in self.proxies:
-            found.setdefault(proxy.service, []).append(proxy)
-        return found
+            by_service.setdefault(proxy.service, []).append(proxy)
+        return by_service
 
     def proxies_of(self, service: str) -> Sequence[ProxyState]:
         """Return the sidecars of a service, or the instances of a gateway."""

@@ -1,4 +1,4 @@
-"""Classifies the failure streaks that proxies report: a sustained one is a problem, whatever its reason code.
+"""Classifies the failure streaks that proxies report. A sustained streak is a problem, whatever its reason code.
 
 There are two exceptions. Client errors at a gateway, such as a 404 or a 401, produce at most a note, unless the proxy
 attributes them to a recent change of an entry. And a failure that the traffic counters for its source and destination
@@ -35,11 +35,11 @@ from raftstate.model.observations import (
 from raftstate.model.traffic import SERVER_ERROR
 
 SUSTAINED_COUNT, SUSTAINED_S = 3, 2.0
-"""A streak is sustained once it has this many failures, over this time."""
+"""A streak is sustained once it has at least this many failures and has lasted at least this long."""
 OUTAGE_COUNT, OUTAGE_S, OUTAGE_SHARE = 8, 4.0, 0.9
 """Thresholds above which client-caused failures are a problem: count, duration, and share of a listener's calls."""
 SAME_FAILURES_S = 6.0
-"""A streak counts as already reported if the pair's counters show a failure within this time of its last one."""
+"""A streak counts as already reported if the pair's counters show a failure this close to the streak's end."""
 IF_INTENDED = f"if the change is intended, this is reported for at most {REGRESSION_S / 60:.0f} minutes"
 NO_CERTIFICATE = "no-certificate-here"
 _DELIBERATE = (local_reply.FAULT, local_reply.RATE_LIMITED)
@@ -53,22 +53,22 @@ class Failure:
     streak: FailureStreak
     problem: Problem
     subject: str
-    """The ID of the entry that causes it, or else of the listener, upstream or service at which it occurs."""
+    """The ID of the entry that causes the failure, or else of the listener, upstream or service where it occurs."""
     is_counted: bool
     """Whether the traffic counters for its source and destination include it."""
 
 
 def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
     """Return the sustained streaks, each summed over the instances of its proxy, largest first."""
-    found: dict[tuple[object, ...], FailureStreak] = {}
+    merged: dict[tuple[object, ...], FailureStreak] = {}
     for proxy in proxies:
         for item in proxy.observations.failures if proxy.observations is not None else ():
             key = item.key
-            found[key] = item.merge(found[key]) if key in found else item
-    lasting = (
-        item for item in found.values() if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
+            merged[key] = item.merge(merged[key]) if key in merged else item
+    streaks = (
+        item for item in merged.values() if item.count >= SUSTAINED_COUNT and item.last - item.since >= SUSTAINED_S
     )
-    return sorted(lasting, key=lambda item: (-item.count, item.reason))
+    return sorted(streaks, key=lambda item: (-item.count, item.reason))
 
 
 def failures(
@@ -137,6 +137,7 @@ def _subject(streak: FailureStreak) -> str:
 
 
 def _where(streak: FailureStreak) -> str:
+    """Describe the calls that fail: their percentage, and their source and destination or their listener."""
     share = (
         f"{100 * streak.count / max(streak.attempts, 1):.0f} %"
         if 100 * streak.count >= streak.attempts
@@ -145,21 +146,22 @@ def _where(streak: FailureStreak) -> str:
     if streak.direction != INGRESS:
         return f"{share} of the calls from {streak.source} to {streak.destination or streak.listener}"
     calls = "TLS handshakes" if streak.origin == HANDSHAKE else "calls"
-    to = f", routed to {streak.destination}," if streak.destination else ""
-    return f"{share} of the {calls} at listener {streak.listener} of the gateway {streak.source}{to}"
+    routing = f", routed to {streak.destination}," if streak.destination else ""
+    return f"{share} of the {calls} at listener {streak.listener} of the gateway {streak.source}{routing}"
 
 
 def _evidence(streak: FailureStreak) -> str:
+    """Describe a streak's count, duration and reason, with a sample failure."""
     status = f"{streak.status} " if streak.status else ""
     return f"{streak.count} in {streak.last - streak.since:.0f} s ({status}{streak.reason}), such as: {streak.sample}"
 
 
 def _problem(streak: FailureStreak, entries: Entries) -> Problem:
-    cause, what, remedy = _explanation(streak, entries)
+    cause, outcome, remedy = _explanation(streak, entries)
     level = STOPPED if streak.count >= ERRORS_MANY * streak.attempts else DEGRADED
     rate = round(streak.count / max(streak.last - streak.since, 1.0), 3)
     callers = (streak.source,) if streak.destination else ()
-    text = f"{_where(streak)} {what}: {_evidence(streak)}"
+    text = f"{_where(streak)} {outcome}: {_evidence(streak)}"
     return Problem(
         cause, level, text, remedy, streak.destination or streak.source, callers=callers, failing_per_second=rate
     )
@@ -169,8 +171,8 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
     """Return the cause, a phrase for what happens to the calls, and the remedy."""
     if streak.entry:
         return _regression(streak, entries)
-    if streak.reason in _TIMEOUTS and (found := next(_timeouts(streak, entries), None)) is not None:
-        kind, name, setting = found
+    if streak.reason in _TIMEOUTS and (timeout := next(_timeouts(streak, entries), None)) is not None:
+        kind, name, setting = timeout
         remedy = f"find out why {streak.destination} is slow, or raise the timeout: {read_command(kind, name)}"
         return "timeout", f"exceed a timeout ({setting} in {kind} {name})", remedy
     if streak.reason == ABANDONED and streak.destination:
@@ -180,11 +182,11 @@ def _explanation(streak: FailureStreak, entries: Entries) -> tuple[str, str, str
         return "errors", "are rejected by the application", remedy
     if streak.origin == local_reply.MALFORMED and streak.direction != INGRESS:
         kind, name = _protocol_entry(streak.destination, entries)
-        where = f"; the protocol is set in {kind} {name}" if kind else ""
+        suffix = f"; the protocol is set in {kind} {name}" if kind else ""
         remedy = (
             f'if {streak.destination} does not speak HTTP, set Protocol = "tcp" in a service-defaults entry for it'
         )
-        return "protocol", f"are not valid HTTP{where}", remedy
+        return "protocol", f"are not valid HTTP{suffix}", remedy
     if streak.origin in (HANDSHAKE, local_reply.MALFORMED):
         remedy = "check that the listener's Protocol, TLS settings and certificates are what its clients expect"
         return "protocol", "fail", remedy

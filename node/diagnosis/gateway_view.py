@@ -145,8 +145,8 @@ class GatewayViews:
         return {item.id: item for item in self.objects}
 
     def _health(self, kind: str, *names: str) -> Health:
-        found = self._states.get(object_id(kind, *names))
-        return Health(found.state, found.text, found.remedy, found.because) if found else Health()
+        state = self._states.get(object_id(kind, *names))
+        return Health(state.state, state.text, state.remedy, state.because) if state else Health()
 
     def view(self, kind: str, name: str, external_services: Iterable[str] = ()) -> GatewayView:
         """Return the view of one gateway."""
@@ -166,10 +166,12 @@ class GatewayViews:
             entries = translate_ingress(
                 name, entries[INGRESS, name], lambda *key: self.entries.get(key), lambda: self.services
             )
-        attached = AttachedRoutes(name, listing_of(entries))
-        declared = msgspec.convert(entries[API_GATEWAY.name, name], GatewayEntry).listeners
-        listeners = tuple(self._listener(gateway, listener, attached.for_listener(listener)) for listener in declared)
-        refs = {(ref.kind, ref.name) for item in declared if item.tls for ref in item.tls.certificates}
+        routes = AttachedRoutes(name, listing_of(entries))
+        listener_specs = msgspec.convert(entries[API_GATEWAY.name, name], GatewayEntry).listeners
+        listeners = tuple(
+            self._listener(gateway, listener, routes.for_listener(listener)) for listener in listener_specs
+        )
+        refs = {(ref.kind, ref.name) for item in listener_specs if item.tls for ref in item.tls.certificates}
         return msgspec.structs.replace(
             gateway,
             traffic=_rates(self.traffic[name]) if name in self.traffic else None,
@@ -182,10 +184,10 @@ class GatewayViews:
         self, gateway: GatewayView, listener: Listener, attached: Sequence[tuple[str, Any]]
     ) -> ListenerView:
         label, is_http = listener_label(listener), listener.protocol == "http"
-        counted = {row.route: row for row in self.traffic.get(gateway.name, ()) if row.listener == label}
+        traffic_by_route = {row.route: row for row in self.traffic.get(gateway.name, ()) if row.listener == label}
 
         def rates(*routes: str) -> RequestRates | None:
-            rows = [counted[route] for route in routes if route in counted]
+            rows = [traffic_by_route[route] for route in routes if route in traffic_by_route]
             return _rates(rows) if gateway.name in self.traffic else None
 
         health = self._health(LISTENER, gateway.name, label)
@@ -207,7 +209,7 @@ class GatewayViews:
             tls=bool(refs),
             certificates=tuple(ref.name for ref in refs if ref.kind != INGRESS),
             routes=tuple(routes),
-            traffic=rates(*counted),
+            traffic=rates(*traffic_by_route),
             unmatched=rates(NO_ROUTE) if is_http else None,
         )
 
@@ -269,7 +271,7 @@ def _redirect_text(redirect: Redirect | None) -> str:
 
 def _filter_names(rule: GatewayRule) -> tuple[str, ...]:
     action, filters = rule.action, rule.all_filters
-    used = {
+    settings = {
         "IP list": action.client_addresses,
         "forward auth": action.forward_auth,
         "JWT": action.jwt,
@@ -283,4 +285,4 @@ def _filter_names(rule: GatewayRule) -> tuple[str, ...]:
         "compression": action.compression,
         "gRPC-Web": action.grpc_web,
     }
-    return tuple(name for name, setting in used.items() if setting)
+    return tuple(name for name, setting in settings.items() if setting)

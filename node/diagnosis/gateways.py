@@ -37,11 +37,12 @@ def gateway_names(entries: Entries, proxies: Sequence[ProxyState]) -> list[str]:
 
 @dataclass
 class _Attachments:
-    """The listeners of one route."""
+    """The listeners and gateways that one route is attached to."""
 
     listeners: list[str] = field(default_factory=list)
     gateways: dict[str, None] = field(default_factory=dict)
     uncovered: Finding | None = None
+    """Set if a listener's certificates do not cover all of the route's hostnames."""
 
 
 class Gateways:
@@ -94,36 +95,40 @@ class Gateways:
         entries: Entries = self._evidence.entries
         if gateway.kind == INGRESS:
             services = self._evidence.mesh_services
-            own = translate_ingress(
+            gateway_entries = translate_ingress(
                 gateway.name, entries[INGRESS, gateway.name], lambda *key: entries.get(key), lambda: services
             )
         else:
-            own = dict(entries)
-        routes = AttachedRoutes(gateway.name, listing_of(own))
-        listeners = msgspec.convert(own[API_GATEWAY.name, gateway.name], GatewayEntry).listeners
+            gateway_entries = dict(entries)
+        routes = AttachedRoutes(gateway.name, listing_of(gateway_entries))
+        listeners = msgspec.convert(gateway_entries[API_GATEWAY.name, gateway.name], GatewayEntry).listeners
         uses_acme = any(
             ref.kind == ACME_CERTIFICATE.name for item in listeners if item.tls for ref in item.tls.certificates
         )
         for listener in listeners:
-            attached = {
+            hosts_by_route = {
                 (ROUTES[listener.protocol].name, name): hosts
                 for name, route in routes.for_listener(listener)
                 if (hosts := common_hosts(listener.hostname, getattr(route, "hostnames", ())))
             }
             item = self._listener(gateway, listener)
-            what = f"listener {item.name} of the gateway {gateway.name}"
-            if gateway.kind == INGRESS:  # its routes are not entries, so the listener stands for them
-                behind = list(dict.fromkeys(name for key in attached for name in services_of(key[0], own[key])))
-                denials = (self._access.denial(gateway.name, name, what) for name in behind)
+            subject = f"listener {item.name} of the gateway {gateway.name}"
+            if gateway.kind == INGRESS:  # its routes are not entries, so their problems are reported on the listener
+                backends = list(
+                    dict.fromkeys(
+                        name for key in hosts_by_route for name in services_of(key[0], gateway_entries[key])
+                    )
+                )
+                denials = (self._access.denial(gateway.name, name, subject) for name in backends)
                 finding = next(filter(None, denials), item.finding) if item.finding.state == WORKING else item.finding
-                yield replace(item, finding=finding, needs=tuple(object_id(SERVICE, name) for name in behind))
+                yield replace(item, finding=finding, needs=tuple(object_id(SERVICE, name) for name in backends))
                 continue
-            self._attach(gateway.name, item, attached)
+            self._attach(gateway.name, item, hosts_by_route)
             serves_challenges = uses_acme and listener.tls is None
-            if not attached and not serves_challenges and item.finding.state == WORKING:
+            if not hosts_by_route and not serves_challenges and item.finding.state == WORKING:
                 remedy = f"write a route with the parent {gateway.name}; see docs/tasks/ingress.md"
                 finding = failing(
-                    "route", f"{what} has no route", remedy, self._level_without_route(item), service=gateway.name
+                    "route", f"{subject} has no route", remedy, self._level_without_route(item), service=gateway.name
                 )
                 item = replace(item, finding=finding)
             yield item
@@ -155,27 +160,31 @@ class Gateways:
 
     def _listener_errors(self, gateway: Declared, name: str, port: int) -> Iterator[Finding]:
         evidence = self._evidence
-        running = [item for item in evidence.proxies_of(gateway.name) if item.ready]
-        for proxy in running:
-            what, about = (
+        ready_proxies = [item for item in evidence.proxies_of(gateway.name) if item.ready]
+        for proxy in ready_proxies:
+            subject, location = (
                 f"listener {name} of the gateway {proxy.named}",
                 {"service": gateway.name, "node": proxy.node},
             )
             if proxy.observations is not None and (error := proxy.observations.unbound.get(name)):
                 remedy = f"free port {port} on {proxy.node}, or change the listener's Port"
-                yield failing("port", f"{what} is not listening: {error}", remedy, STOPPED, **about)
+                yield failing("port", f"{subject} is not listening: {error}", remedy, STOPPED, **location)
             for item in proxy.dependencies.upstreams if proxy.dependencies is not None else ():
                 if item.name == name and item.error:
                     remedy = f"correct the entries that it names: {read_command(gateway.kind, gateway.name)}"
                     if item.error.endswith(UPGRADE):
                         remedy = f"{UPGRADE} on {proxy.node}: docs/tasks/rolling-upgrade.md"
-                    yield failing("route", f"{what} has no usable routes: {item.error}", remedy, STOPPED, **about)
+                    yield failing(
+                        "route", f"{subject} has no usable routes: {item.error}", remedy, STOPPED, **location
+                    )
             probe = evidence.listener_probes.get((proxy.node, proxy.instance, name))
             if probe is not None and probe.cause:
-                text = f"{what} accepts no connections at {probe.address}: {probe.text}"
-                yield failing("port", text, f"check the firewall for port {port} on {proxy.node}", STOPPED, **about)
+                text = f"{subject} accepts no connections at {probe.address}: {probe.text}"
+                yield failing(
+                    "port", text, f"check the firewall for port {port} on {proxy.node}", STOPPED, **location
+                )
         for node in sorted({item.node.node for item in evidence.instances.get(gateway.name, ())}):
-            if node in evidence.mesh.traffic["Silent"] and not running:
+            if node in evidence.mesh.traffic["Silent"] and not ready_proxies:
                 text = f"listener {name} of the gateway {gateway.name} cannot be verified: {node} is not reporting"
                 yield unknown(text, f"check the agent's log on {node}", node=node)
 
@@ -199,17 +208,20 @@ class Gateways:
     # Routes
 
     def _route(self, kind: str, name: str, entry: Mapping[str, Any]) -> Declared:
-        attached = self._attached.get((kind, name), _Attachments())
+        attachments = self._attached.get((kind, name), _Attachments())
         denials = (
             self._access.denial(gateway, service, f"{kind} {name}")
-            for gateway in attached.gateways
+            for gateway in attachments.gateways
             for service in services_of(kind, entry)
         )
-        finding = self._unbound(kind, name, attached) or attached.uncovered or next(filter(None, denials), Finding())
+        finding = (
+            self._unbound(kind, name, attachments) or attachments.uncovered or next(filter(None, denials), Finding())
+        )
         details = {"Hostnames": list(entry.get("Hostnames") or ())}
-        return Declared(kind, name, finding, tuple(attached.listeners), needs_of(kind, entry), details)
+        return Declared(kind, name, finding, tuple(attachments.listeners), needs_of(kind, entry), details)
 
     def _unbound(self, kind: str, name: str, attached: _Attachments) -> Finding | None:
+        """Return a finding if a route is not attached to one of its parents, or to any listener."""
         evidence = self._evidence
         conditions = status(kind, name, evidence.entries)["Conditions"] if kind in KINDS_WITH_STATUS else ()
         remedy = f"correct the route: {read_command(kind, name)}"
@@ -235,7 +247,7 @@ def _is_down(party: Party) -> bool:
 
 
 def _running(name: str, parties: Sequence[Party]) -> Finding:
-    """Return whether a gateway with these instances is running."""
+    """Return a finding that reports how many of a gateway's instances are running."""
     if not parties:
         text = f"the gateway {name} is not running: no instance of it is registered"
         return failing("not-registered", text, f"on its host: lictor gateway {shlex.quote(name)}", service=name)

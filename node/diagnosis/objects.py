@@ -34,7 +34,7 @@ class ObjectState(Wire, frozen=True):
     text: str = ""
     remedy: str = ""
     because: str = ""
-    """The ID of the object that is the root cause, if that is another one."""
+    """The ID of the object that is the root cause; empty if the cause is this object."""
     parents: tuple[str, ...] = ()
     """What it belongs to: a listener's gateway, a route's listeners, an upstream's service."""
     needs: tuple[str, ...] = ()
@@ -51,7 +51,7 @@ class Finding:
     cause: str = ""
     remedy: str = ""
     level: int | None = None
-    """The severity with which it is listed as a problem. None if it is not a problem, or another one covers it."""
+    """The severity with which it is listed as a problem. None if it is no problem, or is reported elsewhere."""
     service: str = ""
     """The service or gateway that is affected."""
     source: str = ""
@@ -94,12 +94,12 @@ def states_of(objects: Iterable[Declared]) -> list[ObjectState]:
     An object inherits the worst state of its dependencies. If all its parents have stopped, it inherits the first
     parent's state.
     """
-    declared = {item.id: item for item in objects}
-    states = {id: _own_state(item) for id, item in declared.items()}
+    by_id = {item.id: item for item in objects}
+    states = {id: _own_state(item) for id, item in by_id.items()}
     dependents: dict[str, list[str]] = {}
-    for item in declared.values():
-        for needed in item.needs:
-            dependents.setdefault(needed, []).append(item.id)
+    for item in by_id.values():
+        for dependency in item.needs:
+            dependents.setdefault(dependency, []).append(item.id)
     for state in (FAILING, UNKNOWN):
         pending = deque(sorted(id for id, item in states.items() if item.state == state))
         while pending:
@@ -108,9 +108,9 @@ def states_of(objects: Iterable[Declared]) -> list[ObjectState]:
                 if states[id].state not in (FAILING, state):
                     states[id] = _caused_by(states[id], cause)
                     pending.append(id)
-    for id, item in declared.items():
+    for id, item in by_id.items():
         parents = [states[parent] for parent in item.parents if parent in states]
-        if states[id].state == WORKING and parents and all(_has_stopped(declared[parent.id]) for parent in parents):
+        if states[id].state == WORKING and parents and all(_has_stopped(by_id[parent.id]) for parent in parents):
             states[id] = _caused_by(states[id], parents[0])
     return [states[id] for id in sorted(states)]
 
@@ -120,8 +120,8 @@ def _has_stopped(parent: Declared) -> bool:
 
 
 def _own_state(item: Declared) -> ObjectState:
-    found = item.finding
-    finding_fields = (found.state, found.cause, found.text, found.remedy, found.because)
+    finding = item.finding
+    finding_fields = (finding.state, finding.cause, finding.text, finding.remedy, finding.because)
     return ObjectState(item.id, item.kind, item.name, *finding_fields, item.parents, item.needs, item.details)
 
 

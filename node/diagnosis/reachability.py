@@ -1,7 +1,7 @@
-"""Finds sidecars that their callers cannot reach, such as behind a firewall that drops packets.
+"""Finds sidecars that their callers cannot reach, for example because a firewall drops packets.
 
-Calls to such a sidecar hang for a long time before they fail, and it counts none of them. So the paths whose calls
-have stopped arriving are probed.
+Calls to such a sidecar hang for a long time before they fail, and the sidecar never sees them. A path is
+therefore probed when its calls have stopped arriving.
 """
 
 from __future__ import annotations
@@ -21,25 +21,25 @@ PATHS_MAX = 16
 
 def stalled_paths(evidence: Evidence) -> list[tuple[ProxyState, Sequence[ProxyState]]]:
     """Return the callers to probe from, one per host, each with the sidecars of one destination."""
-    now, silent = evidence.mesh.now, evidence.mesh.traffic["Silent"]
+    now, silent_nodes = evidence.mesh.now, evidence.mesh.traffic["Silent"]
     idle_s = {
         (pair["Source"], pair["Destination"]): now - datetime.fromisoformat(pair["LastCall"]).timestamp()
         for pair in evidence.mesh.traffic["Pairs"]
         if pair["LastCall"]
     }
-    failing = dict.fromkeys(
+    failing_pairs = dict.fromkeys(
         (streak.source, streak.destination)
         for proxy in evidence.proxies
         for streak in (proxy.observations.failures if proxy.observations is not None else ())
         if streak.destination and not 0 < streak.status < 500
     )
-    recent = sorted((pair for pair, seconds in idle_s.items() if seconds < IDLE_S_MAX), key=idle_s.__getitem__)
+    recent_pairs = sorted((pair for pair, seconds in idle_s.items() if seconds < IDLE_S_MAX), key=idle_s.__getitem__)
 
     def running(service: str) -> list[ProxyState]:
-        return [proxy for proxy in evidence.proxies_of(service) if proxy.ready and proxy.node not in silent]
+        return [proxy for proxy in evidence.proxies_of(service) if proxy.ready and proxy.node not in silent_nodes]
 
     paths: list[tuple[ProxyState, Sequence[ProxyState]]] = []
-    for source, destination in failing | dict.fromkeys(recent):
+    for source, destination in failing_pairs | dict.fromkeys(recent_pairs):
         if idle_s.get((source, destination), IDLE_S_MIN) >= IDLE_S_MIN and (callees := running(destination)):
             callers = {proxy.node: proxy for proxy in running(source)}
             paths += [(caller, callees[:PROBE_TARGETS_MAX]) for caller in callers.values()]
@@ -49,11 +49,11 @@ def stalled_paths(evidence: Evidence) -> list[tuple[ProxyState, Sequence[ProxySt
 
 
 def unreachable(evidence: Evidence, known: Sequence[Problem]) -> Iterator[Problem]:
-    """Yield a problem for each service with sidecars that a probe did not reach, unless a known one explains that."""
-    explained = {problem.service for problem in known if problem.level == STOPPED}
+    """Yield a problem for each service whose sidecars a probe did not reach, unless ``known`` already explains it."""
+    stopped_services = {problem.service for problem in known if problem.level == STOPPED}
     nodes_down = {problem.node for problem in known if problem.level < INFO and not problem.service}
     timed_out = [probe for probe in evidence.path_probes if probe.result.cause == "timeout"]
-    for service in sorted({probe.callee.service for probe in timed_out} - explained):
+    for service in sorted({probe.callee.service for probe in timed_out} - stopped_services):
         probes = [
             probe for probe in timed_out if probe.callee.service == service and probe.callee.node not in nodes_down
         ]

@@ -37,8 +37,8 @@ def _without_unweighted(value: Any) -> Any:
 
 def suggestion(name: str, known: Iterable[str]) -> str:
     """Return the start of a remedy that suggests the nearest known name; empty if none is near."""
-    near = nearest(name, known)
-    return f"did you mean {near}? Otherwise, " if near else ""
+    closest = nearest(name, known)
+    return f"did you mean {closest}? Otherwise, " if closest else ""
 
 
 def read_command(kind: str, name: str) -> str:

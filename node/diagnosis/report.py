@@ -46,15 +46,17 @@ class Report:
 
 def diagnose(evidence: Evidence) -> Report:
     """Return the state of every declared object, and the problems."""
-    known = [problem for problem in find_problems(evidence.mesh) if problem.cause != "missing-entry"]
-    known += tuple(unreachable(evidence, known))
+    known_problems = [problem for problem in find_problems(evidence.mesh) if problem.cause != "missing-entry"]
+    known_problems += tuple(unreachable(evidence, known_problems))
     access = Access(evidence)
-    declared = _declared(evidence, access, known)
+    declared = _declared(evidence, access, known_problems)
     states = {state.id: state for state in states_of(declared.values())}
     streaks = failures.sustained(evidence.proxies)
-    found = failures.failures(streaks, evidence.mesh.traffic["Pairs"], evidence.entries, evidence.mesh.now)
-    problems = _merged(known, declared.values(), access)
-    for failure in found:
+    sustained_failures = failures.failures(
+        streaks, evidence.mesh.traffic["Pairs"], evidence.entries, evidence.mesh.now
+    )
+    problems = _merged(known_problems, declared.values(), access)
+    for failure in sustained_failures:
         if _add_failure(problems, failure, states) and failure.problem.level == STOPPED:
             _mark(declared, failure)
     problems += closed_ports(evidence, declared)
@@ -63,44 +65,48 @@ def diagnose(evidence: Evidence) -> Report:
 
 
 def _declared(evidence: Evidence, access: Access, known: Sequence[Problem]) -> dict[str, Declared]:
-    found = {certificate.id: certificate for certificate in certificates(evidence)}
+    by_id = {certificate.id: certificate for certificate in certificates(evidence)}
     for objects in (
-        Gateways(evidence, access, dict(found)).objects(),
+        Gateways(evidence, access, dict(by_id)).objects(),
         jwt_providers(evidence),
         missing_entries(evidence),
         services(evidence, access, known),
         upstreams(evidence, access),
     ):
-        found |= {item.id: item for item in objects}
-    return found | {entry.id: entry for entry in other_entries(evidence, found)}
+        by_id |= {item.id: item for item in objects}
+    return by_id | {entry.id: entry for entry in other_entries(evidence, by_id)}
 
 
 def _merged(known: Sequence[Problem], declared: Iterable[Declared], access: Access) -> list[Problem]:
-    """Return the known problems and those of declared objects, with each cause once."""
-    own: dict[tuple[str, ...], Problem] = {}
-    denied = {(caller, item.service) for item in known if item.cause == "denied" for caller in item.callers}
-    explained = {item.service for item in known if item.level == STOPPED and item.cause not in _SYMPTOMS}
+    """Merge the known problems with the findings of declared objects, so that each cause is listed once."""
+    by_key: dict[tuple[str, ...], Problem] = {}
+    denied_pairs = {(caller, item.service) for item in known if item.cause == "denied" for caller in item.callers}
+    stopped_services = {item.service for item in known if item.level == STOPPED and item.cause not in _SYMPTOMS}
     for item in declared:
-        found = item.finding
-        if found.level is None or (found.cause == "denied" and (found.source, found.service) in denied):
+        finding = item.finding
+        if finding.level is None or (finding.cause == "denied" and (finding.source, finding.service) in denied_pairs):
             continue
-        if found.cause == "sidecar" and found.service in explained:
+        if finding.cause == "sidecar" and finding.service in stopped_services:
             continue
-        key = (found.source, found.service) if found.cause == "denied" else (item.id,)
-        about = (found.service, found.source, found.node)
-        own.setdefault(key, Problem(found.cause, found.level, found.text, found.remedy, *about, object=item.id))
+        key = (finding.source, finding.service) if finding.cause == "denied" else (item.id,)
+        location = (finding.service, finding.source, finding.node)
+        by_key.setdefault(
+            key, Problem(finding.cause, finding.level, finding.text, finding.remedy, *location, object=item.id)
+        )
     by_service = {
-        item.service: key for key, item in own.items() if item.cause in ("not-registered", "sidecar", "upstream")
+        item.service: key for key, item in by_key.items() if item.cause in ("not-registered", "sidecar", "upstream")
     }
-    unapplied = {item.node for item in own.values() if item.cause in ("port", "certificate")}
-    kept = []
+    affected_nodes = {item.node for item in by_key.values() if item.cause in ("port", "certificate")}
+    other_problems = []
     for problem in known:
-        called = (problem.service, *access.targets(problem.service)) if problem.cause in _SYMPTOMS else ()
-        if cause := next((by_service[name] for name in called if name in by_service), None):
-            own[cause] = _with_callers(own[cause], problem)
-        elif (problem.cause, problem.level) != ("sidecar", INFO) or not _is_covered(problem, unapplied, by_service):
-            kept.append(problem)
-    return [*kept, *own.values()]
+        callees = (problem.service, *access.targets(problem.service)) if problem.cause in _SYMPTOMS else ()
+        if cause := next((by_service[name] for name in callees if name in by_service), None):
+            by_key[cause] = _with_callers(by_key[cause], problem)
+        elif (problem.cause, problem.level) != ("sidecar", INFO) or not _is_covered(
+            problem, affected_nodes, by_service
+        ):
+            other_problems.append(problem)
+    return [*other_problems, *by_key.values()]
 
 
 def _is_covered(warning: Problem, nodes: Container[str], services: Container[str]) -> bool:
@@ -119,21 +125,21 @@ def _with_callers(cause: Problem, symptom: Problem) -> Problem:
 
 
 def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, ObjectState]) -> bool:
-    """Add a sustained failure to the problems, unless one of them explains it. Return whether it was added."""
-    new = msgspec.structs.replace(failure.problem, object=failure.subject)
-    same = [problem for problem in problems if problem.service == new.service and problem.level < INFO]
+    """Add a sustained failure to the problems, unless it is already explained. Return whether it was added."""
+    new_problem = msgspec.structs.replace(failure.problem, object=failure.subject)
+    related = [problem for problem in problems if problem.service == new_problem.service and problem.level < INFO]
     if failure.streak.entry:
         if any(problem.object == failure.subject and problem.level == STOPPED for problem in problems):
             return False
     elif (
-        new.cause == "timeout"
-        and (generic_problem := next((item for item in same if item.cause == "errors"), None)) is not None
+        new_problem.cause == "timeout"
+        and (generic_problem := next((item for item in related if item.cause == "errors"), None)) is not None
     ):
         problems.remove(generic_problem)
     elif (
         failure.is_counted
-        or (failure.streak.reason == ABANDONED and any(item.cause == "errors" for item in same))
-        or any(item.level == STOPPED and item.cause != "errors" for item in same)
+        or (failure.streak.reason == ABANDONED and any(item.cause == "errors" for item in related))
+        or any(item.level == STOPPED and item.cause != "errors" for item in related)
         or (
             (state := states.get(failure.subject)) is not None
             and state.state == FAILING
@@ -141,11 +147,12 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
         )
     ):
         return False
-    problems.append(new)
+    problems.append(new_problem)
     return True
 
 
 def _mark(declared: dict[str, Declared], failure: Failure) -> None:
+    """Mark the subject of a failure as failing, if it is currently considered working."""
     item, problem = declared.get(failure.subject), failure.problem
     if item is not None and item.finding.state == WORKING:
         declared[item.id] = replace(item, finding=failing(problem.cause, problem.text, problem.remedy, None))
@@ -153,10 +160,10 @@ def _mark(declared: dict[str, Declared], failure: Failure) -> None:
 
 def _unobserved(evidence: Evidence) -> Iterator[str]:
     """Yield notes on the proxies that report less detail than this release's proxies do."""
-    running = [proxy for proxy in evidence.proxies if proxy.ready]
-    if older := sorted({item.node for item in running if item.dependencies is None}):
-        yield f"the upstreams and listeners on {named(older)} are not verified: an older release does not report them"
-    if silent := sorted(
-        {item.service for item in running if item.dependencies is not None and item.observations is None}
+    ready_proxies = [proxy for proxy in evidence.proxies if proxy.ready]
+    if nodes := sorted({item.node for item in ready_proxies if item.dependencies is None}):
+        yield f"the upstreams and listeners on {named(nodes)} are not verified: an older release does not report them"
+    if names := sorted(
+        {item.service for item in ready_proxies if item.dependencies is not None and item.observations is None}
     ):
-        yield f"the proxies of {named(silent)} do not report their own failures: they are Envoy or an older release"
+        yield f"the proxies of {named(names)} do not report their own failures: they are Envoy or an older release"

@@ -45,14 +45,16 @@ def parse_url(text: str) -> Url:
 
 def listeners_for(url: Url, objects: Iterable[ObjectState]) -> list[ObjectState]:
     """Return the HTTP listeners that accept a URL, those with the most specific hostname first."""
-    found = [
+    listeners = [
         item
         for item in objects
         if item.kind == LISTENER
         and (item.details["Protocol"], item.details["Port"], item.details["TLS"]) == ("http", url.port, url.is_tls)
         and covers(item.details["Hostname"] or "*", url.host)
     ]
-    return sorted(found, key=lambda item: ("*" in (item.details["Hostname"] or "*"), -len(item.details["Hostname"])))
+    return sorted(
+        listeners, key=lambda item: ("*" in (item.details["Hostname"] or "*"), -len(item.details["Hostname"]))
+    )
 
 
 def certificate_for(url: Url, certificates: Iterable[ObjectState]) -> ObjectState | None:
@@ -85,9 +87,13 @@ def rule_for(url: Url, method: str, plan: Plan) -> tuple[str, int, GatewayRule, 
 
 def broken_provider(rule: GatewayRule, plan: Plan, states: Mapping[str, ObjectState]) -> ObjectState | None:
     """Return a JWT provider that a rule requires, if none of the rule's providers can verify a token."""
-    required = plan.jwt if rule.listener_jwt else rule.action.jwt
-    found = [states.get(object_id(JWT_PROVIDER.name, ref.name)) for ref in (required.providers if required else ())]
-    return found[0] if found and all(item is not None and item.state == FAILING for item in found) else None
+    requirement = plan.jwt if rule.listener_jwt else rule.action.jwt
+    providers = [
+        states.get(object_id(JWT_PROVIDER.name, ref.name)) for ref in (requirement.providers if requirement else ())
+    ]
+    return (
+        providers[0] if providers and all(item is not None and item.state == FAILING for item in providers) else None
+    )
 
 
 def forwarded_target(url: Url, rule: GatewayRule, match: Match, backend: Backend) -> str | None:
@@ -107,11 +113,11 @@ def forwarded_target(url: Url, rule: GatewayRule, match: Match, backend: Backend
 
 def filters_of(rule: GatewayRule, plan: Plan) -> list[str]:
     """Return the names of the settings that a rule applies to its requests."""
-    plain = Route(Match(), "")
+    default_route = Route(Match(), "")
     fields = [name for name in Route.__struct_fields__ if name not in ("match", "next_node", "jwt")]
-    used = [name for name in fields if getattr(rule.action, name) != getattr(plain, name)]
-    used += [
+    set_fields = [name for name in fields if getattr(rule.action, name) != getattr(default_route, name)]
+    set_fields += [
         name for name in RouteFilters.__struct_fields__ if any(getattr(filters, name) for filters in rule.all_filters)
     ]
-    found = [consul_name(name.removesuffix("_s")) for name in dict.fromkeys(used)]
-    return (["JWT"] if (plan.jwt if rule.listener_jwt else rule.action.jwt) else []) + found
+    names = [consul_name(name.removesuffix("_s")) for name in dict.fromkeys(set_fields)]
+    return (["JWT"] if (plan.jwt if rule.listener_jwt else rule.action.jwt) else []) + names

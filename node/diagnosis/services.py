@@ -21,16 +21,16 @@ from raftstate.model.sidecar import ProbeResult
 
 
 def needed_services(entries: Entries, proxies: Sequence[ProxyState]) -> dict[str, list[str]]:
-    """Return descriptions of the entries and upstreams that send calls to each service, by service."""
-    found: dict[str, dict[str, None]] = {}
+    """Return, for each service, descriptions of the entries and upstreams that send calls to it."""
+    dependents: dict[str, dict[str, None]] = {}
     for (kind, name), entry in sorted(entries.items()):
         for service in services_of(kind, entry):
             if service != name or "Parents" in entry:  # a service's own entries do not count as using it
-                found.setdefault(service, {})[f"{kind} {name}"] = None
+                dependents.setdefault(service, {})[f"{kind} {name}"] = None
     for proxy, upstream in _upstreams(proxies):
         if upstream.service:
-            found.setdefault(upstream.service, {})[f"an upstream of {proxy.service}"] = None
-    return {service: list(users) for service, users in found.items()}
+            dependents.setdefault(upstream.service, {})[f"an upstream of {proxy.service}"] = None
+    return {service: list(users) for service, users in dependents.items()}
 
 
 def _upstreams(proxies: Sequence[ProxyState]) -> Iterator[tuple[ProxyState, UpstreamState]]:
@@ -62,15 +62,15 @@ def blocked_upstream(key: ListenerKey, probe: ProbeResult) -> Reason:
 
 
 def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
-    what = f"the upstream {upstream.name} of {proxy.named}"
+    subject = f"the upstream {upstream.name} of {proxy.named}"
     if proxy.observations is not None and (error := proxy.observations.unbound.get(upstream.name)):
         remedy = "free the port, or give the upstream another one"
-        return failing("port", f"{what} is not listening: {error}", remedy, service=proxy.service, node=proxy.node)
+        return failing("port", f"{subject} is not listening: {error}", remedy, service=proxy.service, node=proxy.node)
     if upstream.error:
         remedy = (
             f"lictor config chain {shlex.quote(upstream.service)}" if upstream.service else "correct the upstream"
         )
-        text = f"{what} has no destination: {upstream.error}"
+        text = f"{subject} has no destination: {upstream.error}"
         return failing("upstream", text, remedy, service=upstream.service, source=proxy.service, node=proxy.node)
     key = (proxy.node, proxy.instance, upstream.name)
     if (probe := evidence.upstream_probes.get(key)) is not None and probe.cause:
@@ -81,17 +81,19 @@ def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) ->
 
 def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) -> Iterator[Declared]:
     """Yield the services that have a sidecar or a dependent. ``problems``: the problems observed in traffic."""
-    needed = needed_services(evidence.entries, evidence.proxies)
-    known = {item.service: item for item in reversed(problems) if item.cause in ("errors", "outside", "port")}
-    known |= service_problems(evidence.mesh)
-    linked = {
+    dependents = needed_services(evidence.entries, evidence.proxies)
+    problem_by_service = {
+        item.service: item for item in reversed(problems) if item.cause in ("errors", "outside", "port")
+    }
+    problem_by_service |= service_problems(evidence.mesh)
+    gateway_by_service = {
         service: name
         for name in evidence.names_of([TERMINATING_GATEWAY.name])
         for service in services_of(TERMINATING_GATEWAY.name, evidence.entries[TERMINATING_GATEWAY.name, name])
     }
-    for name in sorted(needed.keys() | {proxy.service for proxy in evidence.proxies if not proxy.kind}):
-        item = _service(evidence, access, name, needed.get(name, ()), linked)
-        if item.finding.state == WORKING and (problem := known.get(name)) is not None:
+    for name in sorted(dependents.keys() | {proxy.service for proxy in evidence.proxies if not proxy.kind}):
+        item = _service(evidence, access, name, dependents.get(name, ()), gateway_by_service)
+        if item.finding.state == WORKING and (problem := problem_by_service.get(name)) is not None:
             finding = Finding(text=problem.text, remedy=problem.remedy)
             if problem.level == STOPPED or problem.cause == "outside":
                 finding = failing(problem.cause, problem.text, problem.remedy, None)
@@ -102,6 +104,7 @@ def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) ->
 def _service(
     evidence: Evidence, access: Access, name: str, users: Sequence[str], linked: Mapping[str, str]
 ) -> Declared:
+    """Return a service's state. ``users`` describes its dependents; ``linked`` maps services to their gateways."""
     if evidence.proxies_of(name):
         return Declared(SERVICE, name)
     endpoints = evidence.mesh_endpoints.get(name, ())
@@ -114,11 +117,11 @@ def _service(
         return Declared(SERVICE, name)
     if chain_kinds := access.chain_entries(name):
         return Declared(SERVICE, name, needs=tuple(object_id(kind, name) for kind in chain_kinds))
-    used = f"it is needed by {named(users)}"
-    # Without a route or an upstream, such as for a failover target, no call is known to fail.
+    needed_by = f"it is needed by {named(users)}"
+    # Calls are known to fail only if a route or upstream has no other destination. A failover target may be unused.
     level = STOPPED if name in access.sole_targets else DEGRADED
     if exists:
-        text = f"{name} has no sidecar, and no terminating gateway serves it; {used}"
+        text = f"{name} has no sidecar, and no terminating gateway serves it; {needed_by}"
         remedy = f"add {name} to a terminating-gateway entry"
         if instances := evidence.instances.get(name):
             first = instances[0]
@@ -129,5 +132,5 @@ def _service(
     if name in linked:
         create = f"register {name} in the catalog or set a Destination in its service-defaults"
     remedy = f"{suggestion(name, evidence.services)}{create}, or remove the reference"
-    text = f"{name} is not registered, so it has no instance; {used}"
+    text = f"{name} is not registered, so it has no instance; {needed_by}"
     return Declared(SERVICE, name, failing("not-registered", text, remedy, level, service=name))

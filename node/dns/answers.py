@@ -58,10 +58,10 @@ class Zone:
     ) -> None:
         self._directory, self._datacenter, self._node_name = directory, datacenter.lower(), node
         self._settings, self._resolver = settings or DnsSettings(), resolver
-        configured = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
-        self.domain = (configured or list(BUILTIN_DOMAINS))[0]
+        custom_domains = [domain.strip(".").lower() for domain in domains if domain.strip(".")]
+        self.domain = (custom_domains or list(BUILTIN_DOMAINS))[0]
         """The domain used in our own records when the query does not include one."""
-        self.domains = tuple(sorted({*configured, *BUILTIN_DOMAINS}, key=lambda item: (-len(item), item)))
+        self.domains = tuple(sorted({*custom_domains, *BUILTIN_DOMAINS}, key=lambda item: (-len(item), item)))
 
     async def answer(self, request: DNSRecord, *, udp: bool, cname_depth: int = 0, client: str = "") -> bytes:
         """Return the reply to a request, within the size limit of its transport.
@@ -139,7 +139,7 @@ class Zone:
             (position for position in range(len(labels) - 1, -1, -1) if labels[position] in _LOOKUP_TYPES), None
         )
         if position is None and question.kind == QTYPE.SRV and len(labels) >= 2 and labels[1].startswith("_"):
-            labels = [*labels[:2], "service", *labels[2:]]  # RFC 2782 names omit it: _web._tcp.consul
+            labels = [*labels[:2], "service", *labels[2:]]  # RFC 2782 names omit the type: _web._tcp.consul
             position = 2
         if not position or not self._is_local_datacenter(labels[position + 1 :]):
             return False
@@ -193,8 +193,9 @@ class Zone:
         return True
 
     def _is_local_datacenter(self, suffix: list[str]) -> bool:
-        """Whether the labels after the lookup type name this datacenter: ``dc1``, or
-        ``default.ns.default.ap.dc1.dc``.
+        """Whether the labels after the lookup type refer to this datacenter.
+
+        They have the form ``dc1`` or ``default.ns.default.ap.dc1.dc``.
         """
         if len(suffix) == 1:
             return suffix[0] == self._datacenter
@@ -340,7 +341,7 @@ def _attribute(key: str, value: str) -> str:
 
 
 def _from_arpa(name: str) -> str:
-    """Return the address in a reverse lookup name; empty if it is not one."""
+    """Return the address in a reverse lookup name; empty if the name is invalid."""
     try:
         if name.endswith(".in-addr.arpa"):
             return str(ipaddress.IPv4Address(".".join(reversed(name[: -len(".in-addr.arpa")].split(".")))))

@@ -51,12 +51,14 @@ class ViewDirectory:
         self._location = location_of_node(local_node)
 
     async def _authorizer(self) -> Authorizer:
-        """Return the authorizer: allow-all without ACLs, otherwise that of the agent's DNS token."""
+        """Return the authorizer: allow-all without ACLs, otherwise the authorizer of the agent's DNS token."""
         if self._access is None:
             return ALLOW_ALL
-        access, hashed = self._access, self._access.hash_for("", "dns")
+        access, token_hash = self._access, self._access.hash_for("", "dns")
         principal = await access.principal("", "dns")
-        depend_on(lambda: access.hash_for("", "dns") == hashed and access.tokens.resolve_nowait(hashed) is principal)
+        depend_on(
+            lambda: access.hash_for("", "dns") == token_hash and access.tokens.resolve_nowait(token_hash) is principal
+        )
         return principal.authorizer
 
     def start(self) -> None:
@@ -72,10 +74,10 @@ class ViewDirectory:
     async def service_name(self, name: str) -> str | None:
         """Return the registered spelling of a service name, matched case-insensitively."""
         view = await _loaded(self._services)
-        registered = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
+        spelling = view.memo("by lower case", lambda: {str(key).lower(): str(key) for key in view.rows}).get(name)
         return (
-            registered
-            if registered is not None and (await self._authorizer()).allows("service", registered, READ)
+            spelling
+            if spelling is not None and (await self._authorizer()).allows("service", spelling, READ)
             else None
         )
 
@@ -144,7 +146,7 @@ class ViewDirectory:
         return row if row is not None and (await self._authorizer()).allows("node", row.node, READ) else None
 
     async def reverse_lookup(self, address: str) -> str:
-        """Return ``NODE.node`` or ``SERVICE.service`` for the owner of an address; empty for none."""
+        """Return ``NODE.node`` or ``SERVICE.service`` for the owner of an address; empty if it is unknown."""
         view, authorizer = await _loaded(self._nodes), await self._authorizer()
         for node in view.memo("by address", lambda: _by_address(view)).get(address, ()):
             if authorizer.allows("node", node.node, READ):
@@ -162,7 +164,7 @@ def _health(row: Any) -> InstanceHealth:
 
 
 def _visible_to(authorizer: Authorizer) -> Callable[[Any], bool] | None:
-    """Return a predicate for the instances that may be shown; None if all may be."""
+    """Return a predicate for the instances that may be shown; None if all are visible."""
     if authorizer.allows_everything or (
         authorizer.allows_all("node", READ) and authorizer.allows_all("service", READ)
     ):

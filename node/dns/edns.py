@@ -1,4 +1,4 @@
-"""Parses a request's OPT record, and builds the one for its reply. Pure.
+"""Parses a request's OPT record, and builds the OPT record of its reply. Pure.
 
 Source: RFC 6891 (EDNS), RFC 7871 (EDNS Client Subnet).
 """
@@ -51,8 +51,8 @@ class Edns:
     def _read_subnet(self, data: bytes) -> None:
         family, bits = (int.from_bytes(data[:2], "big"), data[2]) if len(data) >= 4 else (0, 0)
         size, address = _ADDRESS_BYTES.get(family, 0), data[4:]
-        unused = int.from_bytes(address, "big") & ((1 << -bits % 8) - 1)
-        if len(address) != (bits + 7) // 8 or len(address) > size or unused or len(data) < 4:
+        padding_bits = int.from_bytes(address, "big") & ((1 << -bits % 8) - 1)
+        if len(address) != (bits + 7) // 8 or len(address) > size or padding_bits or len(data) < 4:
             self.rcode = RCODE.FORMERR
             return
         self._subnet = family, bits, address

@@ -1,4 +1,4 @@
-"""Selects a service's instances for DNS: nearest first, in random order, without visiting all of them."""
+"""Selects a service's instances for DNS: nearest first, in random order, without iterating over all of them."""
 
 from __future__ import annotations
 

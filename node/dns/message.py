@@ -20,7 +20,7 @@ HEADER_BYTES = 12
 TCP_MAX = 65535
 NAME_BYTES_MAX, LABEL_BYTES_MAX = 255, 63
 _POINTERS_END = 0x4000
-"""A compression pointer has 14 bits: names that begin beyond it are written in full."""
+"""A compression pointer has 14 bits, so names that begin at or after this offset are written in full."""
 QUESTION_NAME = b"\xc0\x0c"
 """A pointer to the name of the question, which always begins at byte 12."""
 
@@ -63,7 +63,7 @@ def host_labels(wire: bytes) -> list[bytes]:
 
 
 def addresses_in(message: bytes) -> list[Address]:
-    """Return the addresses among a reply's answers; none for a malformed one."""
+    """Return the addresses among a reply's answers, or an empty list if the reply is malformed."""
     try:
         answers = DNSRecord.parse(message).rr
         return [
@@ -121,7 +121,7 @@ class Reply:
         return self._counts[0]
 
     def answer(self, kind: int, data: bytes, ttl_s: int, owner: bytes = QUESTION_NAME) -> bool:
-        """Add an answer; False if it does not fit, and then the reply is truncated."""
+        """Add an answer. If it does not fit, mark the reply as truncated and return False."""
         record = _record(owner, kind, data, ttl_s)
         if len(record) > self._free_bytes:
             self.truncated = True
@@ -134,7 +134,7 @@ class Reply:
     def answer_service(
         self, weight: int, port: int, target: bytes, addresses: Iterable[tuple[int, bytes]], ttl_s: int
     ) -> bool:
-        """Add a SRV record and, once for each target, the addresses of its target; False if that does not fit."""
+        """Add an SRV record, and its target's addresses unless already added. Return False if they do not fit."""
         start = HEADER_BYTES + len(self._question) + len(self._answers)
         data = _SRV.pack(1, weight, port) + target
         record = _record(QUESTION_NAME, _SRV_KIND, data, ttl_s)
@@ -142,15 +142,15 @@ class Reply:
         if target not in self._resolved:
             position = start + len(record) - len(target)
             owner = struct.pack("!H", 0xC000 | position) if position < _POINTERS_END else target
-            resolved = [_record(owner, kind, address, ttl_s) for kind, address in addresses]
-            glue = b"".join(resolved)
+            glue_records = [_record(owner, kind, address, ttl_s) for kind, address in addresses]
+            glue = b"".join(glue_records)
         if len(record) + len(glue) > self._free_bytes:
             self.truncated = True
             return False
         self._add(0, self._answers, record)
         if glue:
             self._resolved.add(target)
-            self._add(2, self._additional, glue, len(resolved))
+            self._add(2, self._additional, glue, len(glue_records))
         return True
 
     def authority(self, owner: bytes, kind: int, data: bytes, ttl_s: int) -> None:

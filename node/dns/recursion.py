@@ -25,7 +25,7 @@ class Recursors:
         self._servers, self._timeout_s = [_endpoint(server) for server in servers], timeout_s
 
     async def forward(self, request: DNSRecord, *, udp: bool) -> bytes | None:
-        """Return a recursor's reply with the client's request ID; None if none replies, or all refuse."""
+        """Return a recursor's reply with the client's request ID; None if every recursor fails or refuses."""
         depend_on(always_stale)
         data = bytes(request.pack())
         # Use a fresh ID, so that knowing the client's ID is not enough to forge the reply.

@@ -27,7 +27,7 @@ class PendingEntry:
     def __init__(self) -> None:
         self.dependencies: list[IsCurrent] = []
         self.build: BuildReply | None = None
-        """None: the same reply is sent again."""
+        """Rebuilds the reply on a cache hit. If None, the same reply is sent again."""
 
 
 _current_entry: ContextVar[PendingEntry | None] = ContextVar("pending_entry", default=None)

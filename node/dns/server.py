@@ -146,9 +146,9 @@ class DnsServer:
         except (DNSError, struct.error, ValueError) as error:
             # A name or address in the catalog that DNS cannot encode must not crash the server.
             log.warning("cannot encode the response for %s: %s", request.q.qname, error)
-        failed = Reply(request, udp=True)
-        failed.rcode = RCODE.SERVFAIL
-        return failed.pack()
+        error_reply = Reply(request, udp=True)
+        error_reply.rcode = RCODE.SERVFAIL
+        return error_reply.pack()
 
     def _is_stale(self) -> bool:
         return self._backend.contact().last_contact_ms > self._settings.max_stale_s * 1000

@@ -21,7 +21,7 @@ EXTERNAL_NODE, EXTERNAL_PROBE = "external-node", "external-probe"
 NODE_HEALTH = "externalNodeHealth"
 """The ID of the ping check, as in consul-esm."""
 CHECKERS_MAX = 32
-"""Maximum number of agents that share the checks. In a larger cluster, the others run none."""
+"""Maximum number of agents that share the checks. Any further agents get no checks."""
 _TYPE_FIELDS = ("HTTP", "TCP", "UDP", "GRPC", "H2PING")
 """The definition fields that select a type of external check. Script checks are never run."""
 
@@ -40,7 +40,7 @@ def capabilities_of(meta: Mapping[str, str]) -> frozenset[str]:
 
 
 def is_set(meta: Mapping[str, str], key: str) -> bool:
-    """Whether a node metadata value is ``true``, in any case: some tools write ``True``."""
+    """Whether a node metadata value is ``true``, ignoring case, because some tools write ``True``."""
     return meta.get(key, "").lower() == "true"
 
 
@@ -70,8 +70,8 @@ class CheckAssigner:
 
     def _eligible_agents(self, required: frozenset[str]) -> list[tuple[int, str]]:
         eligible = [checker for checker in self.checkers if required <= checker.capabilities]
-        chosen = [item.node for item in eligible if not item.is_server] or [item.node for item in eligible]
-        return sorted((_hash(agent), agent) for agent in chosen)[:CHECKERS_MAX]
+        names = [item.node for item in eligible if not item.is_server] or [item.node for item in eligible]
+        return sorted((_hash(agent), agent) for agent in names)[:CHECKERS_MAX]
 
 
 @lru_cache(maxsize=65536)

@@ -38,7 +38,7 @@ class DataDirBusy(NodeError):
 
 
 class DataDir:
-    """Holds the lock from `open` to `close`. Two processes on one journal would destroy it."""
+    """Holds the lock from `open` to `close`. Two processes that share one journal would corrupt it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path

@@ -32,11 +32,11 @@ class Unreadable(NodeError):
 
 
 class Unwritable(NodeError, OSError):
-    """A file cannot be written, and keeps its previous content. As a NodeError, it reaches the API's client."""
+    """A file cannot be written, and keeps its previous content. As a NodeError, this is sent to API clients."""
 
     def __init__(self, path: Path, error: OSError) -> None:
-        full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-        advice = "free some disk space" if full else "check the disk and the directory's permissions"
+        is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        advice = "free some disk space" if is_full else "check the disk and the directory's permissions"
         self._message = f"cannot write to {path.parent}: {error.strerror}; {advice}, then try again"
         super().__init__(self._message)
         self.errno, self.strerror, self.filename = error.errno, error.strerror, str(path)
@@ -48,8 +48,8 @@ class Unwritable(NodeError, OSError):
 def read_json_file(path: Path, kind: type[T]) -> T | None:
     """Return the content of one of this node's JSON files, or None if it does not exist.
 
-    A file counts as damaged only if it was read and is invalid. Then it is logged and renamed to ``.damaged``, and
-    None is returned. Raises Unreadable. Blocks on disk I/O.
+    If the file can be read but is invalid, a warning is logged, the file is renamed to ``.damaged``, and None is
+    returned. Raises Unreadable. Blocks on disk I/O.
     """
     try:
         data = path.read_bytes()
@@ -108,8 +108,10 @@ def remove(path: Path) -> None:
 
 
 def update_private(path: Path, data: bytes) -> None:
-    """Like `write_private`, unless the file already has this content, so an unchanged agent can reload on a full
-    disk."""
+    """Like `write_private`, but skip the write if the file already has this content.
+
+    This lets an agent whose configuration is unchanged reload on a full disk.
+    """
     with suppress(OSError):
         if path.read_bytes() == data and path.stat().st_mode & 0o077 == 0:
             return

@@ -44,8 +44,8 @@ class InheritedListeners:
             sock = original.dup()  # the original stays open until startup is complete, even if this copy is closed
             sock.setblocking(False)
         else:
-            released = self._release_port(port, type) if port else False
-            sock = bound_socket(host, port, type, time.monotonic() + RELEASE_TIMEOUT_S if released else 0.0)
+            was_released = self._release_port(port, type) if port else False
+            sock = bound_socket(host, port, type, time.monotonic() + RELEASE_TIMEOUT_S if was_released else 0.0)
         self._used.add(name)
         if port:
             store_socket(name, sock)
@@ -71,7 +71,7 @@ class InheritedListeners:
 
 
 def bound_socket(host: str, port: int, type: socket.SocketKind, deadline: float = 0.0) -> socket.socket:
-    """Return a new socket. ``deadline``: the ``time.monotonic`` deadline for retrying while the port is in use."""
+    """Return a new bound socket. If binding fails, retry until ``deadline``, a ``time.monotonic`` value."""
     while True:
         sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, type)
         try:

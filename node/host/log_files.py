@@ -31,14 +31,14 @@ class LogFile:
     """Settings for log output besides stderr."""
 
     path: str = ""
-    """Empty: no file."""
+    """The log file; empty disables logging to a file."""
     json: bool = False
     """Whether to write one JSON object per line, on stderr too."""
     rotate_bytes: int = 0
-    """0: no limit."""
+    """The size at which the file is rotated; 0 means no limit."""
     rotate_after_s: float = 86400.0
     files_max: int = 0
-    """How many older files are kept; 0 keeps all, and -1 none."""
+    """How many older files are kept; 0 keeps all of them, and -1 keeps none."""
     syslog_facility: str = ""
     """The syslog facility, such as ``LOCAL0``; empty disables syslog."""
 

@@ -35,7 +35,7 @@ def format_timestamp(record: logging.LogRecord) -> str:
 
 
 class KeyValueFormatter(logging.Formatter):
-    """``time=… level=… from=… msg=…``, and ``error=…`` with the exception's location."""
+    """``time=… level=… from=… msg=…``, and ``trace=…`` with the traceback of an exception."""
 
     def format(self, record: logging.LogRecord) -> str:
         level = _LEVELS.get(record.levelname, record.levelname.lower())

@@ -1,5 +1,8 @@
-"""The protocol of service managers such as systemd: notifications (sd_notify(3)), and listening sockets that the
-manager keeps for the next process (``FileDescriptorStoreMax=`` of systemd.service(5))."""
+"""The protocol of service managers such as systemd.
+
+It covers notifications (sd_notify(3)) and the listening sockets that the manager keeps for the next process
+(``FileDescriptorStoreMax=`` in systemd.service(5)).
+"""
 
 from __future__ import annotations
 
@@ -51,8 +54,10 @@ def take_ownership_of_sockets() -> None:
 
 
 def inherited_sockets() -> dict[str, socket.socket]:
-    """Return the sockets kept from the previous process, by name. Only the first call gets them; child processes
-    never do."""
+    """Return the sockets kept from the previous process, by name.
+
+    Only the first call returns them, and child processes do not inherit them.
+    """
     count, owner = os.environ.pop("LISTEN_FDS", ""), os.environ.pop("LISTEN_PID", "")
     names = os.environ.pop("LISTEN_FDNAMES", "").split(":")
     sockets: dict[str, socket.socket] = {}

@@ -28,9 +28,9 @@ def certificate_builder(
     path_length: int | None = None,
     handshakes: bool = True,
 ) -> x509.CertificateBuilder:
-    """Return a certificate builder without names or signature. ``serial`` 0 means a random one.
+    """Return a certificate builder without SANs or a signature. If ``serial`` is 0, a random serial is used.
 
-    A CA's key signs certificates; ``handshakes``: whether the key also signs TLS handshakes.
+    ``ca`` allows the key to sign certificates, and ``handshakes`` allows it to sign TLS handshakes.
     """
     usage = x509.KeyUsage(
         digital_signature=handshakes,

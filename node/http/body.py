@@ -11,7 +11,7 @@ from raftstate.model.wire import Wire
 
 
 class Body:
-    """A buffered request body, with the read methods that handlers use and the query that they record."""
+    """A buffered request body with aiohttp's read methods. It also holds the query that a handler records."""
 
     __slots__ = ("_data", "may_block", "recorded_query", "still_authorized")
 

@@ -54,7 +54,7 @@ class RenderCache:
     def get(self, key: str, raw: Any) -> bytes | None:
         """Return the body cached under this key if it was rendered from equal rows (``raw``).
 
-        Rows are replaced, never changed, so equal rows are mostly identical and quickly compared.
+        Rows are immutable, so equal rows are usually the same objects and the comparison is fast.
         """
         existing = self._bodies.pop(key, None)
         if existing is None or not (existing[0] is raw or existing[0] == raw):
@@ -154,8 +154,9 @@ def by_path(
 
 
 def requires_read(resource: str, parameter: str = "") -> Access:
-    """Return the rule that requires read access to what a path parameter names. ``parameter`` defaults to
-    ``resource``.
+    """Return the rule that requires read access to the object named by a path parameter.
+
+    ``parameter`` defaults to ``resource``.
     """
     return by_path(lambda ctx, request: (Permission(resource, READ, request.match_info[parameter or resource]),))
 
@@ -187,10 +188,10 @@ class Route:
     handler: Handler
     family: str
     name: str
-    """Combined with the family, the operation's ID in the OpenAPI document."""
+    """Together with ``family``, this forms the operation's ID in the OpenAPI document."""
     summary: str
     access: Access | None = None
-    """None rejects all requests."""
+    """The required permission. If None, all requests are rejected while ACLs are enabled."""
     body: Any = None
     """Type of the JSON request body, for the OpenAPI document; None for any."""
     response: Any = None

@@ -33,7 +33,7 @@ class ConnectedSidecar:
     draining: bool = False
     """Whether the sidecar is shutting down and accepts no new calls."""
     config_error: str = ""
-    """The configuration that the sidecar reports as not applied."""
+    """The sidecar's report of the configuration that it could not apply; empty if it applied everything."""
     mode: str = ENFORCE
     """The intention mode that the sidecar reports. Sidecars of older releases always enforce."""
     applied: int = 0

@@ -143,7 +143,7 @@ class StreamHealth:
         self._local.set_result(check_id, status, output, asyncio.get_running_loop().time())
 
     def _publish(self, sidecar_id: str) -> None:
-        """Sync the check to the catalog now. Otherwise a change of only its output would take minutes to sync."""
+        """Sync the check to the catalog now. Otherwise an output-only change would take minutes to sync."""
         self._local.changed(("check", stream_check_id(sidecar_id)))
 
 

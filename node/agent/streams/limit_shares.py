@@ -52,12 +52,12 @@ class LimitShares:
 
     def _collect(self) -> dict[str, ProxyDemands]:
         """Return the demand by sidecar, and reset it."""
-        found = {}
+        demands = {}
         for sidecar in self._connected.values():
             if limits := limit_ids(sidecar.feed.limits):
-                found[sidecar.id] = ProxyDemands(limits, sidecar.demands)
+                demands[sidecar.id] = ProxyDemands(limits, sidecar.demands)
                 sidecar.demands = ()
-        return found
+        return demands
 
     def _distribute(self, shares: Shares) -> None:
         for sidecar_id, sidecar_shares in shares.items():

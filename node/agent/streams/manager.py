@@ -75,17 +75,17 @@ class SidecarStreams:
     ) -> AsyncIterator[SidecarFeed]:
         """Register a sidecar and open its configuration stream.
 
-        Its check is passing inside the context, and critical as soon as the context exits. With ``acks``, the
-        sidecar acknowledges each line (:meth:`on_ack`), and its check is critical while it does not. ``replaces``
-        is the process being replaced, whose stream is closed. The stream of a draining process is closed too.
+        The sidecar's check is passing inside the context, and critical as soon as the context exits. With ``acks``,
+        the sidecar must acknowledge each update (:meth:`on_ack`), or its check becomes critical. ``replaces`` is the
+        PID of the process being replaced, whose stream is closed. The stream of a draining process is closed too.
         ``resumes`` means that an Envoy is reconnecting, so it may still be draining.
 
         Raises StreamInUse, BadDefinition, UnknownTarget, Refused.
         """
         sidecar_id = definition.service_id()
-        before = self._connected.get(sidecar_id)
-        if before is None or not (before.draining or (replaces and before.owner.pid == replaces)):
-            before = None
+        previous = self._connected.get(sidecar_id)
+        if previous is None or not (previous.draining or (replaces and previous.owner.pid == replaces)):
+            previous = None
             self._require_free(sidecar_id, definition)
         requested, origin = self.definitions.latest(definition)
         owner = StreamOwner(pid, time.time())
@@ -100,8 +100,8 @@ class SidecarStreams:
             requested,
             asyncio.get_running_loop().time(),
         )
-        if before is not None:
-            before.feed.close()
+        if previous is not None:
+            previous.feed.close()
         monitor: asyncio.Task[None] | None = None
         try:
             await self._register(definition, origin)
@@ -153,9 +153,9 @@ class SidecarStreams:
 
     def require_ended(self, service_id: str, pid: str) -> None:
         """Raise StreamInUse if a process other than ``pid`` runs this sidecar, or this instance's sidecar."""
-        for item in self._connected.values():
-            if service_id in (item.id, item.instance) and item.owner.pid != pid:
-                raise StreamInUse(f"{service_id} stays registered: another sidecar has taken over ({item.owner})")
+        for sidecar in self._connected.values():
+            if service_id in (sidecar.id, sidecar.instance) and sidecar.owner.pid != pid:
+                raise StreamInUse(f"{service_id} stays registered: another sidecar has taken over ({sidecar.owner})")
 
     def on_ack(self, sidecar_id: str, pid: str, ack: SidecarAck = SidecarAck()) -> bool:  # noqa: B008 - frozen
         """Process a sidecar's acknowledgement. Return whether it came from the process that holds the stream."""
@@ -183,7 +183,7 @@ class SidecarStreams:
         if (proxy.destination_service_name, proxy.destination_service_id) == (sidecar.service, sidecar.instance):
             sidecar.feed.update(registered.row, proxy.expose.paths)
         else:
-            sidecar.feed.close()  # the next stream has the other service's certificate
+            sidecar.feed.close()  # its target changed, so it must reconnect to get another certificate
 
     def refresh(self) -> None:
         """Update all sidecars after the agent's configuration was reloaded."""

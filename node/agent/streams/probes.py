@@ -26,7 +26,7 @@ class SidecarProbes:
         """By request id."""
 
     async def run(self, instance: str, callees: Sequence[Endpoint]) -> tuple[ProbeResult, ...] | None:
-        """Have an instance's sidecar probe the callees; None if it cannot, or does not report in time."""
+        """Ask an instance's sidecar to probe the callees. Return None if it cannot probe or times out."""
         sidecar = for_instance(self._connected, instance)
         if sidecar is None or sidecar.feed.watch is None:
             return None
@@ -43,7 +43,7 @@ class SidecarProbes:
             del self._pending[request.id]
 
     async def probe_listeners(self, instance: str, names: Sequence[str], host: str = "") -> tuple[ProbeResult, ...]:
-        """Connect to the listeners of a gateway on this host. There are no results if one of them is unknown.
+        """Connect to the listeners of a gateway on this host. The result is empty if any name is unknown.
 
         With ``host``, also perform a handshake, unless the gateway's configuration is out of date: its port could
         then still relay bytes to an app.

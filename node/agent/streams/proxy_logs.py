@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from raftstate.model.sidecar import LOG_CHARS_MAX, LOG_LINES_MAX, LogLine
 
 PROXIES_MAX = 256
-"""Beyond this, the log of the proxy that has been quiet for longest is dropped."""
+"""Maximum number of proxies whose logs are kept. The least recently updated log is dropped first."""
 _TIME_MAX = 2.0**33
 
 

@@ -30,7 +30,8 @@ class SidecarDefinitions:
     def latest(self, definition: ServiceDefinition) -> tuple[ServiceDefinition, SidecarOrigin]:
         """Return the registration to use when a sidecar opens its stream.
 
-        This is the definition that it sends, unless that is unchanged and another registration has overridden it.
+        This is normally the definition that the sidecar sends. If the sidecar sent the same definition before, and
+        someone has overridden it since, the override is kept.
         """
         digest = hashlib.sha256(msgspec.json.encode(definition)).hexdigest()
         registered = self._local.services.get(definition.service_id())
@@ -40,9 +41,8 @@ class SidecarDefinitions:
             )
         if registered.origin.overridden:
             return registered.definition, registered.origin
-        port = (
-            registered.definition.proxy.local_service_port
-        )  # the app's port may have changed since the process started
+        # The app's port may have changed since the sidecar process started.
+        port = registered.definition.proxy.local_service_port
         return _with_app_port(definition, port), registered.origin
 
     def complete(self, definition: ServiceDefinition, *, is_envoy: bool = False) -> ServiceDefinition:
@@ -85,7 +85,7 @@ class SidecarDefinitions:
         )
 
     def checks_of(self, sidecar_id: str) -> tuple[CheckDefinition, ...]:
-        """Return a connected sidecar's checks; none for one that is not connected."""
+        """Return a sidecar's checks, or an empty tuple if the sidecar is not connected."""
         sidecar = self._connected.get(sidecar_id)
         return () if sidecar is None else _checks(sidecar_id, sidecar.instance, sidecar.owner.is_envoy)
 

@@ -37,8 +37,8 @@ class TrafficReports:
 
     def subscribe(self, sidecar: ConnectedSidecar) -> None:
         """Ask a sidecar for reports."""
-        served = {sidecar.service, *sidecar.feed.external_names}
-        taps = tuple(tap for tap in self._watch.taps if tap.service in served)
+        services = {sidecar.service, *sidecar.feed.external_names}
+        taps = tuple(tap for tap in self._watch.taps if tap.service in services)
         sidecar.feed.watch = msgspec.structs.replace(self._watch, taps=taps, details=True, reason_codes=True)
 
     def watch(self, watch: Watch) -> None:

@@ -93,7 +93,10 @@ class FilteredTraffic(MeshView):
         return self._unfiltered.is_fresh
 
     def _sidecar(self, row: dict[str, Any]) -> dict[str, Any]:
-        """Return a sidecar's state. Its failures and dependencies may name any service, node or entry."""
+        """Return the visible part of a sidecar's state.
+
+        Its failures and dependencies may name any service, node or entry, so only unrestricted tokens see them.
+        """
         visible = row | {"LeftOut": [item for item in row["LeftOut"] if self._may_read("service", item["Service"])]}
         is_unrestricted = self._reader.can_read_all("service", "node") and self._reader.can_read("mesh", "")
         return visible if is_unrestricted else visible | {"Observations": None, "Dependencies": None}

@@ -38,7 +38,7 @@ def request_token(request: web.Request) -> str:
 
 
 def create_acl_middleware(ctx: Context, control: AccessControl, routes: Mapping[str, Route]) -> Middleware:
-    """Return the middleware. It must run inside the one that converts errors to responses.
+    """Return the middleware. It must run inside the middleware that converts errors to responses.
 
     ``routes``: see `routes_by_name`.
     """

@@ -1,6 +1,7 @@
 """The permissions required to register, update and deregister an agent's services and checks.
 
-They match the catalog API's, which can register the same things, plus read access to the target of an alias check.
+They are the same as in the catalog API, which can register the same things. In addition, an alias check requires
+read access to its target.
 """
 
 from __future__ import annotations
@@ -66,9 +67,9 @@ def _alias_permissions(agent: LocalAgent, definition: CheckDefinition) -> list[P
     id, node = definition.alias_service, definition.alias_node
     if node and node != agent.options.node:
         return [Permission("node", READ, node), *([Permission("service", READ, id)] if id else [])]
-    aliased = agent.local.services.get(id)
+    target = agent.local.services.get(id)
     by_id = Permission("service", READ, id)
-    return [Permission("service", READ, aliased.row.service, hidden_as=by_id)] if aliased is not None else []
+    return [Permission("service", READ, target.row.service, hidden_as=by_id)] if target is not None else []
 
 
 def _service_in_path(ctx: Context, request: web.Request) -> Iterable[Permission]:

@@ -111,8 +111,8 @@ async def _rules(
     ctx: Context, request: web.Request, rows: Sequence[BindingRule], is_list: bool
 ) -> list[BindingRuleRow]:
     method = request.query.get("authmethod", "") if is_list else ""
-    found = [row for row in rows if method in ("", row.auth_method)]
-    return [from_fields_of(BindingRuleRow, row, bind_vars=row.bind_vars or UNSET) for row in found]
+    rules = [row for row in rows if method in ("", row.auth_method)]
+    return [from_fields_of(BindingRuleRow, row, bind_vars=row.bind_vars or UNSET) for row in rules]
 
 
 add_endpoints(
