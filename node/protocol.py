@@ -29,7 +29,10 @@ class _Body(msgspec.Struct, frozen=True, array_like=True):
 
 
 class ApplyRequest(_Body, frozen=True):
-    """A write. `forwarded`: sent by a server that believes the receiver is the leader; never forwarded again."""
+    """A write.
+
+    `forwarded` is set by a server that believes the receiver is the leader. The receiver does not forward it again.
+    """
 
     request_id: str
     command: msgspec.Raw
@@ -40,7 +43,7 @@ class ApplyRequest(_Body, frozen=True):
 
 
 class ApplyReply(_Body, frozen=True):
-    """The outcome; `refusal` is (code, message, http status)."""
+    """The outcome of a write. If it was rejected, `refusal` is (code, message, HTTP status)."""
 
     index: int
     value: Any = None
@@ -61,7 +64,7 @@ class QueryRequest(_Body, frozen=True):
 
 
 class QueryReply(_Body, frozen=True):
-    """`applied_index`: the responding server's applied log index."""
+    """The result of a read. `applied_index` is the responding server's applied log index."""
 
     index: int
     applied_index: int
@@ -82,7 +85,7 @@ class SubscribeRequest(_Body, frozen=True):
 
 
 class SignRequest(_Body, frozen=True):
-    """A request for a leaf certificate. `node`: the requester; only a server may name another node."""
+    """A request for a leaf certificate. `node` is the requesting node; only a server may name another one."""
 
     csr_pem: str
     service: str
@@ -128,6 +131,7 @@ class AgentsReport(_Body, frozen=True):
     """A server's report to the leader on the nodes that have not picked up a cluster-wide change yet."""
 
     without_tokens: list[str]
+    """Nodes that do not forward their callers' tokens."""
     trust: str
     """Version of the trusted node CAs, as the server knows it."""
     without_trust: list[str]
@@ -143,7 +147,7 @@ class CertificateRequest(_Body, frozen=True):
 
 
 class CertificateReply(_Body, frozen=True):
-    """A node's certificate, and the CAs that all nodes trust, PEM."""
+    """A node's certificate and the CAs that all nodes trust, both in PEM format."""
 
     certificate: str
     trusted: str
@@ -177,8 +181,11 @@ class JoinReply(_Body, frozen=True):
 
 
 class HeartbeatReply(_Body, frozen=True):
-    """`servers`: (name, address) of every server; the agent may use any of them. `beat_every_s`: the heartbeat
-    interval, which grows with the number of agents."""
+    """The response to a heartbeat.
+
+    `servers` has the name and address of every server; the agent may use any of them. `beat_every_s` is the heartbeat
+    interval, which grows with the number of agents.
+    """
 
     known_leader: bool
     last_contact_ms: int

@@ -30,11 +30,13 @@ def reloaded(running: ClusterConfig, loaded: ClusterConfig, name: str) -> tuple[
     Raises ConfigErrors if the node is no longer in the file.
     """
     local, updated = running.node(name), loaded.node(name)
-    live = LIVE_KEYS if local.is_server else LIVE_KEYS + LIVE_CLIENT_KEYS
-    others = running.nodes if local.is_server else loaded.nodes  # a client looks for the servers at these addresses
-    local = msgspec.structs.replace(local, **{key: getattr(updated, key) for key in live})
+    live_keys = LIVE_KEYS if local.is_server else LIVE_KEYS + LIVE_CLIENT_KEYS
+    other_nodes = (
+        running.nodes if local.is_server else loaded.nodes
+    )  # a client looks for the servers at these addresses
+    local = msgspec.structs.replace(local, **{key: getattr(updated, key) for key in live_keys})
     after = msgspec.structs.replace(
-        running, log_level=loaded.log_level, dns=loaded.dns, nodes={**others, name: local}
+        running, log_level=loaded.log_level, dns=loaded.dns, nodes={**other_nodes, name: local}
     )
     return after, Changes(applied=_differences(running, after, name), need_restart=_differences(after, loaded, name))
 

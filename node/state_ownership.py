@@ -123,14 +123,14 @@ def adopt_state(directory: Path, name: str, *, server: bool, others: Collection[
     if _holds_state(target):
         return
     unclaimed = [folder for folder in states_in(directory) if folder.name not in others]
-    found = [folder for folder in unclaimed if holds_server(folder) == server]
-    if len(found) > 1:
+    states = [folder for folder in unclaimed if holds_server(folder) == server]
+    if len(states) > 1:
         raise WrongState(
-            f"{directory} holds the state of {', '.join(folder.name for folder in found)}, but not of {name}: start "
+            f"{directory} holds the state of {', '.join(folder.name for folder in states)}, but not of {name}: start "
             "the node under its old name, or move the other nodes' directories elsewhere"
         )
-    if found:
-        _move(found[0], target)
+    if states:
+        _move(states[0], target)
 
 
 def _move(old: Path, target: Path) -> None:
@@ -175,5 +175,5 @@ def reject_foreign_data(directory: Path, name: str) -> None:
         )
     _reject_consul_directory(directory, name)
     if unexpected := [item for item in _names(directory) if item not in _EXPECTED_FILES]:
-        found = ", ".join(unexpected[:8])
-        log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, found)
+        listing = ", ".join(unexpected[:8])
+        log.warning("node %s: starting with empty state in %s, which also contains: %s", name, directory, listing)

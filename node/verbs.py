@@ -1,8 +1,8 @@
-"""Verbs: the RPC operations of servers, other than reading and writing rows. Each is a type whose fields are its
-parameters.
+"""Operator RPCs (*verbs*): the operations of servers other than reading and writing rows.
 
-A verb is sent as its name and its named fields (`node.protocol.OperatorRequest`), because servers of other releases
-may know fewer or more fields. The RPCs for mesh traffic are in `node.mesh.reports`.
+Each verb is a type whose fields are its parameters. It is sent as its name and its named fields
+(`node.protocol.OperatorRequest`), because servers of other releases may know fewer or more fields. The RPCs for mesh
+traffic are in `node.mesh.reports`.
 """
 
 from __future__ import annotations
@@ -39,10 +39,10 @@ async def call_verb(backend: Reads, request: Verb[A]) -> A:
 def decode_verb(kind: type[V], params: Mapping[str, Any]) -> V:
     """Decode a received verb. Raises BadRequest, which names the invalid field."""
     try:
-        requested: V = msgspec.convert(dict(params), kind)
+        request: V = msgspec.convert(dict(params), kind)
     except msgspec.ValidationError as error:
         raise BadRequest(f"{kind.verb}: {error}") from None
-    return requested
+    return request
 
 
 # -- the servers ---------------------------------------------------------------------------------------------------
@@ -316,6 +316,7 @@ class RotationStatus(TypedDict):
     WaitsFor: list[str]
     """Nodes that have not completed the step yet."""
     OldTrustedUntil: str
+    """The earliest time at which the old CA is dropped; empty unless the step is ``retire``."""
 
 
 class GetRotationStatus(Verb[RotationStatus], frozen=True):
@@ -460,7 +461,7 @@ class LimitAllocation(TypedDict):
 
     shares: dict[str, tuple[LimitShare, ...]]
     every_s: float
-    """When the next report is due."""
+    """Seconds until the next report is due."""
 
 
 class ShareLimits(Verb[LimitAllocation], frozen=True):

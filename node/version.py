@@ -16,5 +16,5 @@ def unsupported_envoy(version: tuple[int, ...]) -> str:
     """Return a warning for an unsupported Envoy version; empty if the version is supported or unknown."""
     if not any(version) or version >= ENVOY_VERSION_MIN:
         return ""
-    found, minimum = (".".join(map(str, item)) for item in (version, ENVOY_VERSION_MIN))
-    return f"Envoy {found} is not supported and may allow calls that intentions deny: run {minimum} or later"
+    actual, minimum = (".".join(map(str, item)) for item in (version, ENVOY_VERSION_MIN))
+    return f"Envoy {actual} is not supported and may allow calls that intentions deny: run {minimum} or later"

@@ -29,8 +29,8 @@ async def gateways_to(backend: Reads, datacenter: str, service: str, entries: En
         name
         for name in sorted({name for kind, name in entries if kind in GATEWAYS})
         if any(
-            item == service
-            for item, _, _ in services_behind(
+            destination == service
+            for destination, _, _ in services_behind(
                 name, entries, await wildcard_destinations(backend, datacenter, name, entries)
             )
         )
@@ -48,9 +48,9 @@ async def certificate_statuses_of(backend: Reads, entries: Entries) -> list[Cert
 async def wildcard_destinations(backend: Reads, datacenter: str, gateway: str, entries: Entries) -> list[str]:
     """Return the services that a gateway routes to through ``*``, according to its plans."""
     entry = entries.get((INGRESS, gateway))
-    found: set[str] = set()
+    services: set[str] = set()
     for port in wildcard_ports(entry) if entry is not None else ():
         params = {"service": listener_service(gateway, str(port)), "datacenter": datacenter}
         plan = (await backend.query("discovery.chain", params)).decode(Plan)
-        found |= {target.service for target in plan.targets.values() if not is_listener(target.service)}
-    return sorted(found)
+        services |= {target.service for target in plan.targets.values() if not is_listener(target.service)}
+    return sorted(services)

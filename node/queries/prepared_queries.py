@@ -25,10 +25,10 @@ NOT_FOUND = "Query not found"
 
 async def resolve_query(backend: Reads, name: str, mode: ReadMode) -> PreparedQuery:
     """Return the rendered query that matches an ID or name. Raises Refused."""
-    found = await backend.query("prepared_query.resolve", {"name": name}, mode=mode)
-    if found.raw is None:
+    result = await backend.query("prepared_query.resolve", {"name": name}, mode=mode)
+    if result.raw is None:
         raise Refused(NOT_FOUND, http_status=404)
-    query: PreparedQuery = found.decode(PreparedQuery)
+    query: PreparedQuery = result.decode(PreparedQuery)
     if not query.template.type:
         return query
     if query.id == name.lower():
@@ -44,8 +44,8 @@ async def instances(
 ) -> tuple[list[InstanceHealth], QueryResult]:
     """Return the instances that match a query, unordered, and the query result that they come from."""
     name = "health.connect" if query.connect or connect else "health.service"
-    found = await backend.query(name, {"service": query.service}, mode=mode)
-    return [row for row in found.decode(list[InstanceHealth]) if matches_query(row, query)], found
+    result = await backend.query(name, {"service": query.service}, mode=mode)
+    return [row for row in result.decode(list[InstanceHealth]) if matches_query(row, query)], result
 
 
 def matches_query(row: InstanceHealth, query: ServiceQuery) -> bool:
@@ -93,11 +93,11 @@ async def location_near(backend: Reads, near: str, local: Node, address: str) ->
         return location_of_node(local)
     if not near:
         return None
-    found = await backend.query("catalog.node", {"node": near}, mode="stale")
-    return None if found.raw is None else location_of_node(found.decode(CatalogNode).node)
+    result = await backend.query("catalog.node", {"node": near}, mode="stale")
+    return None if result.raw is None else location_of_node(result.decode(CatalogNode).node)
 
 
 def shuffled_by_distance(rows: list[InstanceHealth], origin: Location | None) -> list[InstanceHealth]:
-    """Return the instances in random order, the nearest first."""
+    """Return the instances, nearest first. Those at the same distance are in random order."""
     rows = random.sample(rows, len(rows))
     return rows if origin is None else sorted(rows, key=lambda row: distance(origin, location_of_instance(row)))

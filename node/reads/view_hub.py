@@ -31,7 +31,7 @@ log = logging.getLogger("lictor.views")
 
 HISTORY_EVENTS = 64
 LAG_WAIT_S = 2.0
-"""How long a server that lags behind a subscriber may take to catch up, before the subscriber must try another."""
+"""How long a subscriber waits for a lagging server to catch up. After that, it must try another server."""
 REFRESH_PAUSE_MAX_S = 0.05
 THROTTLED_VIEWS = frozenset({"catalog.node_rows", "health.node"})
 """Per-node views, which an agent compares with its own registrations. They are refreshed less often: on a node with
@@ -61,7 +61,7 @@ Listen = Callable[[Iterable["WatchKey"], Callable[[], None]], Stop]
 
 
 class _RpcSubscriber:
-    """A subscriber over RPC. It has no backlog: when it is served, it gets all changes since `step`."""
+    """A subscriber over RPC. Nothing is queued for it: when it is served, it gets all changes since `step`."""
 
     __slots__ = ("_feed", "is_blocked", "step", "view")
 
@@ -166,8 +166,8 @@ class _View:
 
     def refresh(self) -> bool:
         """Apply the changes, or rerun the query; return whether its rows changed."""
-        since, self._mark, before = self._mark, self._source.mark(), self.index
-        changed = self._source.changed(self.name, self.params, since)
+        previous_mark, self._mark, previous_index = self._mark, self._source.mark(), self.index
+        changed = self._source.changed(self.name, self.params, previous_mark)
         if changed is not None and changed.watch == self.watch:
             if self._snapshot is not None:
                 self.rows = dict(self.rows)  # copy, so that the rows in `_snapshot` are not modified
@@ -175,14 +175,14 @@ class _View:
             self.index = changed.index
         else:
             result = self._source.query(self.name, self.params)
-            after = rows_of(self.name, result.value)
-            upserts, deletes = difference(self.rows, after)
-            self.rows, self.index, self.watch = after, result.index, result.watch
+            new_rows = rows_of(self.name, result.value)
+            upserts, deletes = difference(self.rows, new_rows)
+            self.rows, self.index, self.watch = new_rows, result.index, result.watch
         self._snapshot = None
-        if self.index < before:
+        if self.index < previous_index:
             # A restore moved the index back, so earlier deltas belong to the previous state.
             self.history.clear()
-            self.history_start = before + 1
+            self.history_start = previous_index + 1
             event = self.snapshot()
         elif upserts or deletes:
             if len(self.history) == HISTORY_EVENTS:
@@ -217,7 +217,7 @@ class ViewHub:
     async def subscribe(
         self, name: str, params: Mapping[str, Any] | None = None, *, from_index: int = 0
     ) -> AsyncIterator[ViewEvent]:
-        """Yield the view's events: those after `from_index` if the history has them, else first the whole view."""
+        """Yield the view's events after `from_index`. If the history lacks them, start with the whole view."""
         view = self._open(name, dict(params or {}))
         view.readers += 1
         try:
@@ -288,7 +288,7 @@ class ViewHub:
     def _schedule_refresh(self, view: _View) -> None:
         """Schedule the refresh of a changed view, after the subscribers that are still waiting to be served.
 
-        A view that keeps changing pauses after each refresh for twice its duration, and coalesces the changes.
+        After each refresh, a view pauses for twice as long as the refresh took. Changes meanwhile are coalesced.
         """
         if view.unserved:
             return  # rescheduled when the last of them has been served
@@ -355,8 +355,8 @@ class ViewHub:
         del self._views[view.key]
         view.close()
         view.notify(error)
-        for rpc_subscribers in tuple(view.rpc_subscribers):
-            rpc_subscribers.fail(error)
+        for subscriber in tuple(view.rpc_subscribers):
+            subscriber.fail(error)
 
     async def close(self) -> None:
         """End all views. Tasks that wait for an event have to be cancelled by their owners."""

@@ -14,8 +14,7 @@ from enum import Enum
 from typing import Generic, TypeVar
 
 CONCURRENT_MAX = 32
-"""Maximum concurrent agent handshakes. If all of them run in the same loop iteration, it takes about 30 ms, which
-Raft tolerates."""
+"""Maximum concurrent agent handshakes. In one loop iteration, this many take about 30 ms, which Raft tolerates."""
 STALLED_AFTER_S = 1.0
 """A handshake that takes longer is waiting for its client; it no longer counts as in progress."""
 PEERS_WAITING_MAX = 64
@@ -77,7 +76,10 @@ class HandshakeQueue(Generic[T]):
         return ""
 
     def next(self, now: float) -> tuple[T, Ticket] | None:
-        """Return the next connection and a ticket for `ended`; None if none is waiting or at the limit."""
+        """Return the next connection, and a ticket to pass to `ended`.
+
+        Returns None if no connection is waiting, or if too many handshakes are in progress.
+        """
         while self._started and (not self._started[0].counted or now - self._started[0].at >= STALLED_AFTER_S):
             self._release(self._started.popleft())
         for lane, queue in self._queues.items():

@@ -89,7 +89,7 @@ class ClientConnection(FrameConnection):
         loop = asyncio.get_running_loop()
         future: asyncio.Future[bytes] = loop.create_future()
         self._waiting[call_id] = future
-        # A timer on the future: `asyncio.timeout` would take a third of a short call's time.
+        # Use a plain timer, because `asyncio.timeout` would account for a third of a short call's time.
         timer = loop.call_later(timeout_s, _expire, future)
         try:
             self.send(Request(call_id, method, _millis(timeout_s), body))
@@ -132,20 +132,20 @@ class ClientConnection(FrameConnection):
         """
         call_id = self._open(method, body)
         stream = self._streams[call_id] = _Stream(resumable=resumable)
-        ended = False
+        has_ended = False
         try:
             self.send(Request(call_id, method, 0, body))
             while True:
                 item = await stream.items.get()
                 if not isinstance(item, bytes):
-                    ended = True
+                    has_ended = True
                     if item is None:
                         return
                     raise item
                 yield item
         finally:
             self._streams.pop(call_id, None)
-            if not ended:
+            if not has_ended:
                 self.send(Cancel(call_id))
             self._close_if_drained()
 
@@ -262,10 +262,10 @@ async def dial(
     certificate; the message gives the cause.
     """
     loop = asyncio.get_running_loop()
-    where = f"{expect_node or 'server'} at {host_port(*address)}"
+    server_label = f"{expect_node or 'server'} at {host_port(*address)}"
     if expect_node is not None and blocked(expect_node):
         await asyncio.sleep(timeout_s)
-        raise Unreachable(f"{where} did not respond within {timeout_s:g} s")
+        raise Unreachable(f"{server_label} did not respond within {timeout_s:g} s")
     early = EarlyData()
     try:
         async with asyncio.timeout(timeout_s):
@@ -280,15 +280,15 @@ async def dial(
                 ssl_shutdown_timeout=0.5,
             )
     except TimeoutError:
-        raise Unreachable(f"{where} did not respond within {timeout_s:g} s") from None
+        raise Unreachable(f"{server_label} did not respond within {timeout_s:g} s") from None
     except ssl.SSLError as error:
         if error.reason == BUSY_ALERT:
-            raise Overloaded(f"{where} has too many connections") from None
+            raise Overloaded(f"{server_label} has too many connections") from None
         if error.reason == OTHER_CLUSTER_ALERT:
-            raise OtherCluster(f"{where} belongs to another cluster") from None
-        raise Unreachable(f"{where} cannot be reached: {_cause(error)}") from None
+            raise OtherCluster(f"{server_label} belongs to another cluster") from None
+        raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None
     except OSError as error:
-        raise Unreachable(f"{where} cannot be reached: {_cause(error)}") from None
+        raise Unreachable(f"{server_label} cannot be reached: {_cause(error)}") from None
     ssl_object = transport.get_extra_info("ssl_object")
     try:
         peer = peer_of(ssl_object, datacenter)
@@ -300,7 +300,7 @@ async def dial(
             raise PkiError(f"it does not support {ALPN_RPC}")
     except PkiError as error:
         transport.abort()
-        raise Unreachable(f"{where} is not the expected server: {error}") from None
+        raise Unreachable(f"{server_label} is not the expected server: {error}") from None
     connection = ClientConnection(peer, blocked=blocked, on_end=on_end)
     early.hand_over(transport, connection)
     return connection
@@ -321,11 +321,11 @@ async def _connect(address: tuple[str, int]) -> socket.socket:
     """Return a TCP connection to the first of the host's addresses that accepts one. Raises OSError."""
     loop = asyncio.get_running_loop()
     last_error: OSError = OSError(f"{address[0]} has no address")
-    for family, kind, protocol, _, where in await loop.getaddrinfo(*address, type=socket.SOCK_STREAM):
+    for family, kind, protocol, _, socket_address in await loop.getaddrinfo(*address, type=socket.SOCK_STREAM):
         sock = socket.socket(family, kind, protocol)
         try:
             sock.setblocking(False)
-            await loop.sock_connect(sock, where)
+            await loop.sock_connect(sock, socket_address)
         except OSError as error:
             sock.close()
             last_error = error

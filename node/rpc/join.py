@@ -48,7 +48,7 @@ class Joined(msgspec.Struct, frozen=True):
 async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
     """Join under the name `node`. Raises Unreachable, PkiError, Refused."""
     require_node(node, token.role)
-    where = f"{address[0]}:{address[1]}"
+    endpoint = f"{address[0]}:{address[1]}"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE  # the token proof replaces these checks
@@ -59,19 +59,23 @@ async def join(address: tuple[str, int], token: JoinToken, node: str) -> Joined:
             loop = asyncio.get_running_loop()
             transport, _ = await loop.create_connection(lambda: early, *address, ssl=context, server_hostname="")
     except (OSError, TimeoutError) as error:
-        raise Unreachable(f"no server accepts joins at {where} ({error or 'timed out'}): check the address") from None
+        raise Unreachable(
+            f"no server accepts joins at {endpoint} ({error or 'timed out'}): check the address"
+        ) from None
     tls = transport.get_extra_info("ssl_object")
     if tls.selected_alpn_protocol() != ALPN_JOIN:
         transport.abort()
-        raise Unreachable(f"{where} is not a Lictor server that accepts joins")
+        raise Unreachable(f"{endpoint} is not a Lictor server that accepts joins")
     certificate = hashlib.sha256(tls.getpeercert(binary_form=True)).digest()
-    connection = ClientConnection(Peer(where, "server", ""))
+    connection = ClientConnection(Peer(endpoint, "server", ""))
     early.hand_over(transport, connection)
     try:
         nonce = os.urandom(NONCE_BYTES)
         proof = await connection.call(JOIN_HELLO, encode(JoinHello(token.public_part, nonce)), TIMEOUT_S)
         if not hmac.compare_digest(proof, token.server_proof(certificate, nonce)):
-            raise PkiError(f"the server at {where} does not recognize this join token: it belongs to another cluster")
+            raise PkiError(
+                f"the server at {endpoint} does not recognize this join token: it belongs to another cluster"
+            )
         key, csr = create_csr(node)
         request = JoinRequest(token.public_part, node, csr, token.host_proof(certificate, node, csr))
         reply = decode(await connection.call(JOIN, encode(request), TIMEOUT_S), JoinReply)
@@ -115,8 +119,10 @@ async def join_cluster(
     node_table: dict[str, object] = {"role": token.role, "advertise_address": joined.address, **settings}
     if token.role == SERVER:
         node_table |= {"bind_address": joined.address, "join": True}
-    shared = joined.reply.settings.replace("[cluster]\n", '[cluster]\ndata_dir = "data"\ntls_dir = "tls"\n', 1)
-    text = f"{HEADER}\n{shared}\n{toml_of({'nodes': {node: node_table}})}"
+    cluster_settings = joined.reply.settings.replace(
+        "[cluster]\n", '[cluster]\ndata_dir = "data"\ntls_dir = "tls"\n', 1
+    )
+    text = f"{HEADER}\n{cluster_settings}\n{toml_of({'nodes': {node: node_table}})}"
     file = directory / "cluster.toml"
     parse_config(text, file)
     files = TlsFiles(directory / "tls")

@@ -54,7 +54,7 @@ class JoinEndpoint:
 
 
 RaftAccept = Callable[[Peer, str], asyncio.Protocol]
-"""(server, application protocol) -> the protocol of its link. Raises PkiError to reject it."""
+"""Returns the asyncio protocol for a Raft connection, given the peer and its ALPN. Raises PkiError to reject it."""
 
 
 def _cause(error: BaseException) -> str:
@@ -170,8 +170,8 @@ class Listener:
     async def start(self, host: str, port: int) -> int:
         """Start listening; return the port, which the system chooses for 0. Raises OSError."""
         loop = asyncio.get_running_loop()
-        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        family, _, _, _, address = found[0]
+        addresses = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        family, _, _, _, address = addresses[0]
         self._socket = socket.create_server(address[:2], family=family, backlog=BACKLOG)
         self._socket.setblocking(False)
         self._resume_accepting()
@@ -271,10 +271,12 @@ class Listener:
             self._reject(pending, _cause(ConnectionResetError("closed")))
             return
         protocols = alpn_offered(data)
-        theirs, ours = cluster_offered(protocols), self._cluster_id()
-        if theirs and ours and theirs != ours:
+        peer_cluster_id, own_cluster_id = cluster_offered(protocols), self._cluster_id()
+        if peer_cluster_id and own_cluster_id and peer_cluster_id != own_cluster_id:
             self._send_alert(pending, ALERT_OTHER_CLUSTER)
-            self._reject(pending, f"it belongs to cluster {theirs}, but this server belongs to {ours}")
+            self._reject(
+                pending, f"it belongs to cluster {peer_cluster_id}, but this server belongs to {own_cluster_id}"
+            )
             return
         pending.joins = self.joining is not None and ALPN_JOIN in protocols
         lane = Lane.AGENT if {ALPN_RAFT, ALPN_PEER}.isdisjoint(protocols) else Lane.PEER
@@ -321,10 +323,10 @@ class Listener:
         self._scheduled = None
         now = asyncio.get_running_loop().time()
         for _ in range(HANDSHAKES_PER_ITERATION):
-            if (found := self._queue.next(now)) is None:
+            if (admission := self._queue.next(now)) is None:
                 self._schedule(QUEUE_RETRY_S)
                 return
-            pending, ticket = found
+            pending, ticket = admission
             self._handshakes += 1
             self._not_started.add(pending)
             self._tasks.spawn(self._handshake(pending, ticket))

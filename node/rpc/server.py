@@ -58,7 +58,7 @@ class Upload:
     def put(self, chunk: bytes | None) -> None:
         """Add the next chunk; None ends the upload."""
         self._chunks.put_nowait(chunk)
-        # Each chunk counts as a minimum size, because many empty ones use memory too.
+        # Each chunk is charged a fixed overhead, because empty chunks use memory too.
         self._bytes += _buffered_size(chunk)
         if not self._paused and self._bytes > UPLOAD_BYTES_HIGH:
             self._paused = True
@@ -105,9 +105,9 @@ class Call:
 
 
 class Feed:
-    """A stream without a task, since there may be tens of thousands: its source pushes the items.
+    """A stream whose source pushes the items. It has no task, because there may be tens of thousands of streams.
 
-    The source sets `on_close`, and `on_writable`, which is called when a slow peer has caught up.
+    The source sets two callbacks: `on_close`, and `on_writable`, which is called when a slow peer has caught up.
     """
 
     __slots__ = ("_call_id", "_connection", "on_close", "on_writable")

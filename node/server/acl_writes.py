@@ -72,8 +72,8 @@ def _with_secret(command: AclCommand, secret: str, secrets: TokenSecrets) -> Acl
 def to_outcome(applied: Applied) -> Outcome:
     """Convert a write's outcome to an RPC result."""
     refusal = applied.refusal
-    rendered = None if refusal is None else (refusal.code, refusal.message, refusal.http_status)
-    return {"index": applied.index, "value": applied.value, "refusal": rendered}
+    refusal_fields = None if refusal is None else (refusal.code, refusal.message, refusal.http_status)
+    return {"index": applied.index, "value": applied.value, "refusal": refusal_fields}
 
 
 def unwrap_outcome(reply: Outcome) -> Any:
@@ -145,7 +145,7 @@ class AclWrites:
 
 
 async def open_secrets(backend: Backend, token: str, sealed: Mapping[str, bytes]) -> dict[str, str]:
-    """Return secrets by name, if the caller's ``token`` may write tokens; from any node."""
+    """Decrypt secrets by name, if the caller's ``token`` may write tokens. Any node can call this."""
     return await call_verb(backend, OpenSecrets(token, dict(sealed))) if sealed else {}
 
 

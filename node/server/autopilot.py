@@ -50,7 +50,7 @@ def health(
 ) -> AutopilotHealth:
     """Return Consul's ``/v1/operator/autopilot/health`` from the leader's status.
 
-    `alive` reports whether a node's heartbeats arrive and `version` which version it runs. `names` has the servers'
+    `alive` reports whether a node's heartbeats arrive and `version` returns its version. `names` has the servers'
     node names by id, and `since` when each server's health last changed. A server is healthy if it follows the leader
     of this term, over a working connection, and has responded within `last_contact_max_s`.
     """

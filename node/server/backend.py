@@ -133,8 +133,10 @@ class ServerBackend:
         else:
             barrier.close()
             return None
-        found = self.reads.query(name, params)
-        return QueryResult(found.index, stamp.known_leader, stamp.last_contact_ms, found.value, "stale", stamp.index)
+        result = self.reads.query(name, params)
+        return QueryResult(
+            result.index, stamp.known_leader, stamp.last_contact_ms, result.value, "stale", stamp.index
+        )
 
     async def _read_locally(
         self, name: str, params: Mapping[str, Any], mode: ReadMode, remaining_s: float

@@ -75,8 +75,12 @@ def decide(
     `responses` and `failures` cover the other servers that were contacted: each one's status, or why it did not
     respond.
     """
-    states = {server: response for server, response in sorted(responses.items()) if response.stage == MEMBER}
-    cluster_ids = {response.cluster_id: server for server, response in states.items() if response.cluster_id}
+    servers_with_state = {
+        server: response for server, response in sorted(responses.items()) if response.stage == MEMBER
+    }
+    cluster_ids = {
+        response.cluster_id: server for server, response in servers_with_state.items() if response.cluster_id
+    }
     if own.stage == BOOTSTRAPPED:
         cluster_ids.setdefault(own.cluster_id, name)
     if len(cluster_ids) > 1:
@@ -86,13 +90,13 @@ def decide(
             f"the servers belong to different clusters ({listing}): stop the ones whose state you want to discard, "
             "and run `lictor operator raft recover` for each of them",
         )
-    if own.stage == BOOTSTRAPPED and states:
-        return Step("start", source=next(iter(states)))
-    for server, response in states.items():
+    if own.stage == BOOTSTRAPPED and servers_with_state:
+        return Step("start", source=next(iter(servers_with_state)))
+    for server, response in servers_with_state.items():
         if response.has_voter(name):
             return Step("rejoin", f"{server} has the cluster's state and knows {name} as a voter", server)
-    if states:
-        server = next(iter(states))
+    if servers_with_state:
+        server = next(iter(servers_with_state))
         return Step("join", f"{server} has the cluster's state, where {name} is new", server)
     if name not in initial_servers:
         return Step(

@@ -47,7 +47,7 @@ from raftstate.state.store import Store
 log = logging.getLogger("lictor.external")
 
 ESM_SERVICE = "consul-esm"
-"""While a service with this name or ``external-source`` is healthy, it runs the checks instead."""
+"""While a service with this name or this ``external-source`` is healthy, it runs the checks instead of the agents."""
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 3.0
 """Throttling of catalog reads, as in `node.server.monitored_nodes.MonitoredNodes`."""
 NO_PING_REASON = "no agent may send ICMP: allow it with the sysctl net.ipv4.ping_group_range"
@@ -116,7 +116,7 @@ class ExternalChecks:
         return not applied.unwrap()["Errors"]
 
     async def remove(self, request: RemoveInstance) -> bool:
-        """Deregister an instance whose check allows it."""
+        """Deregister an instance whose check is critical and sets ``DeregisterCriticalServiceAfter``."""
         check = self._assigned_to(request.node, request.check_id, request.by)
         allowed = check.definition.get("DeregisterCriticalServiceAfter")
         if not (check.service_id and allowed and check.status == CRITICAL):
@@ -184,8 +184,8 @@ def _assign_checks(
     unassigned_reason = f"the service {esm_service} runs it" if esm_service else NO_AGENT
     if is_set(node.meta, EXTERNAL_PROBE) and node.address:
         ping = checks_by_id.pop(NODE_HEALTH, None) or Check(node.node, NODE_HEALTH, "External Node Status", status="")
-        ping_needs = _PING | host_capabilities(node.address)
-        agent = assigner.checker_of(node.node, ping_needs) or assigner.checker_of(node.node, _PING)
+        ping_capabilities = _PING | host_capabilities(node.address)
+        agent = assigner.checker_of(node.node, ping_capabilities) or assigner.checker_of(node.node, _PING)
         yield _Assignment(ping, agent, "" if agent else NO_PING_REASON if default_checker else unassigned_reason)
     for check in checks_by_id.values():
         if is_runnable(check.definition):
@@ -200,8 +200,8 @@ def _checkers(store: Store) -> Iterator[Checker]:
     servers = {row.node for row in store.services.by_name.get(SERVER_SERVICE, {}).values()}
     for row in store.nodes.rows.values():
         if capabilities := capabilities_of(row.meta):
-            alive = store.checks.rows.get((row.node, SERF_HEALTH))
-            if alive is not None and alive.status == PASSING:
+            serf_check = store.checks.rows.get((row.node, SERF_HEALTH))
+            if serf_check is not None and serf_check.status == PASSING:
                 yield Checker(row.node, capabilities, row.node in servers)
 
 
@@ -218,13 +218,16 @@ def _healthy_esm(store: Store) -> str:
 
 
 def _versions(nodes: Iterable[_NodeChecks]) -> dict[str, str]:
-    """Return a version of each agent's assignment. They differ by server, so an agent refetches on failover."""
+    """Return the version of each agent's assignment.
+
+    Versions differ between servers, so an agent fetches its checks again when it moves to another server.
+    """
     totals: dict[str, int] = {}
     for node, checks in nodes:
         for check_id, item in checks.items():
             if item.agent:
-                state = hash((node.node, check_id, node.modify_index, item.check.modify_index))
-                totals[item.agent] = totals.get(item.agent, 1) + state
+                check_hash = hash((node.node, check_id, node.modify_index, item.check.modify_index))
+                totals[item.agent] = totals.get(item.agent, 1) + check_hash
     return {agent: f"{total & 0xFFFFFFFFFFFFFFFF:016x}" for agent, total in totals.items()}
 
 

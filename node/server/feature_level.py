@@ -61,10 +61,10 @@ class FeatureLevel:
         """Return the level that a command needs, if the cluster has not reached it."""
         if self._at_own_level:
             return None
-        reached = self.current
-        self._at_own_level = reached >= LEVEL
+        cluster_level = self.current
+        self._at_own_level = cluster_level >= LEVEL
         needed = needed_by_encoded(command) if isinstance(command, msgspec.Raw) else required_level(command)
-        return needed if needed.level > reached else None
+        return needed if needed.level > cluster_level else None
 
     async def require(self, needed: RequiredLevel) -> None:
         """Return once the cluster has reached a level. Raises Refused, naming the servers that do not support it."""
@@ -137,7 +137,7 @@ class FeatureLevel:
             await asyncio.sleep(CHECK_INTERVAL_S * random.uniform(0.5, 1.5))
 
     async def reach(self, request: RaiseFeatureLevel) -> int:
-        """Raise the level now if the other servers support it, and return this server's own. Raises Refused."""
+        """Raise the level now if all servers support it; return the level that this one supports. Raises Refused."""
         if self.current < request.level and (
             outdated := _describe_older_servers(await self._raise_level(), request.level)
         ):

@@ -69,7 +69,7 @@ async def leave_before_rejoin(node: NodeConfig, others: Sequence[NodeConfig], pe
 async def query_members(
     node: NodeConfig, others: Sequence[NodeConfig], peers: PeerConnections
 ) -> tuple[list[dict[str, Any]], list[str]]:
-    """Return the membership as confirmed by a quorum, and the errors from the servers tried before that."""
+    """Return the membership as confirmed by a quorum, and the errors from the servers that failed to report it."""
     failures: list[str] = []
     for other in others:
         try:

@@ -55,11 +55,11 @@ class KeyRepair:
         """Repair everything once; return whether all of it succeeded."""
         store = self._store()
         rows = [store.config_entries.rows[key] for key in store.config_entries.sanitized]
-        written = [await self._write(f"{row.kind} {row.name!r}", *self._entry_changes(row)) for row in rows]
-        return await self._repair_intentions(store) and all(written)
+        results = [await self._write(f"{row.kind} {row.name!r}", *self._entry_changes(row)) for row in rows]
+        return await self._repair_intentions(store) and all(results)
 
     async def _repair_intentions(self, store: Store) -> bool:
-        """Scan the intentions after a start, a restore or an upgrade: there are too many to scan on every check."""
+        """Repair the intentions. There are many, so they are scanned only after a start, a restore or an upgrade."""
         state, succeeded = (id(store), level_of(store)), True
         if state == self._scanned:
             return True
@@ -105,7 +105,9 @@ def _affected_certificates(row: ConfigEntry) -> tuple[str, ...]:
     """Return the fingerprints of the entry's certificates whose private keys it exposes."""
     texts = "\n".join(text for _, text in key_material.certificate_fields(row.kind, row.entry))
     keys = set(fingerprints.private_key_fingerprints(texts))
-    found = tuple(fingerprint for fingerprint in fingerprints.certificate_fingerprints(texts) if fingerprint in keys)
-    if not found and row.kind == INLINE_CERTIFICATE.name:  # the key is elsewhere in the entry, or has a passphrase
+    affected = tuple(
+        fingerprint for fingerprint in fingerprints.certificate_fingerprints(texts) if fingerprint in keys
+    )
+    if not affected and row.kind == INLINE_CERTIFICATE.name:  # the key is elsewhere in the entry, or has a passphrase
         return tuple(fingerprints.certificate_fingerprints(row.entry[CERTIFICATE_FIELD]))[:1]
-    return found
+    return affected

@@ -50,7 +50,7 @@ PROPOSE_TIMEOUT_S = 10.0
 PROPOSALS_MAX = 64
 """Maximum concurrent status changes: a rack failure affects many nodes at once."""
 SESSION_TTL_MULTIPLIER = 2.0
-"""Consul invalidates a session after one to two times its TTL. This is the upper end, which favors the holder."""
+"""Consul invalidates a session after one to two times its TTL. Lictor uses the maximum, which favors the holder."""
 
 
 class LeaderDuties:
@@ -135,7 +135,7 @@ class LeaderDuties:
 
     async def _run(self) -> None:
         loop = asyncio.get_running_loop()
-        next_slow = next_cleanup = 0.0
+        slow_tick_at = cleanup_at = 0.0
         while True:
             self._wake.clear()
             if not self._replica.is_leader:
@@ -145,14 +145,14 @@ class LeaderDuties:
             try:
                 if not self.leading:
                     await self._establish_leadership()
-                    next_slow = loop.time() + SLOW_TICK_S
+                    slow_tick_at = loop.time() + SLOW_TICK_S
                 self._tick(loop.time())
-                if loop.time() >= next_slow:
-                    next_slow = loop.time() + SLOW_TICK_S
+                if loop.time() >= slow_tick_at:
+                    slow_tick_at = loop.time() + SLOW_TICK_S
                     await self._authority.retire_old_roots()
                     await self._delete_expired_tokens()
-                if loop.time() >= next_cleanup:
-                    next_cleanup = loop.time() + CLEANUP_TICK_S
+                if loop.time() >= cleanup_at:
+                    cleanup_at = loop.time() + CLEANUP_TICK_S
                     await self._remove_dead_server(loop.time())
             except (NodeError, RaftError) as error:
                 log.warning("leader: %s", error)

@@ -57,7 +57,7 @@ class LeaderRoute:
         return next((member.address for member in self._replica.members() if member.id == server), None)
 
     def lost_quorum(self) -> str:
-        """Describe the servers that are down if the rest cannot elect a leader; otherwise return ""."""
+        """If too many servers are down to elect a leader, return a description of them; otherwise return ""."""
         try:
             voters = {member.id for member in self._replica.members() if member.voter}
         except RaftError:
@@ -86,7 +86,7 @@ class LeaderRoute:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_s
         outcome_unknown = maybe_sent
-        busy = failures = 0
+        busy_attempts = failures = 0
         quorum_check_at = loop.time() + NO_QUORUM_WAIT_S
         while (remaining_s := deadline - loop.time()) > 0:
             self._changed.clear()
@@ -97,8 +97,8 @@ class LeaderRoute:
             except (RaftError, NodeError) as error:
                 failure = translate(error) if isinstance(error, RaftError) else error
             if isinstance(failure, Busy):
-                busy += 1
-                if busy >= BUSY_ATTEMPTS_MAX:
+                busy_attempts += 1
+                if busy_attempts >= BUSY_ATTEMPTS_MAX:
                     raise UnknownOutcome() if outcome_unknown else failure
             elif isinstance(failure, (UnknownOutcome, TimedOut, Unreachable)):
                 outcome_unknown = outcome_unknown or write
@@ -109,9 +109,11 @@ class LeaderRoute:
                 raise failure
             if forwarded:
                 raise failure
-            if loop.time() >= quorum_check_at and (lost := self.lost_quorum()):
+            if loop.time() >= quorum_check_at and (outage := self.lost_quorum()):
                 raise (
-                    UnknownOutcome() if outcome_unknown else NoLeader(f"No cluster leader: {lost}", lost_quorum=True)
+                    UnknownOutcome()
+                    if outcome_unknown
+                    else NoLeader(f"No cluster leader: {outage}", lost_quorum=True)
                 )
             failures += 1
             await self._back_off(failures, deadline - loop.time())

@@ -12,7 +12,7 @@ from raftstate.model.request_limits import LimitShare
 
 REPORT_INTERVAL_S = 0.5
 AGENTS_PER_S = 500
-"""The total rate of reports; with more agents, each reports less often."""
+"""The maximum total rate of reports. With more agents, each reports less often."""
 EXPIRY_INTERVAL_S = 5.0
 
 
@@ -42,7 +42,7 @@ class SharedLimits:
             self._shares.record(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, demands, now)
         shares: dict[str, tuple[LimitShare, ...]] = {}
         for sidecar, worker in workers:
-            found = self._shares.of(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, now)
-            worker_shares = (msgspec.structs.replace(item, worker=worker) for item in found)
+            allocation = self._shares.of(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, now)
+            worker_shares = (msgspec.structs.replace(item, worker=worker) for item in allocation)
             shares[sidecar] = (*shares.get(sidecar, ()), *worker_shares)
         return LimitAllocation(shares=shares, every_s=max(REPORT_INTERVAL_S, len(self._agents) / AGENTS_PER_S))

@@ -29,8 +29,8 @@ GRACE_S_MAX = 60.0
 class GracePeriod:
     """Grace period for agents without heartbeats while servers are overloaded: they may be waiting to connect.
 
-    Anyone on the network can overload a server, so the period is bounded: after `GRACE_S_MAX` missing heartbeats
-    count again, and no grace is given for an equal period.
+    Anyone on the network can overload a server, so the period is bounded: it ends after `GRACE_S_MAX`, and no
+    new one starts until that much time has passed again.
     """
 
     def __init__(self, ttl_s: float) -> None:

@@ -127,10 +127,10 @@ class Logins:
     async def logout(self, request: Logout) -> bool:
         """Delete the caller's own token, if it comes from a login. Raises Refused (403)."""
         secret = request.token
-        found = await self._backend.query("acl.token", {"secret_hash": hash_secret(secret)})
-        if not secret or found.raw is None:
+        result = await self._backend.query("acl.token", {"secret_hash": hash_secret(secret)})
+        if not secret or result.raw is None:
             raise Refused(NOT_FOUND, http_status=403)
-        row = found.decode(Token)
+        row = result.decode(Token)
         if not row.auth_method:
             raise Refused("Permission denied: token wasn't created via login", http_status=403)
         (await self._backend.apply(c.DeleteToken(row.accessor_id))).unwrap()
@@ -139,10 +139,10 @@ class Logins:
     # -- helpers ---------------------------------------------------------------------------------------------------
 
     async def _get_method(self, name: str, http_status: int = 403) -> AuthMethod:
-        found = await self._backend.query("acl.auth_method", {"name": name})
-        if found.raw is None:
+        result = await self._backend.query("acl.auth_method", {"name": name})
+        if result.raw is None:
             raise Refused(f"{NOT_FOUND}: auth method {name[:80]!r} not found", http_status=http_status)
-        return found.decode(AuthMethod)
+        return result.decode(AuthMethod)
 
     def _provider(self, method: AuthMethod) -> Provider:
         existing = self._providers.get(method.name)
@@ -167,8 +167,8 @@ class Logins:
         accessor_id, secret = str(uuid.uuid4()), str(uuid.uuid4())
         expires = ""
         if method.max_token_ttl_s:
-            at = utc_now() + datetime.timedelta(seconds=method.max_token_ttl_s)
-            expires = at.isoformat().replace("+00:00", "Z")
+            expires_at = utc_now() + datetime.timedelta(seconds=method.max_token_ttl_s)
+            expires = expires_at.isoformat().replace("+00:00", "Z")
         row = Token(
             accessor_id,
             hash_secret(secret),

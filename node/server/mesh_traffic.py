@@ -47,7 +47,7 @@ log = logging.getLogger("lictor.server")
 WATCHED_INTERVAL_S, IDLE_INTERVAL_S = 2.0, 15.0
 """An agent's report interval while a client is watching, and otherwise."""
 AGENTS_PER_S = 500
-"""The total rate of reports; with more agents, each reports less often."""
+"""The maximum total rate of reports. With more agents, each reports less often."""
 WATCHER_TTL_S = 15.0
 """How long a client counts as watching after its last request."""
 STALE_AFTER_S = 3 * IDLE_INTERVAL_S
@@ -99,7 +99,7 @@ class MeshTraffic:
         self._history = History(time.time())
         self._watched_until = 0.0
         self._waiting: dict[str, asyncio.Event] = {}
-        """By node: set to release the held response to its report."""
+        """An event for each node. Setting it releases the held response to that node's report."""
         self.taps = Taps(self._release_all)
         self.probes = Probes(self._release_one)
         self._gathering: asyncio.Task[dict[str, Any]] | None = None
@@ -124,15 +124,15 @@ class MeshTraffic:
         if previous is not None and self._now() - previous.at < STALE_AFTER_S:
             self._history.record(previous.report, report, time.time())
         self._reports[node] = _LastReport(self._now(), report)
-        changed = self._waiting[node] = asyncio.Event()
+        release = self._waiting[node] = asyncio.Event()
         try:
             if not self.probes.has_pending(node):
                 async with asyncio.timeout(self._report_interval_s()):
-                    await changed.wait()
+                    await release.wait()
         except TimeoutError:
             pass
         finally:
-            if self._waiting.get(node) is changed:
+            if self._waiting.get(node) is release:
                 del self._waiting[node]
         return ReportInstructions(self._report_interval_s(), self.taps.active(), self.probes.pop_pending(node))
 
@@ -148,11 +148,11 @@ class MeshTraffic:
 
     def _release_one(self, node: str) -> None:
         """Release the held response of one agent."""
-        if (changed := self._waiting.get(node)) is not None:
-            changed.set()
+        if (release := self._waiting.get(node)) is not None:
+            release.set()
 
     async def traffic(self, params: dict[str, Any]) -> Any:
-        """Return the traffic of the mesh; with ``own`` set, what this server's agents have reported."""
+        """Return the traffic of the mesh. If ``own`` is set, return only the reports of this server's agents."""
         first_watcher = self._now() >= self._watched_until
         self._watched_until = self._now() + WATCHER_TTL_S
         if first_watcher:
@@ -176,7 +176,7 @@ class MeshTraffic:
         return routes_by_gateway((report for _, report in self._latest[0]), str(params.get("gateway", "")))
 
     async def history(self, params: dict[str, Any]) -> ServiceHistory | HistoryPart:
-        """Return the last hour of a ``service``; with ``own`` set, the part that this server has recorded."""
+        """Return a ``service``'s traffic in the last hour. If ``own`` is set, return only this server's part."""
         service = str(params.get("service", ""))
         own = self._history.part(service)
         if params.get("own") is True:
@@ -195,10 +195,10 @@ class MeshTraffic:
         requests = [
             self._query_server(*server, TRAFFIC, {"own": True}, list[_Row]) for server in self._other_servers()
         ]
-        found = await asyncio.gather(*requests)
+        responses = await asyncio.gather(*requests)
         started_at = self._now()
         latest: dict[str, _Row] = {}
-        for row in self._local_rows() + [row for rows in found for row in rows or ()]:
+        for row in self._local_rows() + [row for rows in responses for row in rows or ()]:
             # An agent that moved to another server leaves its last report here.
             if row.node not in latest or row.age_s < latest[row.node].age_s:
                 latest[row.node] = row
@@ -258,8 +258,8 @@ class MeshTraffic:
                     return reply
             return AgentProbeReply()
         finally:
-            for item in requests:
-                item.cancel()
+            for task in requests:
+                task.cancel()
 
     def _other_servers(self) -> list[tuple[str, str]]:
         return [server for server in self._servers() if server[0] != self._node]

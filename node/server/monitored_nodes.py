@@ -8,7 +8,7 @@ from raftstate.model.catalog import CRITICAL, SERF_HEALTH
 from raftstate.state.store import Store
 
 PAUSE_FACTOR, PAUSE_S_MAX = 200, 1.0
-"""The pause between reads, as a multiple of the last read's duration: at most half a percent of a core."""
+"""The pause between reads: a multiple of the last read's duration (so reads use 0.5% of a core), and its maximum."""
 
 
 class MonitoredNodes:

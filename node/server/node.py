@@ -235,7 +235,7 @@ class ServerNode:
         self._running = True
         log.info("server: %s is listening for its peers at %s", node.name, node.rpc_endpoint)
 
-    # -- components------------------------------------------------------------------------------------------------
+    # -- components -----------------------------------------------------------------------------------------------
 
     def _make_transport(self, cluster: ClusterConfig) -> TlsPeerTransport:
         config, member = self.config, self._member
@@ -489,8 +489,8 @@ class ServerNode:
 
     async def _query_locally(self, query: str, params: dict[str, Any]) -> Any:
         """Read this server's state, as builtins, without waiting."""
-        found = self.backend.reads.query(query, params)
-        return msgspec.to_builtins(found.value, builtin_types=(bytes,))
+        result = self.backend.reads.query(query, params)
+        return msgspec.to_builtins(result.value, builtin_types=(bytes,))
 
     async def _collect_garbage(self) -> None:
         """Run an occasional full garbage collection. It takes 0.5 s with a large state, so the leader skips it."""

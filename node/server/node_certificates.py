@@ -85,9 +85,9 @@ class NodeCertificates:
             self._row, self._ca, self._version = row, None, ""
             if row is not None and row.value:
                 try:
-                    found = NodeCa.unsealed(row.value, self._cluster_key)
-                    if self._trusts(found):
-                        self._ca, self._version = found, found.version
+                    stored_ca = NodeCa.unsealed(row.value, self._cluster_key)
+                    if self._trusts(stored_ca):
+                        self._ca, self._version = stored_ca, stored_ca.version
                 except (SealError, PkiError) as error:
                     log.warning("node CA: %s", error)
         return self._ca
@@ -108,11 +108,11 @@ class NodeCertificates:
             return
         replaced = self._row
         ca = await asyncio.to_thread(NodeCa.from_files, self._files)
-        if await self._write(ca, replaced):  # otherwise another server was first
+        if await self._write(ca, replaced):  # fails if another server shared its key first
             log.info("node CA: the servers now issue and renew node certificates")
 
     async def _write(self, ca: NodeCa, replaced: KVEntry | None) -> bool:
-        """Compare and set the state; return False if it no longer equals `replaced`."""
+        """Store the CA with a check-and-set. Return False if the stored row is no longer `replaced`."""
         index = replaced.modify_index if replaced is not None else 0
         return bool((await self._apply(KVCas(KEY, ca.sealed(self._cluster_key), index))).unwrap())
 

@@ -143,15 +143,15 @@ class OperatorVerbs:
             raise BadRequest(f"{request.verb} needs id or address")
         members = self._replica.members()
         if request.id:
-            found = [member for member in members if member.id == self._id_of(request.id)]
+            matches = [member for member in members if member.id == self._id_of(request.id)]
         else:
-            found = [member for member in members if member.address == request.address]
-        if not found and request.asked:
+            matches = [member for member in members if member.address == request.address]
+        if not matches and request.asked:
             return  # an earlier attempt, whose response was lost, already removed it
-        if not found:
+        if not matches:
             known = ", ".join(f"{member.id} ({member.address})" for member in members)
             raise Refused(f"no such server in the raft configuration, which has {known}", http_status=404)
-        await self._replica.membership.remove(found[0].id)
+        await self._replica.membership.remove(matches[0].id)
 
     async def _leave(self, request: v.Leave) -> None:
         """Return only once a quorum confirms that this server's removal is committed."""
@@ -160,13 +160,13 @@ class OperatorVerbs:
 
     async def _transfer_leader(self, request: v.TransferLeader) -> None:
         target = self._id_of(request.id) if request.id else None
-        known = [member.id for member in self._replica.members() if member.voter]
-        if target is not None and target not in known:
-            raise Refused(f"{target!r} is not a voter; the voters are: {', '.join(known)}", http_status=400)
+        voters = [member.id for member in self._replica.members() if member.voter]
+        if target is not None and target not in voters:
+            raise Refused(f"{target!r} is not a voter; the voters are: {', '.join(voters)}", http_status=400)
         # The connection to the old leader closes when it steps down, so an attempt whose response was lost may have
         # succeeded. Repeating it on the new leader would move leadership back.
-        moved = target is None and request.asked not in ("", self._replica.id)
-        if not moved and target != self._replica.leader:
+        already_transferred = target is None and request.asked not in ("", self._replica.id)
+        if not already_transferred and target != self._replica.leader:
             await self._replica.membership.transfer_leadership(target)
 
     async def _autopilot_health(self, request: v.GetAutopilotHealth) -> v.AutopilotHealth:

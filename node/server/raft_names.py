@@ -30,24 +30,24 @@ def stored_members(journal: Journal, snapshots: SnapshotStore) -> tuple[Member, 
 
 def local_raft_id(node: NodeConfig, members: Iterable[Member]) -> str:
     """Return this server's Raft ID, and save it in its data directory. Raises OSError."""
-    found = certified_name(node.data_dir)
-    if not found:
-        ids = {member.id: member.address for member in members}
-        at_this_address = [id for id, address in ids.items() if address == node.rpc_endpoint]
-        found = at_this_address[0] if node.name not in ids and len(at_this_address) == 1 else node.name
-        store_certified_name(node.data_dir, found)
-    return found
+    raft_id = certified_name(node.data_dir)
+    if not raft_id:
+        address_by_id = {member.id: member.address for member in members}
+        at_this_address = [id for id, address in address_by_id.items() if address == node.rpc_endpoint]
+        raft_id = at_this_address[0] if node.name not in address_by_id and len(at_this_address) == 1 else node.name
+        store_certified_name(node.data_dir, raft_id)
+    return raft_id
 
 
 def with_raft_ids(config: ClusterConfig, node: NodeConfig, local_id: str, members: Iterable[Member]) -> ClusterConfig:
     """Return the configuration with its servers named by Raft ID. ``local_id``: the ID of `node`."""
-    ids = {member.id: member.address for member in members}
-    id_by_address = {address: id for id, address in ids.items()}
+    address_by_id = {member.id: member.address for member in members}
+    id_by_address = {address: id for id, address in address_by_id.items()}
 
     def id_of(server: NodeConfig) -> str:
         if server.name == node.name:
             return local_id
-        return server.name if server.name in ids else id_by_address.get(server.rpc_endpoint, server.name)
+        return server.name if server.name in address_by_id else id_by_address.get(server.rpc_endpoint, server.name)
 
     servers = {id_of(server): msgspec.structs.replace(server, name=id_of(server)) for server in config.servers()}
     return msgspec.structs.replace(config, nodes=servers)

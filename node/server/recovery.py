@@ -42,10 +42,10 @@ def recover(config: ClusterConfig, node: NodeConfig) -> Path | None:
 
 
 async def _require_quorum_without(config: ClusterConfig, node: NodeConfig, *, configured_name: str) -> None:
-    """Check that the other servers have a leader and a quorum without this one; otherwise its data may still be
-    needed.
+    """Check that the other servers have a leader and a quorum without this one.
 
-    ``node`` has the server's Raft ID as its name; ``configured_name`` is its name in the cluster file.
+    If they do not, this server's data may still be needed. ``node`` has the server's Raft ID as its name;
+    ``configured_name`` is its name in the cluster file.
     """
     others = [server for server in config.servers() if server.name != configured_name]
     if not others:

@@ -39,7 +39,10 @@ class MarkerDamaged(NodeError):
 
 
 class Marker(msgspec.Struct, frozen=True, rename="pascal"):
-    """`aside`: the new name of the damaged directory, next to the Raft directory; empty if there was none."""
+    """The progress of a rejoin.
+
+    `aside` is the new name of the damaged directory, next to the Raft directory. It is empty if there was none.
+    """
 
     stage: str
     aside: str = ""

@@ -118,7 +118,7 @@ class ServerRpc:
         return await self._backend.writes.apply_raw(request, call.remaining_s())
 
     def apply_directly(self, call: Call, reply: Reply) -> bool:
-        """Handle a write without a task if this server is the leader. It waits only for a quorum's disks."""
+        """Handle a write without a task if this server is the leader. The write then waits only to be committed."""
         if not self._backend.replica.is_leader:
             return False
         request = decode(call.body, ApplyRequest)
@@ -137,8 +137,8 @@ class ServerRpc:
             return await self._backend.query_leader(request, forwarded=True)
         mode = protocol.read_mode(request.mode)
         if (access := self._access_of(call)) is not None:
-            readable = await access.read(call.peer.node, request.token, request.name, request.params)
-            if readable is not None:
+            row_filter = await access.read(call.peer.node, request.token, request.name, request.params)
+            if row_filter is not None:
                 return await self._query_filtered(access, call.peer.node, request, mode)
         if mode == READ_MODES[1]:
             await self._backend.catch_up(request.seen_index)
@@ -159,9 +159,11 @@ class ServerRpc:
         result = await self._backend.query(
             request.name, request.params, mode=mode, min_index=request.min_index, wait_s=request.wait_s
         )
-        readable = await access.read(node, request.token, request.name, request.params)  # check again after the wait
-        if readable is not None:
-            rows = readable(result.raw)
+        row_filter = await access.read(
+            node, request.token, request.name, request.params
+        )  # check again after the wait
+        if row_filter is not None:
+            rows = row_filter(result.raw)
             result = replace(result, raw=rows, filtered=len(rows) < len(result.raw or ()), _builtins=msgspec.UNSET)
         return self._backend.encode_reply(result)
 
@@ -206,8 +208,8 @@ class ServerRpc:
         if request.verb == Block.verb:
             raise BadRequest("faults must be set through each node's own API, not over RPC")
         access = self._access_of(call)
-        checked = call.peer.role == SERVER or (access is not None and access.is_checked(request.token))
-        if request.verb == CreateJoinToken.verb and request.params.get("role") == SERVER and not checked:
+        is_authorized = call.peer.role == SERVER or (access is not None and access.is_checked(request.token))
+        if request.verb == CreateJoinToken.verb and request.params.get("role") == SERVER and not is_authorized:
             # Otherwise an agent's certificate could be traded for a server's, and for the cluster key.
             raise Refused(
                 "without ACLs, a join token for a server must be created on a server: point -http-addr at one",
@@ -299,7 +301,7 @@ class ServerRpc:
         """Record the heartbeat of one node.
 
         If the catalog has another host's node ID under this name, only that host's heartbeats count. Once that host
-        fails and becomes critical, this one can take over the name.
+        fails and becomes critical, the new host can take over the name.
         """
         row = self._backend.replica.machine.store.nodes.rows.get(node)
         if row is not None and row.id and node_id and row.id != node_id:

@@ -46,8 +46,10 @@ OTHERS_WAIT_S = 3.0
 
 
 class RaftStartup:
-    """Starts one server's replica. `start` starts it if the disk has cluster state; `complete` does the rest in the
-    background."""
+    """Starts one server's replica.
+
+    `start` starts it if the disk has cluster state. `complete` does the rest in the background.
+    """
 
     def __init__(
         self,
@@ -106,15 +108,17 @@ class RaftStartup:
 
     async def _bootstrap_or_join(self) -> None:
         loop = asyncio.get_running_loop()
-        started_at, logged_at, logged = loop.time(), 0.0, ""
+        started_at, logged_at, logged_reason = loop.time(), 0.0, ""
         while self._status.stage in (EMPTY, BOOTSTRAPPED):
             step = await self._next_step(loop.time() - started_at)
             self._replica.wait_reason = step.reason
             if step.action == "wait":
                 now = loop.time()
-                if now - started_at > LOG_AFTER_S and (step.reason != logged or now - logged_at > LOG_INTERVAL_S):
+                if now - started_at > LOG_AFTER_S and (
+                    step.reason != logged_reason or now - logged_at > LOG_INTERVAL_S
+                ):
                     log.warning("server: %s is waiting: %s", self._node.name, step.reason)
-                    logged, logged_at = step.reason, now
+                    logged_reason, logged_at = step.reason, now
                 await asyncio.sleep(
                     FAST_POLL_INTERVAL_S if now - started_at < FAST_POLL_PERIOD_S else SLOW_POLL_INTERVAL_S
                 )
@@ -166,7 +170,7 @@ class RaftStartup:
                 BootstrapStatus,
             )
         except BadRequest:
-            # Version 0.1.0 does not know this RPC. Such a server has cluster state from its first start on.
+            # Version 0.1.0 does not know this RPC. Such a server always has cluster state.
             body = await connection.call(OPERATOR, encode(OperatorRequest(GetRaftStatus.verb)), QUERY_TIMEOUT_S)
             rows = msgspec.msgpack.decode(body)["members"]
             return BootstrapStatus(

@@ -96,7 +96,7 @@ class ServerWrites:
         self.newest_index = 0
         """The highest index of this server's own writes."""
         self.newest_grant_index = 0
-        """The highest index of those that may have changed a token's permissions."""
+        """The highest index of this server's own writes that may have changed a token's permissions."""
         self.admission = Admission(lambda: replica.machine.store)
         self._tasks = Tasks("writes")
         self._loop = asyncio.get_running_loop()

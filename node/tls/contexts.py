@@ -19,8 +19,7 @@ from raftstate.model.levels import RAFT_PROTOCOLS
 
 ALPN_RAFT, ALPN_RPC = "lictor-raft/1", "lictor-rpc/1"
 ALPN_PEER = "lictor-peer/1"
-"""Offered by servers in addition to their protocol, and never selected. It puts them in the servers' handshake queue.
-"""
+"""An extra ALPN value that servers offer. It is never selected, but puts them in the servers' handshake queue."""
 ALPN_CLUSTER = "lictor-cluster/"
 """Prefix of an ALPN value that carries the node's cluster ID. It is never selected; a server of another cluster
 rejects the connection. Servers of version 0.1.0 ignore it."""

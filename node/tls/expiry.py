@@ -1,5 +1,7 @@
-"""Reads a certificate's validity period and issuer, and the version of a CA bundle, without the cryptography package,
-which would cost an agent 7 MiB."""
+"""Reads a certificate's validity period and issuer, and the version of a CA bundle.
+
+It does not use the cryptography package, which would cost an agent 7 MiB.
+"""
 
 from __future__ import annotations
 
@@ -29,14 +31,14 @@ class Summary:
 
 
 def read_certificates(path: Path) -> list[bytes]:
-    """Return the certificates of a PEM file, DER. Raises PkiError."""
+    """Return the certificates of a PEM file in DER format. Raises PkiError."""
     try:
-        found = [ssl.PEM_cert_to_DER_cert(text) for text in _PEM.findall(path.read_text())]
+        certificates = [ssl.PEM_cert_to_DER_cert(text) for text in _PEM.findall(path.read_text())]
     except (OSError, ValueError) as error:
         raise PkiError(f"certificate {path} cannot be read: {error}") from None
-    if not found:
+    if not certificates:
         raise PkiError(f"{path} holds no certificate")
-    return found
+    return certificates
 
 
 def summary_of(path: Path) -> Summary:

@@ -13,8 +13,9 @@ from node.tls.pem_files import KeyPair, read_key_pair, trust_file
 class AlertingTls(ssl.SSLObject):
     """The server side of a TLS connection that sends an alert if the client certificate is missing or rejected.
 
-    When a handshake fails, asyncio closes the connection without sending OpenSSL's alert. It does send it if the
-    handshake appears to be waiting for the client, which then closes. If the client sends more, the error is raised.
+    When a handshake fails, asyncio closes the connection without sending OpenSSL's alert. So this class pretends that
+    the handshake is waiting for the client. Then asyncio sends the alert, and the client closes the connection. If
+    the client sends more data instead, the original error is raised.
     """
 
     _failure: ssl.SSLError | None = None

@@ -27,7 +27,7 @@ SEAL_ID = "node-ca"
 
 
 class NodeCa(msgspec.Struct, frozen=True):
-    """The state of the CA. The first of the trusted certificates signs."""
+    """The state of the CA. The first trusted certificate is the one that signs node certificates."""
 
     trusted: tuple[str, ...]
     """Certificates, PEM."""

@@ -53,7 +53,7 @@ def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
     if error is None:
         return pair
     if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
-        others = [found[0] for found in _BLOCK[CERTIFICATE].finditer(pair.certificate)][1:]
+        others = [match[0] for match in _BLOCK[CERTIFICATE].finditer(pair.certificate)][1:]
         if any(KeyPair(other, pair.key).problem() is None for other in others):
             raise PkiError(
                 f"{certificate}: the first certificate must be the one for {key}, followed by the CA certificates"

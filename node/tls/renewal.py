@@ -51,7 +51,7 @@ class CertificateRenewal:
         self._warned_on: datetime.date | None = None
 
     def use(self, node: str) -> None:
-        """Switch to renewing the certificate with this name."""
+        """Renew the certificate of this node name from now on."""
         self._node, self.version = node, adopted_trust_version(self._files, node)
         self._wake.set()
 
@@ -88,10 +88,10 @@ class CertificateRenewal:
 
     def _is_due(self) -> bool:
         try:
-            found = summary_of(self._files.cert(self._node))
+            summary = summary_of(self._files.cert(self._node))
         except PkiError:
             return True
-        renew_at = found.not_before + (found.not_after - found.not_before) * RENEWAL_FRACTION
+        renew_at = summary.not_before + (summary.not_after - summary.not_before) * RENEWAL_FRACTION
         return self.version != self._announced or utc_now() >= renew_at
 
     async def _renew(self) -> None:

@@ -73,8 +73,8 @@ def _access_log(sidecar: SidecarSelf, extra: Rule) -> list[Rule]:
     if text := settings.get("TextFormat"):
         log_format: Rule = {"text_format_source": {"inline_string": f"{text}".rstrip("\n") + "\n"}}
     else:
-        provided = settings.get("JSONFormat")
-        log_format = {"json_format": json.loads(provided) if provided else _DEFAULT_FORMAT}
+        json_format = settings.get("JSONFormat")
+        log_format = {"json_format": json.loads(json_format) if json_format else _DEFAULT_FORMAT}
     config = typed(_LOGGER_TYPES.get(kind, _STDOUT), log_format=log_format)
     if kind == "file":
         config["path"] = str(settings.get("Path") or "")

@@ -25,7 +25,7 @@ from raftstate.model.intention import WILDCARD
 CHAINS_MAX = 256
 """Maximum number of callers with their own chain. Others share their service's chain, or the common one."""
 DEREGISTERED_CHAINS_MAX = 64
-"""How many of those may be instances that no longer exist."""
+"""Maximum number of chains for instances that no longer exist."""
 STATE_BYTES_MAX = 1 << 20
 """Maximum uncompressed size of the state that an Envoy may send from an earlier stream."""
 _ALLOW_ALL = frozenset({'{"any": true}'})
@@ -80,9 +80,10 @@ class CallerAccess:
         return min((self._rules[source] for source in sources if source in self._rules), default=(0, frozenset()))[1]
 
     def identities(self, caller: Caller, before: CallerAccess | None = None) -> Iterable[rbac.Source]:
-        """Return a caller's identities that intentions or revocations may treat differently, now or in ``before``.
+        """Return the identities within a caller that intentions or revocations may treat differently.
 
-        An instance ID without a service applies to every service, so the names in both snapshots are combined.
+        The names in this snapshot and in ``before`` are combined, because an instance ID without a service applies to
+        every service.
         """
         if caller.instance:
             return [(caller.service, caller.instance)]
@@ -181,16 +182,16 @@ class FilterChains:
         admitted = dict.fromkeys([*access.services(), *(item for item in wildcard_services if access.admits(item))])
         current = dict.fromkeys(Caller(item, "") for item in admitted)
         current |= dict.fromkeys(Caller(item, name) for item in admitted for name in sorted(instances.get(item, ())))
-        retained, removed = [], []
+        retained, deregistered = [], []
         for chain in self._chains:
             if chain in current or (
                 chain.service and chain.service not in instances and access.admits(chain.service)
             ):
                 retained.append(chain)
             elif chain.service and access.admits(chain.service):
-                removed.append(chain)
-        found = dict.fromkeys([DEFAULT_CALLER, *retained, *current, *removed[-DEREGISTERED_CHAINS_MAX:]])
-        return dict.fromkeys(list(found)[:CHAINS_MAX])
+                deregistered.append(chain)
+        callers = dict.fromkeys([DEFAULT_CALLER, *retained, *current, *deregistered[-DEREGISTERED_CHAINS_MAX:]])
+        return dict.fromkeys(list(callers)[:CHAINS_MAX])
 
     def _drain(self, callers: Iterable[Caller]) -> None:
         drained = list(callers)
@@ -212,10 +213,10 @@ class FilterChains:
         The digests reveal access that was revoked meanwhile, and those connections are closed. Returns whether the
         state is valid.
         """
-        found = _unpack(state)
-        if found is None:
+        unpacked = _unpack(state)
+        if unpacked is None:
             return False
-        counter, rows = found
+        counter, rows = unpacked
         existing = self._chains
         self._counter = max(counter, self._counter)
         self._chains = {Caller(service, instance): generation for service, instance, generation, _ in rows}

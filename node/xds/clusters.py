@@ -37,8 +37,8 @@ def local_app(snapshot: Snapshot) -> Rule:
     """Return the local app's cluster. It has no endpoints if the app has no port."""
     sidecar = snapshot.self
     timeout = {"connect_timeout": configured_timeout(sidecar, "local_connect_timeout_ms", CONNECT_TIMEOUT_S)}
-    if (provided := custom_message(sidecar, "envoy_local_cluster_json")) is not None:
-        return {**timeout, **provided, "name": types.LOCAL_APP}
+    if (custom_cluster := custom_message(sidecar, "envoy_local_cluster_json")) is not None:
+        return {**timeout, **custom_cluster, "name": types.LOCAL_APP}
     cluster = _static_cluster(types.LOCAL_APP, sidecar.local_address, sidecar.local_port, http=True)
     return {**cluster, **timeout, "circuit_breakers": local_app_circuit_breakers(sidecar)}
 
@@ -77,13 +77,13 @@ def upstream_clusters(
                 name, [upstream.service or UNMATCHABLE_SERVICE], upstream, snapshot, settings, check_address
             )
         }
-    found = {}
+    clusters = {}
     for node_name, node in plan.resolvers(upstream.plan).items():
-        item = plan.node_cluster(name, node_name)
+        resolver_cluster = plan.node_cluster(name, node_name)
         services = plan.services(upstream.plan, node) or [UNMATCHABLE_SERVICE]
         settings = ClusterSettings(upstream, snapshot.self, node)
-        found[item] = _cluster(item, services, upstream, snapshot, settings, check_address)
-    return found
+        clusters[resolver_cluster] = _cluster(resolver_cluster, services, upstream, snapshot, settings, check_address)
+    return clusters
 
 
 def _cluster(
@@ -128,7 +128,7 @@ def _cluster(
 
 def _health_check_fields(check_address: HealthCheckAddress, outlier_detection: Rule) -> Rule:
     """Return the cluster fields that close an endpoint's connections only when its health check fails."""
-    failures = "consecutive_local_origin_failure"
+    threshold_key = "consecutive_local_origin_failure"
     check = {
         "timeout": "86400s",  # the agent responds sooner
         "interval": seconds(CHECK_INTERVAL_S),
@@ -145,7 +145,8 @@ def _health_check_fields(check_address: HealthCheckAddress, outlier_detection: R
         "close_connections_on_host_health_failure": True,
         # Ejection also closes an instance's connections, so it requires more than one or two failures. A call has
         # enough attempts to get past an instance that is being ejected (listeners.CONNECT_ATTEMPTS_MAX).
-        "outlier_detection": outlier_detection | {failures: max(outlier_detection[failures], EJECTION_FAILURES_MIN)},
+        "outlier_detection": outlier_detection
+        | {threshold_key: max(outlier_detection[threshold_key], EJECTION_FAILURES_MIN)},
     }
 
 
@@ -185,7 +186,7 @@ def _load_assignment(
     withdrawn_by_key: Mapping[Key, WithdrawnEndpoint],
 ) -> Rule:
     """Return a cluster's endpoints in descending priority, without revoked instances."""
-    found: Rule = {"cluster_name": name}
+    assignment: Rule = {"cluster_name": name}
     rows: list[Rule] = []
     usable = [
         [
@@ -206,10 +207,10 @@ def _load_assignment(
             ]
             rows.append({"priority": len(rows), "lb_endpoints": endpoints})
     if rows:
-        found["endpoints"] = rows
+        assignment["endpoints"] = rows
     if factor:
-        found["policy"] = {"overprovisioning_factor": factor}
-    return found
+        assignment["policy"] = {"overprovisioning_factor": factor}
+    return assignment
 
 
 def _endpoint(instance: Endpoint, cluster: str, check_address: HealthCheckAddress | None, *, withdrawn: bool) -> Rule:
@@ -220,12 +221,12 @@ def _endpoint(instance: Endpoint, cluster: str, check_address: HealthCheckAddres
             "address": address(check_address.address, check_address.port),
             "hostname": withdrawn_endpoints.label(cluster, key_of(instance)),
         }
-    matched: Rule = {"withdrawn": True} if withdrawn else {"service": instance.service}
+    socket_match: Rule = {"withdrawn": True} if withdrawn else {"service": instance.service}
     return {
         "endpoint": endpoint,
         "health_status": "HEALTHY" if instance.healthy and not withdrawn else "UNHEALTHY",
         "load_balancing_weight": min(max(instance.weight, 1), WEIGHT_MAX),
-        "metadata": {"filter_metadata": {"lictor": identity, "envoy.transport_socket_match": matched}},
+        "metadata": {"filter_metadata": {"lictor": identity, "envoy.transport_socket_match": socket_match}},
     }
 
 

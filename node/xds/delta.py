@@ -26,7 +26,7 @@ NAMES_MAX = 10_000
 """Maximum resource names per type that one subscriber may subscribe to or report."""
 TYPES_MAX = 32
 RESEND = ""
-"""Version that matches no resource."""
+"""A version that matches no resource, so that the resource is sent again."""
 PENDING_MAX = 1024
 """Maximum unacknowledged responses. Beyond it, the oldest are forgotten."""
 

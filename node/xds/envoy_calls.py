@@ -52,9 +52,13 @@ class EnvoyCalls:
 
     def unknown_keys(self) -> tuple[str, ...]:
         """Return the JWT providers that may have new keys, because an unknown key was seen since the last call."""
-        snapshot, found = self._snapshot(), self._unknown_keys
+        snapshot, saw_unknown_key = self._snapshot(), self._unknown_keys
         self._unknown_keys = False
-        return tuple(provider.name for provider in snapshot.jwt_providers) if found and snapshot is not None else ()
+        return (
+            tuple(provider.name for provider in snapshot.jwt_providers)
+            if saw_unknown_key and snapshot is not None
+            else ()
+        )
 
     def record(self, message: Any) -> None:
         """Process a ``StreamAccessLogsMessage``."""
@@ -120,10 +124,10 @@ class EnvoyCalls:
                 "denied", "", f"The Envoy of {sidecar.service} denied the call under rules that have since changed."
             )
         per_request = request is not None and (decision.permissions or decision.jwt_error)
-        requested = (
+        request_text = (
             f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if per_request and request is not None else ""
         )
-        return refusal_of(decision, requested, caller.service, sidecar.service)
+        return refusal_of(decision, request_text, caller.service, sidecar.service)
 
 
 def _denied_by_rbac(details: str) -> bool:
@@ -145,7 +149,7 @@ def _caller(common: Any) -> Identity | None:
 
 def _instance(subject: str) -> str:
     try:
-        found = x509.Name.from_rfc4514_string(subject).get_attributes_for_oid(NameOID.USER_ID)
+        attributes = x509.Name.from_rfc4514_string(subject).get_attributes_for_oid(NameOID.USER_ID)
     except ValueError:
         return ""
-    return str(found[0].value) if found else ""
+    return str(attributes[0].value) if attributes else ""

@@ -44,7 +44,9 @@ class HealthChecks:
         self._failed_on: dict[CheckKey, set[CheckConnection]] = {}
         """Connections on which the failure of a withdrawn instance's check was sent."""
         self._unacknowledged: dict[CheckKey, set[CheckConnection]] = {}
-        """Connections with no new request since their held one failed: Envoy may not have acted yet."""
+        """Connections that have sent no new request since their held check failed. Envoy may not have acted on it
+        yet.
+        """
         self._acknowledged: dict[str, set[str]] = {}
         self._callbacks: dict[str, Callable[[], None]] = {}
         self._unchecked: dict[str, set[str]] = {}
@@ -102,7 +104,7 @@ class HealthChecks:
         return True
 
     def record_close(self, connection: CheckConnection) -> None:
-        """Record a closed connection. If it was sent a failure, its Envoy has read that or has exited."""
+        """Record a closed connection. If a failure was sent on it, Envoy has either read the failure or exited."""
         for name, failed_on in self._failed_on.items():
             if connection in failed_on:
                 self._acknowledge(name, connection)
@@ -190,7 +192,7 @@ class CheckConnection(asyncio.Protocol):
             self._release()
             self._respond(name)
 
-    # httptools' callbacks
+    # httptools callbacks
 
     def on_url(self, url: bytes) -> None:
         self._path += url

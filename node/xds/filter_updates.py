@@ -22,7 +22,7 @@ from node.xds.types import Rule
 REMOVAL_DELAY_S = 5.0
 """How long a replaced configuration stays: enough for Envoy to warm the new listener and drain the old one."""
 REMOVAL_DELAY_MAX_S = 30.0
-"""How long it stays at most while Envoy is behind on updates. Removal ends any access that only it allows."""
+"""The maximum delay while Envoy is behind on updates. Until its removal, a configuration may still allow access."""
 
 
 class FilterUpdates:
@@ -36,7 +36,7 @@ class FilterUpdates:
         self._postponed_at = -math.inf
 
     def widen(self, filters: dict[str, Rule]) -> None:
-        """Extend these configurations, in place, with what the RBAC filters that were last sent still read."""
+        """Extend these configurations in place, so that they still store the metadata that old RBAC filters read."""
         self._latest = dict(filters)
         for name in filters.keys() & self._sent.keys():
             config = _union(self._sent[name]["typed_config"], filters[name]["typed_config"])

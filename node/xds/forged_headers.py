@@ -17,10 +17,10 @@ _FORGED_TRAILERS = (
 
 
 def removal_filter(*, trailers: bool = True) -> Rule:
-    """Return the filter. If ``trailers`` is false, it removes all request trailers; Envoy has no HTTP/2 option for
-    that.
+    """Return the filter that removes forged headers and trailers.
 
-    The connection manager itself replaces ``X-Forwarded-Client-Cert``, but only in that spelling.
+    If ``trailers`` is false, it removes all request trailers, because Envoy has no HTTP/2 option for that. The
+    connection manager itself replaces ``X-Forwarded-Client-Cert``, but only in that spelling.
     """
     patterns = [pattern.replace("-", "[-_.]") for pattern in _FORGED_TRAILERS] if trailers else [".*"]
     mutations = {

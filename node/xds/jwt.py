@@ -21,9 +21,9 @@ FAILURE = ("failure", "message")
 """The metadata path at which the filter records why verification failed."""
 PRESENT = {"present_match": True}
 MISSING = {"string_match": {"exact": "Jwt is missing"}}
-"""The failure that it records for a request without a JWT, if it has only one provider."""
+"""The failure that the filter records for a request without a JWT, if there is only one provider."""
 UNKNOWN_KEY = "Jwks doesn't have key"
-"""The start of its error message for a JWT that is signed by an unknown key."""
+"""The start of the filter's error message for a JWT that is signed by an unknown key."""
 JWT_CACHE_SIZE = 1000
 """Size of the cache of verified JWTs in each Envoy worker thread."""
 _UNUSABLE_KEY = {
@@ -33,8 +33,11 @@ _UNUSABLE_KEY = {
     "x": "AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAU",
     "y": "RZJDuapYGAb-kTvOmYF63hHKUDxk2aPFM0FcCDJI-8w",
 }
-"""The point of P-256 with x = 5, whose private key nobody knows. Envoy rejects an empty key set, and without the
-provider it would treat a JWT as missing, which ``AllowMissing`` lets through."""
+"""A placeholder key: the point of P-256 with x = 5, whose private key nobody knows.
+
+Envoy rejects an empty key set. Omitting the provider is not safe either: Envoy would treat its JWTs as missing, which
+``AllowMissing`` lets through.
+"""
 
 
 def authn_config(providers: Iterable[SidecarJwtProvider]) -> Rule:
@@ -50,17 +53,17 @@ def filter_config(providers: dict[str, Rule]) -> Rule:
     """
     shared = sharing_tokens({name: config.get("issuer", "") for name, config in providers.items()})
     providers = {name: config | {"forward": True} if name in shared else config for name, config in providers.items()}
-    item = [
+    requirements = [
         {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
         for name in providers
     ]
-    requirement = item[0] if len(item) == 1 else {"requires_all": {"requirements": item}}
-    rules = [{"match": {"prefix": "/"}, "requires": requirement}] if item else []
+    requirement = requirements[0] if len(requirements) == 1 else {"requires_all": {"requirements": requirements}}
+    rules = [{"match": {"prefix": "/"}, "requires": requirement}] if requirements else []
     return {"@type": JWT_AUTHN_TYPE, "providers": providers, "rules": rules}
 
 
 def sharing_tokens(issuers: Mapping[str, str]) -> set[str]:
-    """Return the providers that may accept the same JWT as another, given their issuers. An empty one matches all."""
+    """Return the providers that may accept the same JWT as another provider. An empty issuer matches any issuer."""
     counts = Counter(issuers.values())
     return {name for name, issuer in issuers.items() if counts[issuer] > 1 or ("" in counts and len(issuers) > 1)}
 
@@ -124,11 +127,13 @@ def header_key(provider: str) -> str:
 def has_valid_jwt(required: JwtRequirement) -> Rule:
     """Return the permission for requests whose JWT meets the requirement."""
     verified = [_metadata_is([header_key(use.name), "alg"], PRESENT) for use in required.providers]
-    found = [all_of([item, *_claim_rules(use)]) for item, use in zip(verified, required.providers, strict=True)]
+    alternatives = [
+        all_of([item, *_claim_rules(use)]) for item, use in zip(verified, required.providers, strict=True)
+    ]
     if required.allow_missing:
         invalid = all_of([_metadata_is(FAILURE, PRESENT), negated(_metadata_is(FAILURE, MISSING))])
-        found.append(all_of([negated(item) for item in (invalid, *verified)]))
-    return any_of(found)
+        alternatives.append(all_of([negated(item) for item in (invalid, *verified)]))
+    return any_of(alternatives)
 
 
 def _claim_rules(use: ProviderRef) -> Iterator[Rule]:

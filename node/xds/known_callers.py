@@ -42,11 +42,9 @@ class KnownCallers:
 
     def services(self) -> tuple[str, ...]:
         """Return the names of all services; empty unless they are being watched and have arrived."""
-        found = self._views.get("")
+        view = self._views.get("")
         return (
-            tuple(sorted(name for name in found.rows if not name.endswith(SIDECAR_SUFFIX)))
-            if found is not None
-            else ()
+            tuple(sorted(name for name in view.rows if not name.endswith(SIDECAR_SUFFIX))) if view is not None else ()
         )
 
     def close(self) -> None:
@@ -60,5 +58,5 @@ def _instances(view: View) -> tuple[str, ...]:
 
 
 def _instance_ids(rows: Iterable[InstanceHealth]) -> tuple[str, ...]:
-    found = {row.service.proxy.destination_service_id for row in rows if row.service.proxy is not None}
-    return tuple(sorted(found - {""}))
+    instance_ids = {row.service.proxy.destination_service_id for row in rows if row.service.proxy is not None}
+    return tuple(sorted(instance_ids - {""}))

@@ -66,8 +66,8 @@ class LazyXdsListener:
             ssl_handshake_timeout=FIRST_BYTES_TIMEOUT_S if tls is not None else None,
         )
         self._listeners.append(listener)
-        bound: int = listener.sockets[0].getsockname()[1]
-        return bound
+        bound_port: int = listener.sockets[0].getsockname()[1]
+        return bound_port
 
     async def stop(self) -> None:
         """End the streams and close the ports."""

@@ -54,9 +54,9 @@ def mesh_listener(
     """
     sidecar = snapshot.self
     port = sidecar.config.get("bind_port")
-    provided = custom_message(sidecar, "envoy_public_listener_json") or {}
+    custom_listener = custom_message(sidecar, "envoy_public_listener_json") or {}
     listener = {
-        **{name: value for name, value in provided.items() if name not in ("name", "filter_chains")},
+        **{name: value for name, value in custom_listener.items() if name not in ("name", "filter_chains")},
         **exact_balance(sidecar.config.get("balance_inbound_connections")),
         "name": types.MESH_LISTENER,
         "address": address(
@@ -86,20 +86,20 @@ def _chain(chain: CallerChain, snapshot: Snapshot, access: rbac.Access, *, http:
         match = {}
     if instance:
         filters.append(_instance_filter(service, instance))
-    provided = _custom_filters(snapshot)
+    custom_filters = _custom_filters(snapshot)
     if http:
         manager = _inbound_manager(snapshot, access, service, shared=not instance)
         if report_denials:
             manager["typed_config"] |= denied_calls.http_log()
         _add_access_logs(manager["typed_config"], access_logs.http_access_log(snapshot.self))
-        filters += _merge_custom_manager(provided, manager) or [manager]
+        filters += _merge_custom_manager(custom_filters, manager) or [manager]
     else:
         filters.append(_ecds_filter(_for_service(types.NETWORK_RBAC, service), types.NETWORK_RBAC_TYPE))
         proxy = _tcp_proxy(types.LOCAL_APP, _stat_prefix(instance))
         if report_denials:
             proxy["typed_config"] |= denied_calls.tcp_log()
         _add_access_logs(proxy["typed_config"], access_logs.tcp_access_log(snapshot.self))
-        filters += provided or [proxy]
+        filters += custom_filters or [proxy]
     context = common_tls(validation)
     if http:
         # gRPC clients require ALPN; HTTP/2 is not offered for an app that speaks only HTTP/1.1.
@@ -134,16 +134,16 @@ def _add_access_logs(config: Rule, report_denials: list[Rule]) -> Rule:
 
 def _custom_filters(snapshot: Snapshot) -> list[Rule]:
     """Return the filters in ``envoy_public_listener_json``: those of its first filter chain."""
-    provided = custom_message(snapshot.self, "envoy_public_listener_json") or {}
-    chains = provided.get("filter_chains") or [{}]
+    custom_listener = custom_message(snapshot.self, "envoy_public_listener_json") or {}
+    chains = custom_listener.get("filter_chains") or [{}]
     return list(chains[0].get("filters") or ()) if isinstance(chains, list) and isinstance(chains[0], dict) else []
 
 
 def _merge_custom_manager(provided: list[Rule], manager: Rule) -> list[Rule]:
-    """Return the user's filters with our authorization added to their HTTP connection manager; empty if there is
-    none.
+    """Return the user's filters, with Lictor's authorization added to their HTTP connection manager.
 
-    The user cannot override the settings that authorization depends on.
+    The result is empty if they have no connection manager. The user cannot override the settings that authorization
+    depends on.
     """
     config = manager["typed_config"]
     for number, item in enumerate(provided):
@@ -187,7 +187,7 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
     by_port: dict[int, list[ExposedPath]] = {}
     for item in sidecar.exposed:
         by_port.setdefault(item.listener_port, []).append(item)
-    found = {}
+    listeners = {}
     for port, paths in by_port.items():
         name, timeout = f"{types.EXPOSED}{port}", configured_timeout(sidecar, "local_request_timeout_ms")
         cluster = exposed_cluster(sidecar, paths[0])
@@ -211,13 +211,13 @@ def exposed_listeners(snapshot: Snapshot) -> dict[str, Rule]:
                 name, {"route_config": _routes(name, routes)}, [forged_headers.removal_filter()], extra
             ),
         ]
-        found[name] = {
+        listeners[name] = {
             "name": name,
             "address": address(sidecar.listen_address or sidecar.public_address, port),
             "traffic_direction": "INBOUND",
             "filter_chains": [{"name": "exposed", "filters": filters}],
         }
-    return found
+    return listeners
 
 
 def upstream_listener(upstream: SidecarUpstream, sidecar: SidecarSelf, generation: int = 0) -> Rule:
@@ -230,22 +230,22 @@ def upstream_listener(upstream: SidecarUpstream, sidecar: SidecarSelf, generatio
     if is_http(upstream.protocol):
         routes = {"rds": {"config_source": types.ADS, "route_config_name": name}}
         options = http1.server_options(upstream.name)
-        http = _connection_manager(
+        network_filter = _connection_manager(
             name, routes, [DEDICATED_CONNECTION_FILTER], {"http_protocol_options": options, **tracing_fields(sidecar)}
         )
-        _add_access_logs(http["typed_config"], access_logs.http_access_log(sidecar))
+        _add_access_logs(network_filter["typed_config"], access_logs.http_access_log(sidecar))
     else:
         destination = (
             None if upstream.plan is None or upstream.loopback_port else tcp_destination(upstream.plan, name)
         )
-        http = _tcp_proxy(name, name, destination)
-        _add_access_logs(http["typed_config"], access_logs.tcp_access_log(sidecar))
+        network_filter = _tcp_proxy(name, name, destination)
+        _add_access_logs(network_filter["typed_config"], access_logs.tcp_access_log(sidecar))
     return {
         "name": name,
         "address": address(upstream.bind_address or "127.0.0.1", upstream.bind_port),
         "traffic_direction": "OUTBOUND",
         **exact_balance(upstream.config.get("balance_outbound_connections")),
-        "filter_chains": [{"name": f"calls #{generation}", "filters": [http]}],
+        "filter_chains": [{"name": f"calls #{generation}", "filters": [network_filter]}],
     }
 
 
@@ -266,7 +266,7 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
     network, http = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
     suffix = variant(snapshot, access)
     # The filters that precede RBAC come first, so that they are also updated first.
-    found = {name + suffix: config for name, config in _filters_before_rbac(snapshot).items()}
+    configs = {name + suffix: config for name, config in _filters_before_rbac(snapshot).items()}
     for service in services:
         policies = rbac.policies_for(service, access.decisions, snapshot) if service else access.policies
         allow: Rule = {"rules": {"action": "ALLOW", "policies": policies}}
@@ -274,22 +274,26 @@ def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str
             shadow = rbac.shadow(service, snapshot, http=is_http(snapshot.self.protocol))
             allow["shadow_rules"] = {"action": "ALLOW", "policies": shadow}
         deny = {"action": "DENY", "policies": rbac.revoked(snapshot, service)}
-        found[_for_service(types.REVOKED_RBAC, service)] = {"@type": network, "stat_prefix": "revoked", "rules": deny}
-        found[_for_service(types.HTTP_RBAC + suffix, service)] = {"@type": http, **allow}
+        configs[_for_service(types.REVOKED_RBAC, service)] = {
+            "@type": network,
+            "stat_prefix": "revoked",
+            "rules": deny,
+        }
+        configs[_for_service(types.HTTP_RBAC + suffix, service)] = {"@type": http, **allow}
         if not access.http:
             config = {"@type": network, "stat_prefix": "intentions", **allow}
-            found[_for_service(types.NETWORK_RBAC, service)] = config
-    return {name: {"name": name, "typed_config": config} for name, config in found.items()}
+            configs[_for_service(types.NETWORK_RBAC, service)] = config
+    return {name: {"name": name, "typed_config": config} for name, config in configs.items()}
 
 
 def _filters_before_rbac(snapshot: Snapshot) -> dict[str, Rule]:
     """Return the configurations of the HTTP filters that prepare a request for RBAC, by name."""
-    found = claim_headers.filters(snapshot)
+    configs = claim_headers.filters(snapshot)
     if snapshot.jwt_providers:
-        found[types.JWT_AUTHN] = jwt.authn_config(snapshot.jwt_providers)
+        configs[types.JWT_AUTHN] = jwt.authn_config(snapshot.jwt_providers)
     if headers := rbac.matched_headers(snapshot):
-        found[types.JOINED_HEADERS] = joined_headers(headers)
-    return found
+        configs[types.JOINED_HEADERS] = joined_headers(headers)
+    return configs
 
 
 def _for_service(name: str, service: str) -> str:
@@ -352,8 +356,8 @@ def _connect_retries() -> Rule:
 def _inbound_manager(snapshot: Snapshot, access: rbac.Access, service: str, *, shared: bool) -> Rule:
     """Return the connection manager in front of the app. ``shared`` means that several instances use the chain.
 
-    Connections on a shared chain are closed between requests after a while. An instance that has its own chain by
-    then is not affected when other callers lose access.
+    Connections on a shared chain are closed between requests after a while. If an instance has its own chain by
+    then, it reconnects to that chain, where it is not affected when other callers lose access.
     """
     timeout = {"timeout": configured_timeout(snapshot.self, "local_request_timeout_ms")}
     routes = {"route_config": _route_table("inbound", types.LOCAL_APP, timeout)}

@@ -83,20 +83,20 @@ def parse_custom_message(name: str, text: str) -> dict[str, Any] | None:
     An invalid message is returned unchanged, so that encoding it reports the error.
     """
     try:
-        provided = json.loads(text)
+        fields = json.loads(text)
     except ValueError:
         return None
-    if not isinstance(provided, dict):
+    if not isinstance(fields, dict):
         return None
-    provided.pop("@type", None)
+    fields.pop("@type", None)
     for package in set(_TYPE.findall(text)):
         _register(package)
     try:
-        message = json_format.ParseDict(provided, _CUSTOM_MESSAGES[name]())
+        message = json_format.ParseDict(fields, _CUSTOM_MESSAGES[name]())
     except json_format.ParseError:
-        return provided
-    found: dict[str, Any] = json_format.MessageToDict(message, preserving_proto_field_name=True)
-    return found
+        return fields
+    normalized: dict[str, Any] = json_format.MessageToDict(message, preserving_proto_field_name=True)
+    return normalized
 
 
 def _register(package: str) -> None:
@@ -143,11 +143,11 @@ def delta_response(type_url: str, nonce: str, rows: list[tuple[str, str, Any]], 
 
 def envoy_version(request: Any) -> tuple[int, int, int]:
     """Return the version of the Envoy that sent a request; zeros if it is not given."""
-    found = request.node.user_agent_build_version.version
-    return found.major_number, found.minor_number, found.patch
+    version = request.node.user_agent_build_version.version
+    return version.major_number, version.minor_number, version.patch
 
 
 def node_metadata(request: Any) -> dict[str, Any]:
     """Return the node's metadata as builtins."""
-    found: dict[str, Any] = json_format.MessageToDict(request.node.metadata)
-    return found
+    metadata: dict[str, Any] = json_format.MessageToDict(request.node.metadata)
+    return metadata

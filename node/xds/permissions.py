@@ -109,15 +109,15 @@ def _head_as_get(permissions: tuple[Permission, ...]) -> list[Rule]:
     allows = [item for item in permissions if item.action != DENY]
     if all(map(_methods, allows)) or not any(allow.jwt is not None and "GET" in _methods(allow) for allow in allows):
         return []
-    named: list[_Step] = []
+    names_head: list[_Step] = []
     as_get: list[_Step] = []
     for permission in permissions:
         methods, http = _methods(permission), replace(permission.http, methods=())
         strict_match, loose_match = _conditions(http, deny=False), _conditions(http, deny=True)
         if not methods:
-            named.append(_Step(False, loose_match))
+            names_head.append(_Step(False, loose_match))
         elif "HEAD" in methods:
-            named.append(_Step(True, strict_match))
+            names_head.append(_Step(True, strict_match))
         if methods and "GET" not in methods:
             continue
         if permission.jwt is None or permission.action == DENY:
@@ -125,7 +125,7 @@ def _head_as_get(permissions: tuple[Permission, ...]) -> list[Rule]:
         else:
             as_get += [_Step(True, [*strict_match, has_valid_jwt(permission.jwt)]), _Step(False, loose_match)]
     is_head = all_of(_conditions(HTTPMatch(methods=("HEAD",)), deny=True))
-    return [any_of([negated(is_head), *_first_match(named), *_first_match(as_get)])]
+    return [any_of([negated(is_head), *_first_match(names_head), *_first_match(as_get)])]
 
 
 def _steps(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | None) -> list[_Step]:
@@ -152,7 +152,7 @@ def _steps(permissions: tuple[Permission, ...], intention_jwt: JwtRequirement | 
 
 
 def _first_match(steps: list[_Step]) -> list[Rule]:
-    """Return rules of which one matches if and only if the first step that a request matches allows it.
+    """Convert a first-match list to rules. A request matches some rule exactly if its first matching step allows it.
 
     RBAC is unordered, so an allowing step must exclude all earlier denying ones. A long list is split in half, and
     the second half excludes the first only once. The size is then O(n log n), and the nesting stays shallow.
@@ -201,13 +201,18 @@ def _overrides(methods: tuple[str, ...], *, deny: bool) -> list[Rule]:
     names = [name.decode() for name in OVERRIDE_HEADERS]
     if deny:
         return [_any_value_matches(name, _list_containing(listed)) for name in names]
-    only = _one_of(listed)
+    allowed_regex = _one_of(listed)
     others = {"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS", "TRACE", "CONNECT"} - listed
     return [
         any_of(
             [
                 negated({"header": {"name": name, "present_match": True}}),
-                all_of([_any_value_matches(name, only), negated(_any_value_matches(name, _list_containing(others)))]),
+                all_of(
+                    [
+                        _any_value_matches(name, allowed_regex),
+                        negated(_any_value_matches(name, _list_containing(others))),
+                    ]
+                ),
             ]
         )
         for name in names
@@ -272,8 +277,8 @@ def _header(match: HeaderMatch, *, deny: bool) -> Rule:
     if deny is not match.invert:
         any_matches = _any_element_matches(match)
         return all_of([present, negated(any_matches)]) if match.invert else any_matches
-    item = _all_elements_match(match)
-    return negated(item) if match.invert else item
+    all_match = _all_elements_match(match)
+    return negated(all_match) if match.invert else all_match
 
 
 def _header_name(match: HeaderMatch) -> str:
@@ -291,11 +296,13 @@ def _any_element_matches(match: HeaderMatch) -> Rule:
 
 def _all_elements_match(match: HeaderMatch) -> Rule:
     """Return the condition that the header is present and all of its values match."""
-    item, name = _element_regex(match), _header_name(match)
+    element_regex, name = _element_regex(match), _header_name(match)
     if match.regex or "," in _expected_value(match):
-        return all_of([_any_value_matches(name, item), _occurs_once(name)])
-    found = _joined_value_matches(name, {"safe_regex": {"regex": rf"(?:{item})(?:\s*,\s*(?:{item}))*"}})
-    return all_of([found, negated(_any_value_matches(name, ".*,.*"))]) if match.exact else found
+        return all_of([_any_value_matches(name, element_regex), _occurs_once(name)])
+    all_match = _joined_value_matches(
+        name, {"safe_regex": {"regex": rf"(?:{element_regex})(?:\s*,\s*(?:{element_regex}))*"}}
+    )
+    return all_of([all_match, negated(_any_value_matches(name, ".*,.*"))]) if match.exact else all_match
 
 
 def _occurs_once(name: str) -> Rule:

@@ -43,7 +43,7 @@ class Decision(msgspec.Struct, frozen=True):
     """RBAC permissions, one of which must match; none if the source is denied."""
     permissions: tuple[Permission, ...]
     per_request: bool
-    """Whether this depends on requests."""
+    """Whether the decision is made for each request instead of for the connection."""
     shadows: tuple[Source, ...]
     """Narrower sources that a higher-precedence intention overrides."""
 
@@ -64,8 +64,8 @@ class Access(msgspec.Struct, frozen=True):
 
 def decisions(snapshot: Snapshot) -> list[Decision]:
     """Return the decisions about callers; the first that covers a caller applies."""
-    found: list[Decision] = []
-    decided: dict[Source, None] = {}
+    result: list[Decision] = []
+    decided_sources: dict[Source, None] = {}
     by_service: dict[str, list[Source]] = {}
     providers = {provider.name for provider in snapshot.jwt_providers}
     intentions = [_failing_closed(item, providers) for item in _applicable_intentions(snapshot)]
@@ -74,10 +74,12 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
         rules.append((ANY_CALLER, ALLOW, (), None))
     for source, action, permissions, jwt in rules:
         service, instance = source
-        if source in decided or (service, "") in decided or ANY_CALLER in decided:
+        if source in decided_sources or (service, "") in decided_sources or ANY_CALLER in decided_sources:
             continue
-        shadows = tuple(decided) if source == ANY_CALLER else () if instance else tuple(by_service.get(service, ()))
-        decided[source] = None
+        shadows = (
+            tuple(decided_sources) if source == ANY_CALLER else () if instance else tuple(by_service.get(service, ()))
+        )
+        decided_sources[source] = None
         by_service.setdefault(service, []).append(source)
         if action == DENY:
             allowed = []
@@ -86,8 +88,8 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
         else:
             allowed = [has_valid_jwt(jwt) if jwt is not None else ANY]
         per_request = bool(permissions or jwt)
-        found.append(Decision(source, tuple(allowed), permissions, per_request, shadows))
-    return found
+        result.append(Decision(source, tuple(allowed), permissions, per_request, shadows))
+    return result
 
 
 def _failing_closed(intention: Intention, providers: set[str]) -> Intention:
@@ -127,8 +129,8 @@ def access(snapshot: Snapshot) -> Access:
     sources: set[str] | None = set()
     http = False
     headers = any(provider.forwarding != JwtForwarding() for provider in snapshot.jwt_providers)
-    decided = decisions(snapshot)
-    for item in decided:
+    all_decisions = decisions(snapshot)
+    for item in all_decisions:
         http, headers = http or item.per_request, headers or bool(headers_used(item.permissions))
         if not item.allowed:
             continue
@@ -136,8 +138,8 @@ def access(snapshot: Snapshot) -> Access:
             sources = None
         elif sources is not None:
             sources.add(spiffe_uri(item.source[0], snapshot))
-    policies = policies_for("", decided, snapshot)
-    return Access(policies, http, headers, None if sources is None else tuple(sorted(sources)), tuple(decided))
+    policies = policies_for("", all_decisions, snapshot)
+    return Access(policies, http, headers, None if sources is None else tuple(sorted(sources)), tuple(all_decisions))
 
 
 def matched_headers(snapshot: Snapshot) -> set[str]:
@@ -151,11 +153,11 @@ def shadow(service: str, snapshot: Snapshot, *, http: bool) -> dict[str, Rule]:
     If ``http`` is false, L7 intentions allow nothing, because there are no requests to authorize. For ``service``,
     see :func:`policies_for`.
     """
-    decided = [
+    shadow_decisions = [
         decision if http or not decision.per_request else msgspec.structs.replace(decision, allowed=())
         for decision in decisions(snapshot)
     ]
-    return policies_for(service, decided, snapshot)
+    return policies_for(service, shadow_decisions, snapshot)
 
 
 def revoked(snapshot: Snapshot, service: str = "") -> dict[str, Rule]:
@@ -195,10 +197,10 @@ def principal(source: Source, snapshot: Snapshot) -> Rule:
     service, instance = source
     if source == ANY_CALLER:
         return ANY
-    named = _uri_is(spiffe_uri(service, snapshot))
+    service_principal = _uri_is(spiffe_uri(service, snapshot))
     if not instance:
-        return named
-    return {"and_ids": {"ids": [named, instance_is(service, instance)]}}
+        return service_principal
+    return {"and_ids": {"ids": [service_principal, instance_is(service, instance)]}}
 
 
 def spiffe_uri(service: str, snapshot: Snapshot) -> str:

@@ -37,7 +37,7 @@ class _SentResource(NamedTuple):
 
     resource: dict[str, Any]
     access: CallerAccess | None
-    """None: it admits nobody."""
+    """None if the resource admits no caller."""
 
 
 class Rejections:
@@ -48,9 +48,9 @@ class Rejections:
         self.rejected: dict[Key, str] = {}
         """The resources that Envoy currently rejects, with its error messages."""
         self.count = 0
-        """How many resources it has rejected."""
+        """How many resources Envoy has rejected."""
         self.before: CallerAccess | None = None
-        """The permissions behind the resources that it kept from an earlier stream; None if they are unknown."""
+        """The permissions behind the resources that Envoy kept from an earlier stream; None if they are unknown."""
         self._unacknowledged: dict[Key, dict[str, _SentResource]] = {}
         """By type and nonce: resources that are awaiting an ACK or NACK."""
         self._accepted: dict[Key, _SentResource] = {}

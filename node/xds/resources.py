@@ -30,27 +30,27 @@ def resources(
     """
     access = rbac.access(snapshot.enforced())
     http = is_http(snapshot.self.protocol) or access.http or bool(snapshot.trust and snapshot.trust.claim_headers)
-    found: Resources = {url: {} for url in types.PUSH_ORDER}
-    found[types.CLUSTER][types.LOCAL_APP] = clusters.local_app(snapshot)
-    found[types.SECRET] = clusters.secrets(snapshot, access, http=http)
-    found[types.EXTENSION] = listeners.rbac_filters(
+    by_type: Resources = {url: {} for url in types.PUSH_ORDER}
+    by_type[types.CLUSTER][types.LOCAL_APP] = clusters.local_app(snapshot)
+    by_type[types.SECRET] = clusters.secrets(snapshot, access, http=http)
+    by_type[types.EXTENSION] = listeners.rbac_filters(
         snapshot, access, dict.fromkeys(chain.caller.service for chain in chains)
     )
-    found[types.LISTENER][types.MESH_LISTENER] = listeners.mesh_listener(
+    by_type[types.LISTENER][types.MESH_LISTENER] = listeners.mesh_listener(
         snapshot, access, chains, http=http, report_denials=check_address is not None
     )
-    found[types.CLUSTER] |= clusters.exposed_clusters(snapshot)
-    found[types.LISTENER] |= listeners.exposed_listeners(snapshot)
+    by_type[types.CLUSTER] |= clusters.exposed_clusters(snapshot)
+    by_type[types.LISTENER] |= listeners.exposed_listeners(snapshot)
     for upstream in snapshot.upstreams:
         name = cluster_name(upstream)
         health_checks = check_address if withdrawn is not None and name in withdrawn.checked else None
         removed = {group: withdrawn.in_cluster(group) for group in groups(upstream)} if withdrawn is not None else {}
-        found[types.CLUSTER] |= clusters.upstream_clusters(upstream, snapshot, health_checks)
-        found[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, health_checks, removed)
-        found[types.LISTENER][name] = listeners.upstream_listener(upstream, snapshot.self, generations.get(name, 0))
+        by_type[types.CLUSTER] |= clusters.upstream_clusters(upstream, snapshot, health_checks)
+        by_type[types.ENDPOINTS] |= clusters.upstream_endpoints(upstream, snapshot, health_checks, removed)
+        by_type[types.LISTENER][name] = listeners.upstream_listener(upstream, snapshot.self, generations.get(name, 0))
         if is_http(upstream.protocol):
-            found[types.ROUTES][name] = listeners.upstream_routes(upstream)
-    return found
+            by_type[types.ROUTES][name] = listeners.upstream_routes(upstream)
+    return by_type
 
 
 def _text(value: object) -> str:

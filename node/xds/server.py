@@ -50,7 +50,7 @@ LOG_STREAMS_MAX = 256
 REPORT_INTERVAL_S = 2.0
 FIRST_REQUEST_TIMEOUT_S = 10.0
 REQUEST_BYTES_MAX = 4 << 20
-"""A request has names, versions and, initially, a registration: about 50 KB for an Envoy with 256 callers."""
+"""Maximum request size. The names, versions and registration of an Envoy with 256 callers take about 50 KB."""
 STREAMS_MAX = 1024
 """Maximum streams from all Envoys together."""
 STREAMS_PER_CONNECTION_MAX = 16
@@ -60,7 +60,7 @@ LOGGED_CHARS_MAX = 200
 PING_INTERVAL_S = PING_TIMEOUT_S = 5.0
 """gRPC keepalive interval and timeout.
 
-A hung Envoy keeps its connection but ignores pings, so its stream ends after their sum.
+A hung Envoy keeps its connection but ignores pings, so its stream ends after the interval plus the timeout.
 """
 SEND_TIMEOUT_S = PING_INTERVAL_S + PING_TIMEOUT_S
 """How long a closing stream waits for its last message to be sent. Keepalive drops a stalled peer by then."""
@@ -127,11 +127,11 @@ class XdsServer:
         )
         host = f"[{address}]" if ":" in address else address
         try:
-            bound: int = self._server.add_insecure_port(f"{host}:{port}")
+            bound_port: int = self._server.add_insecure_port(f"{host}:{port}")
         except RuntimeError as error:
             raise OSError(f"xDS cannot listen on {host}:{port}: {error}") from error
         await self._server.start()
-        return bound
+        return bound_port
 
     async def stop(self) -> None:
         """End all streams. The Envoys keep their configuration, and their checks stay as they are."""
@@ -168,14 +168,14 @@ class XdsServer:
                 )
                 calls = self._calls[first.node.id] = EnvoyCalls(lambda: session.snapshot, time.time)
                 reporter = asyncio.ensure_future(self._report_counts(first.node.id, calls, stream))
-                known = KnownCallers(self._agent.views, stream.wake)
+                known_callers = KnownCallers(self._agent.views, stream.wake)
                 self._checks.subscribe(first.node.id, stream.wake)
                 try:
-                    await stream.run(known)
+                    await stream.run(known_callers)
                 finally:
                     reporter.cancel()
                     del self._calls[first.node.id]
-                    known.close()
+                    known_callers.close()
                     self._checks.forget(first.node.id)
         except (NodeError, BadDefinition, SubscriptionLimitError) as error:
             log.warning(
@@ -189,10 +189,12 @@ class XdsServer:
         log.info("the stream of Envoy %s has ended", _log_id(first))
 
     async def _suspend(self, first: Any, context: Any, error: Refused) -> None:
-        """If an Envoy's token was valid before, close its mesh listener and end the stream with an error that names
-        the token. It may have been revoked while this agent was down."""
-        hashed = self._access.hash_for(_acl_token(context)) if self._access is not None else ""
-        if token_error := self._agent.sidecar_tokens.error(first.node.id, hashed):
+        """Suspend an Envoy whose token is no longer valid: close its mesh listener, and end the stream.
+
+        The error names the token, which may have been revoked while this agent was down.
+        """
+        token_hash = self._access.hash_for(_acl_token(context)) if self._access is not None else ""
+        if token_error := self._agent.sidecar_tokens.error(first.node.id, token_hash):
             removal = messages.DeltaResponse(type_url=types.LISTENER, removed_resources=[types.MESH_LISTENER])
             await context.write(removal)
             advice = "incoming calls are rejected; restart this sidecar with a valid token"
@@ -370,8 +372,8 @@ class _Stream:
 
     async def _write(self, known: KnownCallers) -> None:
         while True:
-            at = self._session.next_deadline
-            await wait_for_event(self._wake, None if at is None else max(0.0, at - time.monotonic()))
+            deadline = self._session.next_deadline
+            await wait_for_event(self._wake, None if deadline is None else max(0.0, deadline - time.monotonic()))
             self._wake.clear()
             self._session.run_timers()
             services, allows_unnamed = self._session.callers

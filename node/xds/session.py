@@ -93,11 +93,11 @@ class Session:
         names = ack.names if ack else ("?",) if rejected else ()
         message = request.error_detail.message.strip()
         # Envoy may have accepted the rest of the push. Most of its errors name the rejected resource.
-        named = ([name for name in names if name in message] or names) if rejected else ()
-        if self._rejections.accept(url, nonce, set(names).difference(named)):
+        rejected_names = ([name for name in names if name in message] or names) if rejected else ()
+        if self._rejections.accept(url, nonce, set(names).difference(rejected_names)):
             self._build_resources()
         if rejected:
-            self._reject(url, named, message)
+            self._reject(url, rejected_names, message)
 
     def _reject(self, url: str, names: Sequence[str], message: str) -> None:
         if url == types.EXTENSION:
@@ -105,8 +105,8 @@ class Session:
             self._subscriber.resend(types.LISTENER, [types.MESH_LISTENER])
         self._rejections.reject(url, names, message)
         self._resend_at = self._clock() + RESEND_DELAY_S
-        last = [name for name in names if self._subscriber.is_settled(url, name)]
-        if self._rejections.fail_closed(url, last, self._resources, self._access):
+        settled_names = [name for name in names if self._subscriber.is_settled(url, name)]
+        if self._rejections.fail_closed(url, settled_names, self._resources, self._access):
             self._fallback_pending = True
             self._build_resources()
 
@@ -276,40 +276,40 @@ class Session:
 
     def responses(self) -> list[Any]:
         """Return the ``DeltaDiscoveryResponse`` messages to send now, in order."""
-        found = self._responses()
+        responses = self._responses()
         if self._filter_updates.mark_sent():
             self._build_resources()
-            found += self._responses()
+            responses += self._responses()
         while self._fallback_pending:
             self._fallback_pending = False
-            found += self._responses()
-        return found
+            responses += self._responses()
+        return responses
 
     def _responses(self) -> list[Any]:
         if not self._resources:
             return []
-        found: list[Any] = []
+        responses: list[Any] = []
         self._retain_filters_if_behind()
         retained = self._filter_updates.retained(self._subscriber.subscribed(types.EXTENSION), self._clock())
         keep = dict.fromkeys(types.PUSH_ORDER, ()) | {types.EXTENSION: retained}
         for url in types.PUSH_ORDER:
             hold = self._blocked_by_warming() if url in types.DEPENDENT_TYPES else set()
             if hold and not self._subscriber.sent_names(types.LISTENER):
-                return found  # a starting Envoy must have all its listeners when it becomes ready
+                return responses  # a starting Envoy must have all its listeners when it becomes ready
             push = self._subscriber.push(
                 url, self._versions[url], hold=hold, keep=keep[url], removing=url in types.DEPENDENT_TYPES
             )
             if push is None:
                 continue
-            found += self._responses_for(push)
+            responses += self._responses_for(push)
             if url == types.CLUSTER:
                 # Envoy activates a changed cluster once it has received its endpoints, and does not subscribe to them
                 # again: without this it would wait for 15 s.
                 self._subscriber.resend(types.ENDPOINTS, push.send)
         if not self._warming and not self._subscriber.awaits(*types.DEPENDENT_TYPES):
             pushes = [self._subscriber.push(url, self._versions[url], keep=keep[url]) for url in types.PUSH_ORDER]
-            found += [item for push in pushes if push is not None for item in self._responses_for(push)]
-        return found
+            responses += [item for push in pushes if push is not None for item in self._responses_for(push)]
+        return responses
 
     def _responses_for(self, push: Push) -> list[Any]:
         # Envoy's NACK does not identify which of several filter configurations it rejected.

@@ -53,8 +53,8 @@ class ClusterSettings:
 
     def _balancer(self) -> Rule:
         options = self._options
-        start = {"slow_start_config": {"slow_start_window": seconds(options.slow_start_s)}}
-        slow = start if options.slow_start_s else {}
+        slow_start_field = {"slow_start_config": {"slow_start_window": seconds(options.slow_start_s)}}
+        slow_start = slow_start_field if options.slow_start_s else {}
         if options.policy == "ring_hash":
             sizes = {
                 "minimum_ring_size": options.ring_size_min,
@@ -62,10 +62,10 @@ class ClusterSettings:
             }
             return {"ring_hash_lb_config": sizes}
         if options.policy == "round_robin":
-            return {"round_robin_lb_config": slow} if slow else {}
+            return {"round_robin_lb_config": slow_start} if slow_start else {}
         if options.policy in ("random", "maglev"):
             return {}
-        return {"least_request_lb_config": {"choice_count": max(options.choice_count, 2), **slow}}
+        return {"least_request_lb_config": {"choice_count": max(options.choice_count, 2), **slow_start}}
 
     def _circuit_breakers(self) -> Rule:
         limits = self._config.get("limits")
@@ -80,14 +80,14 @@ class ClusterSettings:
         """Return the outlier detection. It ejects unreachable instances and, with a passive check, those with 5xx."""
         options = self._options
         failures = min(options.failures_to_eject, 2**32 - 1)
-        enforced = round(options.enforced_share * 100)
+        enforcing_percent = round(options.enforced_share * 100)
         return {
             "split_external_local_origin_errors": True,
             "consecutive_local_origin_failure": failures,
-            "enforcing_consecutive_local_origin_failure": enforced,
+            "enforcing_consecutive_local_origin_failure": enforcing_percent,
             "enforcing_local_origin_success_rate": 0,
             "consecutive_5xx": failures,
-            "enforcing_consecutive_5xx": enforced if options.passive_health_check else 0,
+            "enforcing_consecutive_5xx": enforcing_percent if options.passive_health_check else 0,
             "enforcing_consecutive_gateway_failure": 0,
             "enforcing_success_rate": 0,
             "base_ejection_time": seconds(options.base_ejection_s),
@@ -107,10 +107,10 @@ class ClusterSettings:
         stay on local instances until none of them is usable.
         """
         tests = self._locality_tests()
-        found = [part for group in groups for part in _split_by_locality(group, tests)]
+        priority_groups = [part for group in groups for part in _split_by_locality(group, tests)]
         if len(groups) > 1:
-            return found, FAILOVER_OVERPROVISIONING
-        return found, LOCALITY_OVERPROVISIONING if tests else 0
+            return priority_groups, FAILOVER_OVERPROVISIONING
+        return priority_groups, LOCALITY_OVERPROVISIONING if tests else 0
 
     def _locality_tests(self) -> list[Callable[[Endpoint], bool]]:
         node, zone = self._options.prefer_node, self._options.prefer_zone
@@ -146,8 +146,8 @@ def circuit_breakers(
 
 def configured_timeout(sidecar: SidecarSelf, name: str, default_s: float = 0.0) -> str:
     """Return a duration that is configured in milliseconds, such as ``local_connect_timeout_ms``."""
-    provided = as_uint32(sidecar.config.get(name))
-    return seconds(provided / 1000 if provided else default_s)
+    timeout_ms = as_uint32(sidecar.config.get(name))
+    return seconds(timeout_ms / 1000 if timeout_ms else default_s)
 
 
 def exact_balance(setting: object) -> Rule:
@@ -166,16 +166,16 @@ def tracing_fields(sidecar: SidecarSelf) -> Rule:
     As in Consul, the default is to trace only requests whose headers ask for it. Envoy decides by request ID, so
     every request needs one.
     """
-    provided = custom_message(sidecar, "envoy_listener_tracing_json")
-    if provided is None and not sidecar.config.get("envoy_tracing_json"):
+    tracing = custom_message(sidecar, "envoy_listener_tracing_json")
+    if tracing is None and not sidecar.config.get("envoy_tracing_json"):
         return {}
-    return {"tracing": provided or {"random_sampling": {"value": 0.0}}, "generate_request_id": True}
+    return {"tracing": tracing or {"random_sampling": {"value": 0.0}}, "generate_request_id": True}
 
 
 def custom_message(sidecar: SidecarSelf, name: str) -> Rule | None:
     """Return an Envoy message that is configured as JSON text; None if there is no valid one."""
-    provided = messages.parse_custom_message(name, str(sidecar.config.get(name) or ""))
-    return None if provided is None else dict(provided)
+    message = messages.parse_custom_message(name, str(sidecar.config.get(name) or ""))
+    return None if message is None else dict(message)
 
 
 def as_uint32(value: object) -> int | None:

@@ -18,7 +18,7 @@ from raftstate.model.certificates import Revocation
 from raftstate.model.sidecar import SidecarUpstream
 
 GENERATION_DIGITS_MAX = 15
-"""Lictor never generates longer numbers, and Python refuses to parse thousands of digits."""
+"""Maximum digits in a generation. Lictor never generates more, and Python refuses to parse thousands of digits."""
 Revocations = frozenset[tuple[str, str, str]]
 """Revocations, as (kind, service, value)."""
 

@@ -98,18 +98,20 @@ class WithdrawnEndpoints:
         Returns the upstreams that lost an instance that was not withdrawn. Calls to it continue, and can no longer be
         closed separately.
         """
-        found = {name: rows for item in snapshot.upstreams for name, rows in groups(item).items()}
-        self._select_checked(snapshot, found)
+        groups_by_cluster = {name: rows for item in snapshot.upstreams for name, rows in groups(item).items()}
+        self._select_checked(snapshot, groups_by_cluster)
         untracked: set[str] = set()
         for upstream in snapshot.upstreams:
             if cluster_name(upstream) not in self.checked:
                 continue
             deregistered = {key_of(item) for item in upstream.deregistered}
             for cluster in groups(upstream):
-                if self._update_cluster(cluster, found[cluster], deregistered, snapshot, now):
+                if self._update_cluster(cluster, groups_by_cluster[cluster], deregistered, snapshot, now):
                     untracked.add(cluster_name(upstream))
         for table in (self._endpoints, self._withdrawn):
-            for cluster in [item for item in table if item not in found or upstream_of(item) not in self.checked]:
+            for cluster in [
+                item for item in table if item not in groups_by_cluster or upstream_of(item) not in self.checked
+            ]:
                 del table[cluster]
         return untracked
 
