@@ -162,7 +162,7 @@ class Listener:
             return True
         return self._losses.is_mass_disconnect(now, len(self._connections))
 
-    def _ended(self, connection: ServerConnection) -> None:
+    def _on_connection_end(self, connection: ServerConnection) -> None:
         self._connections.discard(connection)
         if connection.peer.role != SERVER:
             self._losses.record(asyncio.get_running_loop().time())
@@ -210,7 +210,7 @@ class Listener:
         # connection accepted by `sock_accept` is lost if its task is cancelled at that moment.
         try:
             for _ in range(ACCEPTS_PER_ITERATION):
-                self._accepted(*listening.accept())
+                self._on_accept(*listening.accept())
         except BlockingIOError:
             pass
         except OSError as error:
@@ -219,7 +219,7 @@ class Listener:
             loop.remove_reader(listening)
             self._paused = loop.call_later(ACCEPT_PAUSE_S, self._resume_accepting)
 
-    def _accepted(self, sock: socket.socket, where: Any) -> None:
+    def _on_accept(self, sock: socket.socket, where: Any) -> None:
         loop = asyncio.get_running_loop()
         sock.setblocking(False)
         timeout_s = self._limits.rpc_handshake_timeout_s
@@ -396,7 +396,7 @@ class Listener:
                 self._calls,
                 inflight_max=self._limits.rpc_inflight_max,
                 blocked=self._blocked,
-                on_end=self._ended,
+                on_end=self._on_connection_end,
             )
             self._connections.add(connection)
             early.hand_over(transport, connection)

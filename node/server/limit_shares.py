@@ -11,7 +11,7 @@ from node.verbs import LimitAllocation, ShareLimits
 from raftstate.model.request_limits import LimitShare
 
 REPORT_INTERVAL_S = 0.5
-AGENTS_PER_S = 500
+REPORTS_PER_S_MAX = 500
 """The maximum total rate of reports. With more agents, each reports less often."""
 EXPIRY_INTERVAL_S = 5.0
 
@@ -23,13 +23,13 @@ class SharedLimits:
         self._shares = LimitShares()
         self._agents: dict[str, float] = {}
         """The time of each agent's last report."""
-        self._expired_at = 0.0
+        self._pruned_at = 0.0
 
     async def run(self, request: ShareLimits) -> LimitAllocation:
         """Record an agent's report; return the shares of its sidecars."""
         now = asyncio.get_running_loop().time()
-        if now >= self._expired_at + EXPIRY_INTERVAL_S:
-            self._expired_at = now
+        if now >= self._pruned_at + EXPIRY_INTERVAL_S:
+            self._pruned_at = now
             self._shares.forget(now)
             self._agents = {node: at for node, at in self._agents.items() if at > now - 2 * EXPIRY_INTERVAL_S}
         self._agents[request.node] = now
@@ -45,4 +45,4 @@ class SharedLimits:
             allocation = self._shares.of(f"{request.node}/{sidecar}/{worker}", request.proxies[sidecar].limits, now)
             worker_shares = (msgspec.structs.replace(item, worker=worker) for item in allocation)
             shares[sidecar] = (*shares.get(sidecar, ()), *worker_shares)
-        return LimitAllocation(shares=shares, every_s=max(REPORT_INTERVAL_S, len(self._agents) / AGENTS_PER_S))
+        return LimitAllocation(shares=shares, every_s=max(REPORT_INTERVAL_S, len(self._agents) / REPORTS_PER_S_MAX))

@@ -46,7 +46,7 @@ log = logging.getLogger("lictor.server")
 
 WATCHED_INTERVAL_S, IDLE_INTERVAL_S = 2.0, 15.0
 """An agent's report interval while a client is watching, and otherwise."""
-AGENTS_PER_S = 500
+REPORTS_PER_S_MAX = 500
 """The maximum total rate of reports. With more agents, each reports less often."""
 WATCHER_TTL_S = 15.0
 """How long a client counts as watching after its last request."""
@@ -102,10 +102,10 @@ class MeshTraffic:
         """An event for each node. Setting it releases the held response to that node's report."""
         self.taps = Taps(self._release_all)
         self.probes = Probes(self._release_one)
-        self._gathering: asyncio.Task[dict[str, Any]] | None = None
-        self._gathered: dict[str, Any] = {}
+        self._gather_task: asyncio.Task[dict[str, Any]] | None = None
+        self._cached_traffic: dict[str, Any] = {}
         self._latest: tuple[list[tuple[str, AgentTraffic]], set[str]] = [], set()
-        """The reports that ``_gathered`` was built from, and the silent nodes."""
+        """The reports that ``_cached_traffic`` was built from, and the silent nodes."""
         self._cached_until = 0.0
         self._tasks = Tasks("mesh traffic")
 
@@ -139,7 +139,7 @@ class MeshTraffic:
     def _report_interval_s(self) -> float:
         if self._now() >= self._watched_until:
             return IDLE_INTERVAL_S
-        return max(WATCHED_INTERVAL_S, len(self._reports) / AGENTS_PER_S)
+        return max(WATCHED_INTERVAL_S, len(self._reports) / REPORTS_PER_S_MAX)
 
     def _release_all(self) -> None:
         """Release all held responses."""
@@ -160,10 +160,10 @@ class MeshTraffic:
         if params.get("own") is True:
             return self._local_rows()
         if self._now() < self._cached_until:
-            return self._gathered
-        if self._gathering is None or self._gathering.done():
-            self._gathering = self._tasks.spawn(self._gather())
-        return await asyncio.shield(self._gathering)
+            return self._cached_traffic
+        if self._gather_task is None or self._gather_task.done():
+            self._gather_task = self._tasks.spawn(self._gather())
+        return await asyncio.shield(self._gather_task)
 
     async def observed_calls(self, params: dict[str, Any]) -> dict[str, Any]:
         """Return all calls that the agents remember."""
@@ -207,10 +207,10 @@ class MeshTraffic:
             (node, row.report if node in recent else _without_live_data(row.report)) for node, row in latest.items()
         ]
         self._latest = reports, set(self._agents()) - recent
-        self._gathered = traffic_of(*self._latest)
+        self._cached_traffic = traffic_of(*self._latest)
         now = self._now()
         self._cached_until = now + max(CACHE_TTL_S, (now - started_at) / COLLECT_TIME_SHARE)
-        return self._gathered
+        return self._cached_traffic
 
     async def record_calls(self, params: dict[str, Any]) -> None:
         """Record tapped calls from an agent."""

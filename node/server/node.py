@@ -199,7 +199,7 @@ class ServerNode:
         )
         self.rpc = ServerRpc(self.backend, verbs, self.duties, self.reports, access)
         self.rpc.methods.add(CERTIFICATE, self.certificates.renew)
-        self.external = self._make_external(verbs)
+        self.external = self._make_external_checks(verbs)
         self.rpc.external = self.external.version
         self.rpc.clock.node = node.name
         self.node_warnings = NodeWarnings(self.renewal, self.rpc.clock)
@@ -315,7 +315,7 @@ class ServerNode:
         verbs.add_raw(PROBE_RESULTS, mesh.probes.record_result)
         return mesh
 
-    def _make_external(self, verbs: OperatorVerbs) -> ExternalChecks:
+    def _make_external_checks(self, verbs: OperatorVerbs) -> ExternalChecks:
         external = ExternalChecks(lambda: self.nodes.store, self.backend.apply)
         verbs.add(GetAssignedChecks, external.assigned)
         verbs.add(ReportResult, external.record_result)
@@ -361,7 +361,7 @@ class ServerNode:
             alive=self.nodes.is_taken,
             shared_key=self._shared_key,
         )
-        verbs.add(CreateJoinToken, certificates.make_join_token, on_leader=True)
+        verbs.add(CreateJoinToken, certificates.create_join_token, on_leader=True)
         verbs.add(RotateNodeCa, certificates.rotate, on_leader=True)
         verbs.add(GetRotationStatus, certificates.status, on_leader=True)
         return certificates

@@ -146,12 +146,12 @@ class NodeCertificates:
                 raise Refused("the name in a server's certificate cannot be changed", http_status=409)
             if name in self._store().nodes.rows or self._alive(name):
                 raise Refused(f"there is another node called {name}: if it is gone, remove it first", http_status=409)
-            await self.share_key()  # see `make_join_token`
+            await self.share_key()  # see `create_join_token`
         return encode(self.issue(request.csr_pem, name, call.peer.role))
 
     # -- joining ---------------------------------------------------------------------------------------------------
 
-    async def make_join_token(self, request: CreateJoinToken) -> JoinTokenAnswer:
+    async def create_join_token(self, request: CreateJoinToken) -> JoinTokenAnswer:
         """Return a token for new hosts. Raises BadRequest, Refused."""
         role, ttl_s = request.role or CLIENT, request.ttl_s or JOIN_TTL_S
         if role not in ROLES:
@@ -183,7 +183,7 @@ class NodeCertificates:
                 "first",
                 http_status=409,
             )
-        await self.share_key()  # see `make_join_token`
+        await self.share_key()  # see `create_join_token`
         issued = self.issue(request.csr_pem, request.node, token.role)
         log.warning("node CA: %s has joined as a %s with a join token", request.node, token.role)
         settings, key = join_settings(self._config), self._cluster_key if token.role == SERVER else b""

@@ -113,7 +113,7 @@ class ServerRpc:
         """Handle a write."""
         request = decode(call.body, ApplyRequest)
         _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
-        if (access := self._access_of(call)) is not None:
+        if (access := self._authorizer_for(call)) is not None:
             await access.write(call.peer.node, request.token, _command(request.command))
         return await self._backend.writes.apply_raw(request, call.remaining_s())
 
@@ -123,7 +123,7 @@ class ServerRpc:
             return False
         request = decode(call.body, ApplyRequest)
         _check_servers_only(call, command_name(request.command), SERVERS_ONLY)
-        if (access := self._access_of(call)) is not None:
+        if (access := self._authorizer_for(call)) is not None:
             if not access.can_check_now(request.token):
                 return False
             _run_synchronously(access.write(call.peer.node, request.token, _command(request.command)))
@@ -136,7 +136,7 @@ class ServerRpc:
         if request.forwarded:
             return await self._backend.query_leader(request, forwarded=True)
         mode = protocol.read_mode(request.mode)
-        if (access := self._access_of(call)) is not None:
+        if (access := self._authorizer_for(call)) is not None:
             row_filter = await access.read(call.peer.node, request.token, request.name, request.params)
             if row_filter is not None:
                 return await self._query_filtered(access, call.peer.node, request, mode)
@@ -167,14 +167,14 @@ class ServerRpc:
             result = replace(result, raw=rows, filtered=len(rows) < len(result.raw or ()), _builtins=msgspec.UNSET)
         return self._backend.encode_reply(result)
 
-    def _access_of(self, call: Call) -> RpcAuthorizer | None:
+    def _authorizer_for(self, call: Call) -> RpcAuthorizer | None:
         """Return the authorizer for a call; None if ACLs are off, or if a server has already checked it."""
         return None if call.peer.role == SERVER else self._access
 
     def _subscription(self, call: Call) -> SubscribeRequest:
         request = decode(call.body, SubscribeRequest)
         _check_servers_only(call, request.name, QUERIES_SERVERS_ONLY)
-        if (access := self._access_of(call)) is not None:
+        if (access := self._authorizer_for(call)) is not None:
             access.subscribe(request.token, request.name)
         return request
 
@@ -207,7 +207,7 @@ class ServerRpc:
         _check_servers_only(call, request.verb, VERBS_SERVERS_ONLY)
         if request.verb == Block.verb:
             raise BadRequest("faults must be set through each node's own API, not over RPC")
-        access = self._access_of(call)
+        access = self._authorizer_for(call)
         is_authorized = call.peer.role == SERVER or (access is not None and access.is_checked(request.token))
         if request.verb == CreateJoinToken.verb and request.params.get("role") == SERVER and not is_authorized:
             # Otherwise an agent's certificate could be traded for a server's, and for the cluster key.
@@ -232,7 +232,7 @@ class ServerRpc:
 
     async def snapshot_save(self, call: Call) -> AsyncGenerator[bytes, None]:
         """Stream a snapshot."""
-        if (access := self._access_of(call)) is not None:
+        if (access := self._authorizer_for(call)) is not None:
             await access.snapshot(call.peer.node, _body(call, SaveRequest).token)
         async for chunk in self._verbs.snapshot_save(forwarded=call.peer.role == SERVER):
             yield chunk
@@ -240,7 +240,7 @@ class ServerRpc:
     async def snapshot_restore(self, call: Call) -> bytes:
         """Restore an uploaded snapshot."""
         request = _body(call, RestoreRequest)
-        if (access := self._access_of(call)) is not None:
+        if (access := self._authorizer_for(call)) is not None:
             await access.snapshot(call.peer.node, request.token)
         forwarded = call.peer.role == SERVER
         await self._verbs.snapshot_restore(call.upload(), forwarded=forwarded, foreign=request.foreign)

@@ -60,18 +60,18 @@ def read_key_pair(certificate: str | Path, key: str | Path) -> KeyPair:
             )
         raise PkiError(f"{key} is not the key of the certificate in {certificate}")
     if not error.reason:
-        readable = _trusts(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), pair.certificate)
+        readable = _load_cas(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), pair.certificate)
         raise PkiError(f"{key if readable else certificate} is damaged: copy it again")
     raise PkiError(f"{certificate} and {key} cannot be used: {error.reason.lower().replace('_', ' ')}")
 
 
 def trust_file(context: ssl.SSLContext, path: str | Path) -> None:
     """Make a context trust the CA certificates in a file. Raises PkiError."""
-    if not _trusts(context, _read(path, CERTIFICATE)):
+    if not _load_cas(context, _read(path, CERTIFICATE)):
         raise PkiError(f"{path} is damaged: copy it again")
 
 
-def _trusts(context: ssl.SSLContext, certificates: bytes) -> bool:
+def _load_cas(context: ssl.SSLContext, certificates: bytes) -> bool:
     with memory_file(certificates) as file:
         try:
             context.load_verify_locations(file)

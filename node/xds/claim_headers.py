@@ -63,9 +63,9 @@ def removes_headers(snapshot: Snapshot) -> bool:
 
 def edits_after_verification(snapshot: Snapshot) -> bool:
     """Whether a filter has to follow ``jwt_authn``."""
-    return bool(locally_verified_headers(snapshot) or jwt_forwarding.removed_late(snapshot.jwt_providers)) or any(
-        map(jwt_forwarding.removed_cookies, snapshot.jwt_providers)
-    )
+    return bool(
+        locally_verified_headers(snapshot) or jwt_forwarding.providers_with_deferred_removal(snapshot.jwt_providers)
+    ) or any(map(jwt_forwarding.removed_cookies, snapshot.jwt_providers))
 
 
 def filters(snapshot: Snapshot) -> dict[str, Rule]:

@@ -51,7 +51,7 @@ def filter_config(providers: dict[str, Rule]) -> Rule:
     Providers that may accept the same JWT leave it in the request, or only the first would see it.
     :mod:`node.xds.jwt_forwarding` removes it afterwards.
     """
-    shared = sharing_tokens({name: config.get("issuer", "") for name, config in providers.items()})
+    shared = overlapping_providers({name: config.get("issuer", "") for name, config in providers.items()})
     providers = {name: config | {"forward": True} if name in shared else config for name, config in providers.items()}
     requirements = [
         {"requires_any": {"requirements": [{"provider_name": name}, {"allow_missing_or_failed": {}}]}}
@@ -62,7 +62,7 @@ def filter_config(providers: dict[str, Rule]) -> Rule:
     return {"@type": JWT_AUTHN_TYPE, "providers": providers, "rules": rules}
 
 
-def sharing_tokens(issuers: Mapping[str, str]) -> set[str]:
+def overlapping_providers(issuers: Mapping[str, str]) -> set[str]:
     """Return the providers that may accept the same JWT as another provider. An empty issuer matches any issuer."""
     counts = Counter(issuers.values())
     return {name for name, issuer in issuers.items() if counts[issuer] > 1 or ("" in counts and len(issuers) > 1)}

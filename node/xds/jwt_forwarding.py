@@ -101,15 +101,15 @@ def removed_cookies(provider: SidecarJwtProvider) -> list[str]:
     ]
 
 
-def removed_late(providers: Sequence[SidecarJwtProvider]) -> set[str]:
+def providers_with_deferred_removal(providers: Sequence[SidecarJwtProvider]) -> set[str]:
     """Return the providers whose JWT is not forwarded, but is left in its header or query by ``jwt_authn``."""
-    shared = jwt.sharing_tokens({provider.name: provider.issuer for provider in providers})
+    shared = jwt.overlapping_providers({provider.name: provider.issuer for provider in providers})
     return {provider.name for provider in providers if provider.name in shared and not jwt.forwards(provider)}
 
 
 def code(providers: Sequence[SidecarJwtProvider]) -> str:
     """Return the definition of ``forward_tokens(handle, headers)``, which must run after ``jwt_authn``."""
-    late = removed_late(providers)
+    late = providers_with_deferred_removal(providers)
     providers_table = lua.array(_provider(provider, removes=provider.name in late) for provider in providers)
     return f"local jwt_filter, providers = {lua.string(jwt.FILTER)}, {providers_table}{_FUNCTIONS}"
 

@@ -125,10 +125,10 @@ def _chain(chain: CallerChain, snapshot: Snapshot, access: rbac.Access, *, http:
     }
 
 
-def _add_access_logs(config: Rule, report_denials: list[Rule]) -> Rule:
+def _add_access_logs(config: Rule, logs: list[Rule]) -> Rule:
     """Add access logs to a listener, or to the configuration of a connection manager or TCP proxy; return it."""
-    if report_denials:
-        config["access_log"] = [*config.get("access_log", ()), *report_denials]
+    if logs:
+        config["access_log"] = [*config.get("access_log", ()), *logs]
     return config
 
 
@@ -139,14 +139,14 @@ def _custom_filters(snapshot: Snapshot) -> list[Rule]:
     return list(chains[0].get("filters") or ()) if isinstance(chains, list) and isinstance(chains[0], dict) else []
 
 
-def _merge_custom_manager(provided: list[Rule], manager: Rule) -> list[Rule]:
+def _merge_custom_manager(custom_filters: list[Rule], manager: Rule) -> list[Rule]:
     """Return the user's filters, with Lictor's authorization added to their HTTP connection manager.
 
     The result is empty if they have no connection manager. The user cannot override the settings that authorization
     depends on.
     """
     config = manager["typed_config"]
-    for number, item in enumerate(provided):
+    for number, item in enumerate(custom_filters):
         custom = item.get("typed_config") or {}
         if custom.get("@type") == config["@type"]:
             overrides = {name: value for name, value in custom.items() if name not in _PROTECTED_FIELDS}
@@ -156,7 +156,7 @@ def _merge_custom_manager(provided: list[Rule], manager: Rule) -> list[Rule]:
             _add_access_logs(merged, config.get("access_log", []) if "access_log" in overrides else [])
             if "rds" in overrides or "scoped_routes" in overrides:
                 merged.pop("route_config", None)
-            return [*provided[:number], {**item, "typed_config": merged}, *provided[number + 1 :]]
+            return [*custom_filters[:number], {**item, "typed_config": merged}, *custom_filters[number + 1 :]]
     return []
 
 

@@ -68,7 +68,7 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
     decided_sources: dict[Source, None] = {}
     by_service: dict[str, list[Source]] = {}
     providers = {provider.name for provider in snapshot.jwt_providers}
-    intentions = [_failing_closed(item, providers) for item in _applicable_intentions(snapshot)]
+    intentions = [_fail_closed(item, providers) for item in _applicable_intentions(snapshot)]
     rules = [(_source(item), _action(item), item.permissions, item.jwt) for item in intentions]
     if snapshot.default_allow:
         rules.append((ANY_CALLER, ALLOW, (), None))
@@ -92,7 +92,7 @@ def decisions(snapshot: Snapshot) -> list[Decision]:
     return result
 
 
-def _failing_closed(intention: Intention, providers: set[str]) -> Intention:
+def _fail_closed(intention: Intention, providers: set[str]) -> Intention:
     """Return an intention without ``AllowMissing`` where it names a provider that is not known yet.
 
     Envoy does not look for such a provider's JWTs, so it would treat an invalid one as missing.

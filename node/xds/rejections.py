@@ -56,7 +56,7 @@ class Rejections:
         self._accepted: dict[Key, _SentResource] = {}
         self._fallbacks: dict[str, tuple[str, _SentResource]] = {}
         """By filter configuration name: the rejected version, and the fallback that is sent instead."""
-        self._closing_listener: dict[Key, str] = {}
+        self._listener_blockers: dict[Key, str] = {}
         """Rejected resources, with their versions, that caused a listener to be removed."""
 
     def record_push(self, push: Push, resources: Mapping[str, dict[str, Any]], access: CallerAccess | None) -> None:
@@ -80,7 +80,7 @@ class Rejections:
                 self._accepted[key] = sent[name]
             if not (type_url == types.EXTENSION and name in self._fallbacks):
                 self.rejected.pop(key, None)
-                listener_restored |= self._closing_listener.pop(key, None) is not None
+                listener_restored |= self._listener_blockers.pop(key, None) is not None
         return listener_restored
 
     def reject(self, type_url: str, names: Collection[str], message: str) -> None:
@@ -114,7 +114,7 @@ class Rejections:
                 resource is None
                 or not _controls_access(key)
                 or name in self._fallbacks
-                or key in self._closing_listener
+                or key in self._listener_blockers
             ):
                 continue
             accepted = self._accepted.get(key)
@@ -125,9 +125,9 @@ class Rejections:
                 if fallback is None:
                     continue
                 self._fallbacks[name] = version_of(resource), fallback
-                self._closing_listener.pop(_MESH, None)  # it may have been rejected because of this filter
+                self._listener_blockers.pop(_MESH, None)  # it may have been rejected because of this filter
             elif revokes:
-                self._closing_listener[key] = version_of(resource)
+                self._listener_blockers[key] = version_of(resource)
             else:
                 continue
             if revokes:
@@ -158,14 +158,14 @@ class Rejections:
                 filters[name] = fallback.resource
             else:
                 del self._fallbacks[name]
-        for (url, name), version in list(self._closing_listener.items()):
+        for (url, name), version in list(self._listener_blockers.items()):
             resource = resources[url].get(name)
             if resource is None or version_of(resource) != version:
-                del self._closing_listener[url, name]
+                del self._listener_blockers[url, name]
         deleted = [key for key in self.rejected if key[1] not in resources.get(key[0], {})]
         for key in deleted:
             del self.rejected[key]
-        for url, name in self._closing_listener:
+        for url, name in self._listener_blockers:
             listener = name if url == types.LISTENER else types.MESH_LISTENER
             resources[types.LISTENER].pop(listener, None)
 
@@ -175,8 +175,8 @@ class Rejections:
         Filter configurations are excluded: when Envoy receives a rejected one again, it ACKs it but keeps using the
         previous version.
         """
-        for key in [item for item in self._closing_listener if item[0] == types.LISTENER]:
-            del self._closing_listener[key]
+        for key in [item for item in self._listener_blockers if item[0] == types.LISTENER]:
+            del self._listener_blockers[key]
         return [key for key in self.rejected if key[0] != types.EXTENSION]
 
     @property

@@ -115,8 +115,8 @@ class WithdrawnEndpoints:
                 del table[cluster]
         return untracked
 
-    def _select_checked(self, snapshot: Snapshot, found: Mapping[str, Groups]) -> None:
-        sizes = {name: sum(map(len, rows)) for name, rows in found.items()}
+    def _select_checked(self, snapshot: Snapshot, groups_by_cluster: Mapping[str, Groups]) -> None:
+        sizes = {name: sum(map(len, rows)) for name, rows in groups_by_cluster.items()}
         self.checked = set()
         total = 0
         for upstream in snapshot.upstreams:

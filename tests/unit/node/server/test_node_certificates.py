@@ -53,7 +53,7 @@ def certificates(tls_dir: Path) -> NodeCertificates:
 
 async def test_a_join_token_can_be_created_as_soon_as_the_first_server_starts(tmp_path: Path) -> None:
     create_node_ca(tmp_path)
-    token = await certificates(tmp_path).make_join_token(CreateJoinToken("server"))
+    token = await certificates(tmp_path).create_join_token(CreateJoinToken("server"))
     assert token["Role"] == "server"
     assert token["Token"]
 
@@ -69,7 +69,7 @@ async def test_a_host_joins_as_soon_as_the_first_server_has_started(tmp_path: Pa
 
 async def test_without_the_key_of_the_node_ca_the_refusal_says_where_to_copy_it(tmp_path: Path) -> None:
     with pytest.raises(Refused, match=r"copy ca-key\.pem into a server's tls_dir"):
-        await certificates(tmp_path).make_join_token(CreateJoinToken())
+        await certificates(tmp_path).create_join_token(CreateJoinToken())
 
 
 async def test_the_status_of_a_rotation_names_the_nodes_that_it_waits_for(tmp_path: Path) -> None:
