@@ -30,12 +30,12 @@ def commit(root: Path = ROOT) -> str:
     try:
         if (root / ".git").exists():
             command = ["git", "-C", str(root), "describe", "--always", "--dirty", "--exclude=*", "--abbrev=8"]
-            found = subprocess.run(command, capture_output=True, text=True, timeout=10, check=True).stdout
+            revision = subprocess.run(command, capture_output=True, text=True, timeout=10, check=True).stdout
         else:
-            found = (root / COMMIT_FILE).read_text()
+            revision = (root / COMMIT_FILE).read_text()
     except (OSError, subprocess.SubprocessError):
         return ""
-    return found.strip() if re.fullmatch(r"[0-9a-f]+(-dirty)?\s*", found) else ""
+    return revision.strip() if re.fullmatch(r"[0-9a-f]+(-dirty)?\s*", revision) else ""
 
 
 def install_method(prefix: Path, filesystem: Path = Path("/")) -> Method:

@@ -25,6 +25,7 @@ from raftstate.model.wire import to_msgpack
 
 CONCURRENT_READS = 20
 LISTENER_PROBE_S, PLAIN_CONNECT_S, PATH_PROBE_S = 4.0, 0.75, 6.0
+"""Timeouts for probing a listener, for a plain TCP connection, and for a probe from one sidecar to another."""
 
 
 def may_diagnose(ctx: Context) -> bool:
@@ -45,19 +46,19 @@ async def collect_evidence(ctx: Context, mesh: Mesh, *, probe: bool) -> Evidence
     proxies = proxies_of(mesh.traffic)
     gateways = gateway_names(mesh.entries, proxies)
     unreported = needed_services(mesh.entries, proxies).keys() - {proxy.service for proxy in proxies}
-    examined = sorted({*gateways, *unreported})
-    probed, upstream_probes = await asyncio.gather(
+    service_names = sorted({*gateways, *unreported})
+    listener_probes, upstream_probes = await asyncio.gather(
         asyncio.gather(*(_probe(ctx, proxy) for proxy in proxies if probe and proxy.kind and proxy.ready)),
         probe_upstreams(ctx, [proxy for proxy in proxies if probe and proxy.node not in mesh.traffic["Silent"]]),
     )
     evidence = Evidence(
         mesh,
         frozenset((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).raw),
-        await _health(ctx, "health.service", examined),
-        await _health(ctx, "health.connect", examined),
+        await _health(ctx, "health.service", service_names),
+        await _health(ctx, "health.connect", service_names),
         (await ctx.unfiltered.query("intentions.list", {}, mode="stale")).decode(list[Intention]),
         ctx.agent.options.default_allow,
-        {key: result for results in probed for key, result in results.items()},
+        {key: result for results in listener_probes for key, result in results.items()},
         upstream_probes=upstream_probes,
     )
     paths = await asyncio.gather(*(_probe_path(ctx, *path) for path in (stalled_paths(evidence) if probe else ())))
@@ -70,8 +71,8 @@ async def _probe_path(ctx: Context, caller: ProxyState, callees: Sequence[ProxyS
     Skip this if a plain TCP connection, which never reaches the app, shows that they are reachable from its host.
     """
     targets = tuple((callee.service, callee.node, callee.instance) for callee in callees)
-    connected = await run_probes(ctx, AgentProbeRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)
-    if connected and all(result.cause != "timeout" for result in connected):
+    connect_results = await run_probes(ctx, AgentProbeRequest(caller.node, "", "", targets), PLAIN_CONNECT_S)
+    if connect_results and all(result.cause != "timeout" for result in connect_results):
         return []
     results = await run_probes(
         ctx, AgentProbeRequest(caller.node, caller.service, caller.instance, targets), PATH_PROBE_S
@@ -80,14 +81,14 @@ async def _probe_path(ctx: Context, caller: ProxyState, callees: Sequence[ProxyS
 
 
 async def _health(ctx: Context, query: str, names: Sequence[str]) -> dict[str, list[InstanceHealth]]:
-    found: dict[str, list[InstanceHealth]] = {}
+    by_service: dict[str, list[InstanceHealth]] = {}
     for start in range(0, len(names), CONCURRENT_READS):
         batch = names[start : start + CONCURRENT_READS]
         results = await asyncio.gather(
             *(ctx.unfiltered.query(query, {"service": name}, mode="stale") for name in batch)
         )
-        found |= {name: item.decode(list[InstanceHealth]) for name, item in zip(batch, results, strict=True)}
-    return found
+        by_service |= {name: item.decode(list[InstanceHealth]) for name, item in zip(batch, results, strict=True)}
+    return by_service
 
 
 async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeResult]:
@@ -105,25 +106,25 @@ async def _probe(ctx: Context, gateway: ProxyState) -> dict[ListenerKey, ProbeRe
 async def probe_upstreams(
     ctx: Context, proxies: Sequence[ProxyState], service: str = ""
 ) -> dict[ListenerKey, ProbeResult]:
-    """Test the ports of the sidecars' upstreams, or only of those for ``service``. Slow agents are left out."""
+    """Test the ports of the sidecars' upstreams, or only of those for ``service``. Slow agents are skipped."""
     by_node: dict[str, list[tuple[str, str]]] = {}
     for proxy in proxies:
         if proxy.ready and not proxy.kind and proxy.dependencies is not None:
             for upstream in proxy.dependencies.upstreams:
                 if service in ("", upstream.service):
                     by_node.setdefault(proxy.node, []).append((proxy.instance, upstream.name))
-    found: dict[ListenerKey, ProbeResult] = {}
+    by_upstream: dict[ListenerKey, ProbeResult] = {}
     slots = asyncio.Semaphore(CONCURRENT_READS)
 
     async def probe_node(node: str) -> None:
         async with slots:
             results = await run_probes(ctx, AgentProbeRequest(node, "", "", (), upstreams=tuple(by_node[node])))
-        found.update({(node, *key): result for key, result in zip(by_node[node], results, strict=False)})
+        by_upstream.update({(node, *key): result for key, result in zip(by_node[node], results, strict=False)})
 
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(LISTENER_PROBE_S):
             await asyncio.gather(*map(probe_node, by_node))
-    return found
+    return by_upstream
 
 
 async def run_probes(

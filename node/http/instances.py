@@ -26,9 +26,9 @@ class CatalogInstances:
 
     async def __aiter__(self) -> AsyncIterator[InstanceHealth]:
         while part := list(islice(self._names, SERVICES_PER_READ)):
-            found = await self._ctx.backend.query("health.services", {"services": part}, mode="stale")
-            self.filtered = self.filtered or found.filtered
-            for number, row in enumerate(found.decode(list[InstanceHealth])):
+            result = await self._ctx.backend.query("health.services", {"services": part}, mode="stale")
+            self.filtered = self.filtered or result.filtered
+            for number, row in enumerate(result.decode(list[InstanceHealth])):
                 if number % SLICE_ROWS == 0:
                     await asyncio.sleep(0)
                 yield row

@@ -78,8 +78,8 @@ def network_of(address: str) -> Network | None:
     """Return the network of one of this host's addresses; None if no interface has it."""
     import psutil  # imported late: few agents have a container_address
 
-    for found in psutil.net_if_addrs().values():
-        for item in found:
+    for addresses in psutil.net_if_addrs().values():
+        for item in addresses:
             if item.address.partition("%")[0] == address and item.netmask:
                 mask = item.netmask
                 length = bin(int(ipaddress.ip_address(mask))).count("1")

@@ -204,7 +204,7 @@ def _is_trusted_host(host: str, allowed: frozenset[str]) -> bool:
 
 
 def _is_same_origin(origin: str, host: str, allowed: frozenset[str]) -> bool:
-    """Whether a page of this origin is one of ours: served by this host under the name in ``Host``."""
+    """Whether an origin is trusted: an allowed name, a loopback address, or the IP address in ``Host``."""
     address = _address(origin)
     return _is_allowed_name(origin, allowed) or (address is not None and (address.is_loopback or origin == host))
 

@@ -71,7 +71,7 @@ async def _apply(ctx: Context, change: Any, entries: dict[tuple[str, str], Any],
 
 def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
     """Return an error message for each violation. ``l7_services``: the services that have L7 intentions. Pure."""
-    found = set()
+    messages = set()
     for kind, name in entries:
         reason = KINDS[kind].needs_http if kind in KINDS else ""
         if kind == SERVICE_DEFAULTS and rate_limits(entries[kind, name]):
@@ -81,21 +81,21 @@ def violations(entries: Entries, l7_services: Iterable[str]) -> set[str]:
         if (protocols := _listener_protocols(entries, name)) is not None:
             if protocols == {"tcp"}:
                 text = f"{name!r} has only 'tcp' listeners, and {reason}"
-                found.add(f"{kind} {name!r}: {text}: set Protocol http on a listener first")
+                messages.add(f"{kind} {name!r}: {text}: set Protocol http on a listener first")
             continue
         if (protocol := _protocol(entries, name) or "tcp") not in HTTP_PROTOCOLS:
-            found.add(
+            messages.add(
                 f"{kind} {name!r}: the protocol of {name!r} is {protocol!r}, and {reason}: "
                 "write its service-defaults with Protocol http, http2 or grpc first"
             )
     for (kind, name), entry in entries.items():
         if kind == REQUEST_TESTS.name:
-            found |= _request_test_violations(entries, name, entry)
+            messages |= _request_test_violations(entries, name, entry)
     for name in l7_services:
         protocol = _protocol(entries, name)
         if name != WILDCARD and protocol and protocol not in HTTP_PROTOCOLS:
-            found.add(_not_http_reason(name, protocol))
-    return found
+            messages.add(_not_http_reason(name, protocol))
+    return messages
 
 
 def _request_test_violations(entries: Entries, name: str, entry: Mapping[str, Any]) -> set[str]:
@@ -173,5 +173,5 @@ async def _destination(ctx: Context, change: c.UpsertIntention) -> str:
     row = change.intention
     if row.destination_service or not change.resolve:
         return row.destination_service or row.destination_name
-    found = (await ctx.unfiltered.query("intentions.resolve", {"reference": row.destination_name})).value
-    return str(found.get("Service", row.destination_name))
+    resolution = (await ctx.unfiltered.query("intentions.resolve", {"reference": row.destination_name})).value
+    return str(resolution.get("Service", row.destination_name))

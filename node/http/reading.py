@@ -88,9 +88,9 @@ async def read(
     is_cacheable = (
         options.mode == "stale" and options.max_stale_s is None and not (options.min_index or has_tag_filter)
     )
-    found = result.raw if result.unfiltered is msgspec.UNSET else result.unfiltered
+    unfiltered_rows = result.raw if result.unfiltered is msgspec.UNSET else result.unfiltered
     return ReadResult(
-        result.raw, result.index, headers, options, (name, params or {}, found) if is_cacheable else None
+        result.raw, result.index, headers, options, (name, params or {}, unfiltered_rows) if is_cacheable else None
     )
 
 
@@ -205,12 +205,12 @@ async def rows_response(
     if transform is not None:
         return query_response(result, await json_list([transform(item) for item in rows()], shape, matches))
     # Sorting by distance from another node also depends on that node's row, so it is not cached.
-    cached = result.options.near in ("", "_agent")
-    if cached and result.query is not None:
+    is_cacheable = result.options.near in ("", "_agent")
+    if is_cacheable and result.query is not None:
         record_query(request, *result.query)
-    body = ctx.rendered.get(request.path_qs, result.raw) if cached else None
+    body = ctx.rendered.get(request.path_qs, result.raw) if is_cacheable else None
     if body is None:
         body = await json_list(rows(), shape, matches)
-        if cached:
+        if is_cacheable:
             ctx.rendered.put(request.path_qs, result.raw, body)
     return json_response(body, headers=result.headers)

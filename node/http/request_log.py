@@ -22,7 +22,7 @@ log = logging.getLogger("lictor.http")
 
 WINDOW_S = 60.0
 LINES_PER_WINDOW = 30
-"""For each route, so that a client that floods one route cannot hide failures on the others."""
+"""The limit applies per route, so that a client that floods one route cannot hide failures on the others."""
 TEXT_CHARS_MAX = 500
 HIDDEN = "<hidden>"
 
@@ -48,7 +48,7 @@ class Exchange(NamedTuple):
 
     @property
     def failed(self) -> bool:
-        """Whether the status is an error. For a missing key or an unhealthy service it is the expected result."""
+        """Whether the status is an error. A missing key or an unhealthy service is a normal result."""
         if self.method == "GET" and self.path.startswith("/v1/agent/health/") and self.status in (429, 503):
             return False
         return self.status >= 400 and (self.method, self.status) != ("GET", 404)

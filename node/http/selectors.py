@@ -58,8 +58,8 @@ def _field(kind: Any, name: str) -> Any:
     fields = (
         {} if is_typeddict(kind) else dict(zip(kind.__struct_encode_fields__, kind.__struct_fields__, strict=True))
     )
-    found = get_type_hints(kind).get(fields.get(name, name))
-    return None if found is None else _unwrap(found)
+    hint = get_type_hints(kind).get(fields.get(name, name))
+    return None if hint is None else _unwrap(hint)
 
 
 def _has_fields(kind: Any) -> bool:

@@ -143,18 +143,18 @@ def decode_content(data: bytes, header: str, limit: int) -> bytes:
 def _decompress(data: bytes, coding: str, limit: int) -> bytes:
     # Some clients send "deflate" without the zlib header, whose low four bits are 8 (RFC 1950).
     wbits = 31 if coding != "deflate" else 15 if data and data[0] & 0x0F == 8 else -15
-    found = b""
+    output = b""
     while data:
         part = zlib.decompressobj(wbits)
         try:
-            found += part.decompress(data, limit + 1 - len(found))
+            output += part.decompress(data, limit + 1 - len(output))
         except zlib.error as error:
             raise BadRequest(
                 f"The body is not valid {coding}, which its Content-Encoding declares: {error}"
             ) from None
-        if len(found) > limit:
+        if len(output) > limit:
             raise _too_large(limit)
         if not part.eof:
             raise BadRequest(f"The body is truncated: its {coding} stream is incomplete")
         data = part.unused_data
-    return found
+    return output

@@ -7,8 +7,7 @@ The same rules apply to every request body and definition file:
 - Unknown fields are rejected, each by name; so is a key with two different values.
 - Whitespace around a name and brackets around an address are ignored: see `raftstate.model.clean`.
 - A Consul field that Lictor does not implement is rejected, with an alternative (`UNSUPPORTED_FIELDS`). Its neutral
-values
-  are accepted, because clients compiled from Consul's types always send them.
+  values are accepted, because clients compiled from Consul's types always send them.
 - A value must have the type that Consul's decoder requires: ``"Port": "80"`` is rejected.
 
 Most clients spell every key as Consul does. A few set operations detect that, and such a value is converted directly,
@@ -93,7 +92,8 @@ UNSUPPORTED_FIELDS: dict[str, str] = {
     "Session": "destroy sessions with PUT /v1/session/destroy/:id",
     "CentrallyConfigured": "list the upstreams in the registration",
 }
-"""Consul fields that Lictor does not implement, each with an alternative. A type that declares the field uses it."""
+"""Consul fields that Lictor does not implement, each with an alternative. This applies only to types that do not
+declare the field."""
 
 _CLEANERS = {NAME: clean_name, HOST: clean_host, ADDRESS: clean_address, TAGGED_ADDRESS: clean_tagged_address}
 
@@ -111,8 +111,8 @@ class BadJson(ValueError):
 def loads(data: bytes, kind: type[T], *, optional: bool = False) -> T:
     """Decode a JSON text into ``kind`` (a struct, or a container of structs). Raises :class:`BadJson`.
 
-    An empty text is an error, since it would reset the target of the write, unless it is ``optional``. So is ``null``
-    for a struct; for a list it means an empty list, as in Go.
+    Unless ``optional`` is set, an empty text is an error, because it would reset the target of the write. The same
+    applies to ``null`` for a struct. For a list, ``null`` means an empty list, as in Go.
     """
     try:
         value, may_need_strip = decode_json(data)

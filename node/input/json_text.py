@@ -90,10 +90,10 @@ class _Pairs(list[tuple[str, Any]]):
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
-    found = dict(pairs)
-    if len(found) < len(pairs):
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
         raise _DuplicateKey
-    return found
+    return fields
 
 
 def _reject_constant(word: str) -> None:
@@ -109,17 +109,17 @@ def _number(text: str) -> int | float:
 def _without_duplicates(value: Any, at: str) -> Any:
     """Return a value with dicts in place of its `_Pairs`. Raises BadText for a key with conflicting values."""
     if isinstance(value, _Pairs):
-        found: dict[str, Any] = {}
+        fields: dict[str, Any] = {}
         for name, provided in value:
             path = f"{at}.{name[:80]}" if at else name[:80]
             inner = _without_duplicates(provided, path)
-            if found.get(name, inner) != inner:
+            if fields.get(name, inner) != inner:
                 if _METADATA.search(at):
                     warn(f"{path} is given twice; {LAST_WINS}")
                 elif not tolerated(f"{path} is given twice; {LAST_WINS}"):
                     raise BadText(f"{path} is given twice")
-            found[name] = inner
-        return found
+            fields[name] = inner
+        return fields
     if isinstance(value, list):
         return [_without_duplicates(item, f"{at}[{position}]") for position, item in enumerate(value)]
     return value
@@ -135,11 +135,15 @@ def _error_position(text: str, error: json.JSONDecodeError) -> json.JSONDecodeEr
 
 def _cause(text: str, error: json.JSONDecodeError) -> str:
     """Return what is wrong at an error's location."""
-    found = text[error.pos : error.pos + 1]
-    if found in ("}", "]") and text[: error.pos].rstrip().endswith(","):
-        return f"there is a comma before {found}: remove it"
-    if found in _CHARACTER_HINTS:
-        return f"{found} is {_CHARACTER_HINTS[found]}" if found.strip() else f"there is {_CHARACTER_HINTS[found]}"
+    character = text[error.pos : error.pos + 1]
+    if character in ("}", "]") and text[: error.pos].rstrip().endswith(","):
+        return f"there is a comma before {character}: remove it"
+    if character in _CHARACTER_HINTS:
+        return (
+            f"{character} is {_CHARACTER_HINTS[character]}"
+            if character.strip()
+            else f"there is {_CHARACTER_HINTS[character]}"
+        )
     if error.msg == "Extra data":
         return "unexpected data after the end of the JSON value"
-    return error.msg if found else "unexpected end of input"
+    return error.msg if character else "unexpected end of input"

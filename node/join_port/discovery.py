@@ -78,9 +78,9 @@ def waiting_reason(local: AgentInfo, known: Mapping[str, AgentInfo]) -> str:
     servers = {agent.node: agent for agent in (*known.values(), local) if agent.server}
     if not local.bootstrap_expect:
         return "no server of a running cluster has responded"
-    other = [f"{agent.node} expects {agent.bootstrap_expect}" for agent in servers.values()
+    mismatches = [f"{agent.node} expects {agent.bootstrap_expect}" for agent in servers.values()
              if agent.bootstrap_expect not in (0, local.bootstrap_expect)]  # fmt: skip
-    if other:
+    if mismatches:
         own = f"{local.node} expects {local.bootstrap_expect}"
-        return f"bootstrap_expect must be the same on all servers: {own}, {other[0]}"
+        return f"bootstrap_expect must be the same on all servers: {own}, {mismatches[0]}"
     return f"{len(servers)} of {local.bootstrap_expect} servers found: {', '.join(sorted(servers))}"

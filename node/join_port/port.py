@@ -68,10 +68,10 @@ class JoinPort:
         started_at = logged_at = loop.time()
         while True:
             responses = await self._greet_all(addresses)
-            found = decide(self.local, self.known, responses)
-            if found is not None:
-                self.servers = found.servers
-                return found
+            cluster = decide(self.local, self.known, responses)
+            if cluster is not None:
+                self.servers = cluster.servers
+                return cluster
             now = loop.time()
             if attempts_max and now - started_at > attempts_max * interval_s:
                 raise NodeError(f"cannot join: {waiting_reason(self.local, self.known)}, at {', '.join(addresses)}")

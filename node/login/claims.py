@@ -36,16 +36,16 @@ def empty_identity(config: MethodConfig) -> Identity:
 
 def identity_of(claims: dict[str, Any], config: MethodConfig) -> Identity:
     """Return the identity for these claims. Raises Refused for a claim that is not a string or a list of strings."""
-    found, present = empty_identity(config), set()
+    identity, present = empty_identity(config), set()
     for claim, name in config.claim_mappings.items():
         if (value := _claim(claims, claim)) is not None:
-            found.values[name] = _text(value, claim)
+            identity.values[name] = _text(value, claim)
             present.add(name)
     for claim, name in config.list_claim_mappings.items():
         if (value := _claim(claims, claim)) is not None:
             items = value if isinstance(value, list) else [value]  # some providers unwrap single-item lists
-            found.lists[name] = [text for text in (_text(item, claim) for item in items) if text]
-    return Identity(found.values, found.lists, frozenset(found.values.keys() - present))
+            identity.lists[name] = [text for text in (_text(item, claim) for item in items) if text]
+    return Identity(identity.values, identity.lists, frozenset(identity.values.keys() - present))
 
 
 def _claim(claims: Any, name: str) -> Any:

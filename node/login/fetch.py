@@ -83,17 +83,17 @@ async def fetch_json(
     ``client``: the ID and secret of an OAuth client, encoded as in RFC 6749, section 2.3.1.
     """
     display_url = str(url.with_query(None))
-    provided = _HEADERS | dict(headers or {})
+    request_headers = _HEADERS | dict(headers or {})
     if client is not None:
         pair = ":".join(map(quote_plus, client)).encode()
-        provided["Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
+        request_headers["Authorization"] = f"Basic {base64.b64encode(pair).decode()}"
     data = bytearray()
     try:
         async with (
             asyncio.timeout(timeout_s),
             aiohttp.ClientSession(
                 auto_decompress=False,
-                headers=provided,
+                headers=request_headers,
                 timeout=aiohttp.ClientTimeout(total=timeout_s, sock_connect=connect_timeout_s or None),
             ) as session,
             session.request(

@@ -54,12 +54,12 @@ class Provider:
             key_id(token)
             return verify_token(token, self._pems, config, issuer=config.bound_issuer, now_s=time.time())
         document = await self._key_set()
-        existing = await document.get()
+        key_set = await document.get()
         try:
-            return await self._claims(token, existing)
+            return await self._claims(token, key_set)
         except UnknownKey:
-            newer = await document.get(existing)  # the provider may have rotated its keys without changing their IDs
-            if newer is existing:
+            newer = await document.get(key_set)  # the provider may have rotated its keys without changing their IDs
+            if newer is key_set:
                 raise
             return await self._claims(token, newer)
 
@@ -71,13 +71,13 @@ class Provider:
             raise UnknownKey from None  # so that the set is fetched again
         if self._discovery is None:
             return verify_token(token, candidates, config, issuer=config.bound_issuer, now_s=time.time())
-        found = await self._discovery_document()
+        discovery = await self._discovery_document()
         return verify_token(
             token,
             candidates,
             config,
-            algorithms=[str(item) for item in found.get(_ALGORITHMS) or ()],
-            issuer=str(found["issuer"]),
+            algorithms=[str(item) for item in discovery.get(_ALGORITHMS) or ()],
+            issuer=str(discovery["issuer"]),
             client_id=config.oidc_client_id,
             strict=False,
             now_s=time.time(),
@@ -86,14 +86,14 @@ class Provider:
     async def _discovery_document(self) -> dict[str, Any]:
         """Return the provider's discovery document, whose issuer must match the configured URL."""
         assert self._discovery is not None
-        found = await self._discovery.get()
-        if found.get("issuer") != self._config.oidc_discovery_url:
+        document = await self._discovery.get()
+        if document.get("issuer") != self._config.oidc_discovery_url:
             raise Refused(
                 f"OIDCDiscoveryURL is {self._config.oidc_discovery_url}, but the provider reports its issuer as "
-                f"{str(found.get('issuer'))[:200]!r}: use that URL",
+                f"{str(document.get('issuer'))[:200]!r}: use that URL",
                 http_status=502,
             )
-        return found
+        return document
 
     async def _endpoint(self, name: str) -> URL:
         return checked_url(str((await self._discovery_document()).get(name) or ""), f"the provider's {name}")
@@ -171,7 +171,7 @@ class Provider:
         if not access_token or not (await self._discovery_document()).get("userinfo_endpoint"):
             return {}
         try:
-            found = await fetch_json(
+            userinfo = await fetch_json(
                 await self._endpoint("userinfo_endpoint"),
                 self._tls,
                 headers={"Authorization": f"Bearer {access_token}"},
@@ -179,4 +179,4 @@ class Provider:
         except Refused as error:
             log.warning("acl: auth method %s: %s", self.method.name, error)
             return {}
-        return found if found.get("sub") == claims.get("sub") else {}
+        return userinfo if userinfo.get("sub") == claims.get("sub") else {}

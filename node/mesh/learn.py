@@ -26,20 +26,22 @@ def learned_intentions(seen: Mapping[str, Any], held: Iterable[Intention], since
     stored = {intention_key(item): item for item in held}
     shared_jwts = _shared_jwts(stored.values())
     uncounted = set(seen.get("Uncounted", ()))
-    found = {key: item for key, item in stored.items() if _denies(item) or _covers(item.destination_name, uncounted)}
+    intentions = {
+        key: item for key, item in stored.items() if _denies(item) or _covers(item.destination_name, uncounted)
+    }
     for pair in seen["Pairs"]:
         source, destination = pair["Source"], pair["Destination"]
         key = ("", source, "", destination)
-        if not source or not destination or key in found or not is_recent(pair, since):
+        if not source or not destination or key in intentions or not is_recent(pair, since):
             continue
         existing = stored.get(key)
         if existing is not None and existing.permissions and pair["LastAudited"] < time_text(since):
-            found[key] = existing
+            intentions[key] = existing
             continue
-        deciding = _matching_intention(stored, source, destination)
-        permissions = _merged(deciding.permissions if deciding else (), pair, since)
-        inherited = (deciding.jwt if deciding else None) or shared_jwts.get(destination)
-        found[key] = Intention(
+        current_intention = _matching_intention(stored, source, destination)
+        permissions = _merged(current_intention.permissions if current_intention else (), pair, since)
+        inherited = (current_intention.jwt if current_intention else None) or shared_jwts.get(destination)
+        intentions[key] = Intention(
             source,
             destination,
             description=existing.description if existing else "",
@@ -48,7 +50,9 @@ def learned_intentions(seen: Mapping[str, Any], held: Iterable[Intention], since
             meta=existing.meta if existing else {},
             jwt=existing.jwt if existing else inherited,
         )
-    return sorted(found.values(), key=lambda item: (item.destination_name, item.source_name, item.source_service))
+    return sorted(
+        intentions.values(), key=lambda item: (item.destination_name, item.source_name, item.source_service)
+    )
 
 
 def _matching_intention(stored: Mapping[IntentionKey, Intention], source: str, destination: str) -> Intention | None:

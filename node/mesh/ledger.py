@@ -152,29 +152,31 @@ class Ledger:
     def record(self, sidecar_id: str, service: str, report: SidecarTraffic, now: float) -> bool:
         """Record a report from a sidecar of ``service``. Return whether calls have started to fail or be rejected."""
         self._now = now
-        known = self._sidecars.get(sidecar_id)
-        if known is None or known.since != report.since or known.service != service:
-            known = self._sidecars[sidecar_id] = _Sidecar(service, report.since)
-        known.live = True
-        failed = 0
+        sidecar = self._sidecars.get(sidecar_id)
+        if sidecar is None or sidecar.since != report.since or sidecar.service != service:
+            sidecar = self._sidecars[sidecar_id] = _Sidecar(service, report.since)
+        sidecar.live = True
+        failures = 0
         for counts in (*report.callers[:CALLERS_MAX], *report.refused[:CALLERS_MAX]):
             if len(counts.latency) not in (0, len(LATENCY_BOUNDS_S) + 1):
                 continue  # from a release with different buckets
             key = (counts.source, counts.destination or service)
-            part = known.parts.get(key)
+            part = sidecar.parts.get(key)
             before = part.counts if part is not None else _NOTHING
             if part is None:
-                part = known.parts[key] = _Part(counts)
-                if known.reported_at:  # this is a new caller
-                    part.samples.append((known.reported_at, CallerCounts(counts.source)))
+                part = sidecar.parts[key] = _Part(counts)
+                if sidecar.reported_at:  # this is a new caller
+                    part.samples.append((sidecar.reported_at, CallerCounts(counts.source)))
             part.counts = counts
             self._add(key, counts, before)
-            failed += sum(getattr(counts, name) - getattr(before, name) for name in ("errors", "refusals", "audited"))
-        for part in known.parts.values():
+            failures += sum(
+                getattr(counts, name) - getattr(before, name) for name in ("errors", "refusals", "audited")
+            )
+        for part in sidecar.parts.values():
             part.sample(now)
-        known.reported_at = now
-        failed_before, known.fails = known.fails, failed > 0
-        return known.fails and not failed_before
+        sidecar.reported_at = now
+        failed_before, sidecar.fails = sidecar.fails, failures > 0
+        return sidecar.fails and not failed_before
 
     def _add(self, key: tuple[str, str], counts: CallerCounts, before: CallerCounts) -> None:
         pair = self._pairs.get(key)
@@ -208,12 +210,12 @@ class Ledger:
 
     def end(self, sidecar_id: str) -> None:
         """Record that a sidecar's stream has ended. It may reconnect with the same counters."""
-        if (known := self._sidecars.get(sidecar_id)) is not None:
-            known.live, known.reported_at = False, 0.0
-            for part in known.parts.values():
+        if (sidecar := self._sidecars.get(sidecar_id)) is not None:
+            sidecar.live, sidecar.reported_at = False, 0.0
+            for part in sidecar.parts.values():
                 part.samples.clear()
-        gone = [id for id, item in self._sidecars.items() if not item.live]
-        for id in gone[: max(0, len(gone) - ENDED_MAX)]:
+        disconnected_ids = [id for id, item in self._sidecars.items() if not item.live]
+        for id in disconnected_ids[: max(0, len(disconnected_ids) - ENDED_MAX)]:
             del self._sidecars[id]
 
     def rows(self, at: float, unresponsive: Container[str] = ()) -> tuple[PairTraffic, ...]:

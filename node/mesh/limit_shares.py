@@ -36,6 +36,7 @@ class _Key:
     burst_s: float = 0.0
     """The part of ``ahead_s`` that is allowed as a burst."""
     at: float = 0.0
+    """When ``ahead_s`` was last updated."""
     exceeded: bool = False
     """Whether more was admitted than the limit allows, and the excess has not been paid back yet."""
 
@@ -78,7 +79,7 @@ class LimitShares:
 
     def of(self, proxy: str, limits: Iterable[str], now: float) -> tuple[LimitShare, ...]:
         """Return a proxy's shares of the limits that are exceeded."""
-        found = []
+        shares = []
         for limit in limits:
             proxies = self._proxies.get(limit, {})
             count = len(proxies)
@@ -91,8 +92,8 @@ class LimitShares:
                 spare = SPARE * total / count
                 requested = key.demands.get(proxy, (0.0, now))[0]
                 share = pace * (requested + spare) / (total + count * spare)
-                found.append(LimitShare(limit, name, round(share, 4)))
-        return tuple(found)
+                shares.append(LimitShare(limit, name, round(share, 4)))
+        return tuple(shares)
 
     def forget(self, now: float) -> None:
         """Drop keys that have no demand, and proxies that have stopped reporting."""

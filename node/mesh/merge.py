@@ -38,10 +38,12 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
                 "Tested": sidecar.tested,
                 "TestedBy": sidecar.tested_by,
                 "Copied": msgspec.to_builtins(sidecar.copied),
-                "Outside": [_external_service_row(one) for one in sidecar.external],
+                "Outside": [_external_service_row(entry) for entry in sidecar.external],
                 "Observations": msgspec.to_builtins(sidecar.observations),
                 "Dependencies": msgspec.to_builtins(sidecar.dependencies),
-                "LeftOut": [{**msgspec.to_builtins(one), "Until": time_text(one.until)} for one in sidecar.ejected],
+                "LeftOut": [
+                    {**msgspec.to_builtins(entry), "Until": time_text(entry.until)} for entry in sidecar.ejected
+                ],
             }
             for sidecar in report.sidecars
         ]
@@ -82,10 +84,10 @@ def seen_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str]) 
 
 
 def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
-    whole = _pair(rows)
+    merged_pair = _pair(rows)
     names = ("Source", "Destination", "Protocol", "Calls", "Refusals", "Audited", "Active")
     requests = sorted(merge_requests(row.requests for row in rows), key=lambda item: (item.path, item.method))
-    return {name: whole[name] for name in (*names, "LastCall", "LastRefusal", "LastAudited")} | {
+    return {name: merged_pair[name] for name in (*names, "LastCall", "LastRefusal", "LastAudited")} | {
         "Requests": [
             {"Method": request.method, "Path": request.path, "LastSeen": time_text(request.last)}
             for request in requests
@@ -94,17 +96,17 @@ def _seen(rows: Sequence[PairTraffic]) -> dict[str, Any]:
 
 
 def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
-    latest = max(rows, key=lambda row: row.last_refusal)
-    audited = max(rows, key=lambda row: row.last_audited)
-    failed = max(rows, key=lambda row: row.last_error)
+    last_rejected_row = max(rows, key=lambda row: row.last_refusal)
+    last_audited_row = max(rows, key=lambda row: row.last_audited)
+    last_failed_row = max(rows, key=lambda row: row.last_error)
     latencies = [row.latency for row in rows if row.latency]
     width = max(map(len, latencies), default=0)
     latency = [sum(item) for item in zip(*(row for row in latencies if len(row) == width), strict=True)]
-    busiest = max(rows, key=lambda row: row.last_call)
-    whole = {
-        "Source": busiest.source,
-        "Destination": busiest.destination,
-        "Protocol": busiest.protocol,
+    last_called_row = max(rows, key=lambda row: row.last_call)
+    merged_pair = {
+        "Source": last_called_row.source,
+        "Destination": last_called_row.destination,
+        "Protocol": last_called_row.protocol,
         "CallsPerSecond": round(sum(row.calls_per_s for row in rows), 3),
         "ErrorsPerSecond": round(sum(row.errors_per_s for row in rows), 3),
         "RefusalsPerSecond": round(sum(row.refusals_per_s for row in rows), 3),
@@ -114,20 +116,23 @@ def _pair(rows: Sequence[PairTraffic]) -> dict[str, Any]:
         "Calls": sum(row.calls for row in rows),
         "Errors": sum(row.errors for row in rows),
         "Refusals": sum(row.refusals for row in rows),
-        "LastCall": time_text(busiest.last_call),
-        "LastRefusal": time_text(latest.last_refusal),
-        "RefusedBy": msgspec.to_builtins(latest.refused_by),
-        "RefusalCause": msgspec.to_builtins(latest.refusal_cause),
+        "LastCall": time_text(last_called_row.last_call),
+        "LastRefusal": time_text(last_rejected_row.last_refusal),
+        "RefusedBy": msgspec.to_builtins(last_rejected_row.refused_by),
+        "RefusalCause": msgspec.to_builtins(last_rejected_row.refusal_cause),
         "Audited": sum(row.audited for row in rows),
-        "LastAudited": time_text(audited.last_audited),
-        "AuditedBy": msgspec.to_builtins(audited.audited_by),
+        "LastAudited": time_text(last_audited_row.last_audited),
+        "AuditedBy": msgspec.to_builtins(last_audited_row.audited_by),
         "RecentCalls": sum(row.recent_calls for row in rows),
         "RecentErrors": sum(row.recent_errors for row in rows),
-        "LastError": time_text(failed.last_error),
-        "FailedBy": failed.failed_by,
-        "FailureReason": failed.failure_reason,
+        "LastError": time_text(last_failed_row.last_error),
+        "FailedBy": last_failed_row.failed_by,
+        "FailureReason": last_failed_row.failure_reason,
     }
-    return whole | {"ErrorsPerSecond": errors_per_s(whole), "RefusalsPerSecond": refusals_per_s(whole)}
+    return merged_pair | {
+        "ErrorsPerSecond": errors_per_s(merged_pair),
+        "RefusalsPerSecond": refusals_per_s(merged_pair),
+    }
 
 
 def quantile_ms(buckets: Sequence[float], share: float) -> float:

@@ -34,9 +34,9 @@ def refusal(code: str, text: str) -> tuple[str, RefusalCause]:
     """Return the reason code and the cause for the description of a rejection."""
     text = text.rstrip(".")
     if code == "limited":
-        _, found, named = text.rpartition(", by ")
-        kind, _, name = named.partition(" ")
-        return code, RefusalCause(entry=(kind, name.strip("'"))) if found else NO_CAUSE
+        _, separator, entry = text.rpartition(", by ")
+        kind, _, name = entry.partition(" ")
+        return code, RefusalCause(entry=(kind, name.strip("'"))) if separator else NO_CAUSE
     if code not in ("unavailable", "revoked"):
         return code, NO_CAUSE
     detail = text.rpartition("no instance: ")[2]

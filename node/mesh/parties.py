@@ -89,11 +89,11 @@ def blockers(party: Party, service: str) -> Iterator[Reason]:
     if party.acl_token:
         yield token_reason(f"the sidecar of {party.named}", party.node, party.acl_token)
     if party.sidecar:
-        new = (
+        start_command = (
             f"lictor connect -name {shlex.quote(service)} -service-id {shlex.quote(party.id)}, with -upstreams for "
             "the services that it calls"
         )
-        remedy = f"on {party.node}: {party.restart or new}"
+        remedy = f"on {party.node}: {party.restart or start_command}"
         if party.sidecar.endswith(HUNG):  # a second process would be rejected while this one is connected
             remedy = f"resume its process, or kill it and then run {remedy}"
         yield Reason("sidecar", f"{party.named} has no running sidecar: {party.sidecar}", remedy)
@@ -145,9 +145,9 @@ def health_problem(party: Party, service: str) -> Reason | None:
 def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str = "", revoked: str = "") -> Party:
     """Return an instance with its problems. ``proxies`` may include the sidecars of other instances."""
     node, service = app.node.node, app.service
-    own = [row for row in proxies if row.node.node == node and proxied_id(row) == service.id]
+    sidecars = [row for row in proxies if row.node.node == node and proxied_id(row) == service.id]
     external = is_set(app.node.meta, EXTERNAL_NODE)
-    lacks_gateway = external and not own
+    lacks_gateway = external and not sidecars
     critical = [check for check in app.checks if check.status == CRITICAL]
     maintenance_checks = [
         check for check in critical if check.check_id.startswith((NODE_MAINTENANCE, SERVICE_MAINTENANCE))
@@ -156,9 +156,9 @@ def party_of(app: InstanceHealth, proxies: Iterable[InstanceHealth], clock: str 
         service.id,
         node,
         agent=next((_output(check) for check in critical if check.check_id == SERF_HEALTH), ""),
-        sidecar="" if lacks_gateway else _sidecar_problem(own),
-        restart=restart_command(service, own),
-        acl_token=token_error(check for row in own for check in row.checks),
+        sidecar="" if lacks_gateway else _sidecar_problem(sidecars),
+        restart=restart_command(service, sidecars),
+        acl_token=token_error(check for row in sidecars for check in row.checks),
         failing=next(
             (f"{check.name!r}: {_output(check)}" for check in critical if check.check_id != SERF_HEALTH), ""
         ),
@@ -189,9 +189,9 @@ def _sidecar_problem(own: Sequence[InstanceHealth]) -> str:
         return "none is registered"
     for row in own:
         critical = [check for check in row.checks if check.status == CRITICAL and check.service_id == row.service.id]
-        if not (found := [check for check in critical if check.type != "alias"]):  # alias checks reflect the app
+        if not (failures := [check for check in critical if check.type != "alias"]):  # alias checks reflect the app
             return ""
-    return _output(found[0])
+    return _output(failures[0])
 
 
 def _output(check: Check) -> str:

@@ -38,7 +38,7 @@ from raftstate.model.wire import Wire
 STOPPED, REFUSED, DEGRADED, INFO = range(4)
 """Severity: calls or writes fail; calls are denied; degraded; informational."""
 ERRORS_MIN, ERRORS_MANY = 0.01, 0.2
-"""Error rate thresholds. Rates below the first are ignored; at the second, the service counts as failing."""
+"""Error rates below `ERRORS_MIN` are ignored. At `ERRORS_MANY` or above, the service counts as failing."""
 CAUSED_MIN = 0.5
 """A service's errors are attributed to an upstream if at least this many calls to the upstream fail per error."""
 RECENT_S = 900.0
@@ -110,11 +110,11 @@ class Mesh:
 
 def find_problems(mesh: Mesh) -> list[Problem]:
     """Return the problems in the mesh, worst first."""
-    found = {**_node_problems(mesh), **_failing_services(mesh), **_gateway_token_problems(mesh)}
-    attribution = _Attribution(mesh, found)
+    problems = {**_node_problems(mesh), **_failing_services(mesh), **_gateway_token_problems(mesh)}
+    attribution = _Attribution(mesh, problems)
     for pair in mesh.traffic["Pairs"]:
         attribution.add(pair)
-    return worst_first([*attribution.problems(), *_ejected(mesh, attribution.known), *_notes(mesh, found)])
+    return worst_first([*attribution.problems(), *_ejected(mesh, attribution.known), *_notes(mesh, problems)])
 
 
 def worst_first(problems: Iterable[Problem]) -> list[Problem]:
@@ -139,9 +139,9 @@ def _start_command(mesh: Mesh, node: str) -> str:
 
 
 def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
-    found: dict[Key, Problem] = {}
+    problems: dict[Key, Problem] = {}
     if mesh.lost_quorum:
-        found["quorum",] = Problem(
+        problems["quorum",] = Problem(
             "quorum",
             STOPPED,
             f"{mesh.lost_quorum}. Writes will fail until a majority of the servers is running; mesh traffic is "
@@ -154,7 +154,7 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
     for server in () if mesh.lost_quorum else sorted(mesh.silent_servers | (silent.keys() & mesh.servers)):
         needed = f"{len(mesh.servers) // 2 + 1} of {len(mesh.servers)} servers"
         text = f"server {server} is down; the cluster is still available, and needs {needed} for quorum"
-        found["node", server] = Problem("server", DEGRADED, text, _start_command(mesh, server), node=server)
+        problems["node", server] = Problem("server", DEGRADED, text, _start_command(mesh, server), node=server)
     for check in silent.values():
         if check.node not in mesh.servers:
             text = (
@@ -162,8 +162,8 @@ def _node_problems(mesh: Mesh) -> dict[Key, Problem]:
                 f"{_one_line(check.output)}"
             )
             remedy = f"{_start_command(mesh, check.node)}; if it is running, check its log and port 8300"
-            found["node", check.node] = Problem("agent", DEGRADED, text, remedy, node=check.node)
-    return found
+            problems["node", check.node] = Problem("agent", DEGRADED, text, remedy, node=check.node)
+    return problems
 
 
 def _failing_services(mesh: Mesh) -> dict[Key, Problem]:
@@ -178,22 +178,22 @@ def _failing_services(mesh: Mesh) -> dict[Key, Problem]:
             proxies.setdefault(row.service.proxy.destination_service_name, []).append(row)
         elif not row.service.kind:
             apps.setdefault(row.service.service, []).append(row)
-    found: dict[Key, Problem] = {}
+    problems: dict[Key, Problem] = {}
     for service, rows in apps.items():
-        own = proxies.get(service, ())
-        parties = [_party(row, own) for row in rows]
+        sidecars = proxies.get(service, ())
+        parties = [_party(row, sidecars) for row in rows]
         failing = [party for party in parties if party.agent or party.sidecar or party.failing]
         if failing:
-            found["service", service] = _service_problem(
+            problems["service", service] = _service_problem(
                 service, failing, len(parties), any(row.service.port for row in rows)
             )
-    return found
+    return problems
 
 
 def _gateway_token_problems(mesh: Mesh) -> dict[Key, Problem]:
     """Return the gateways whose ACL token was rejected."""
     kinds = {(row.node.node, row.service.id): row.service.kind for row in mesh.instances}
-    found: dict[Key, Problem] = {}
+    problems: dict[Key, Problem] = {}
     for row in mesh.instances:
         node, proxy = row.node.node, row.service.proxy
         kind = kinds.get((node, proxied_id(row)))
@@ -204,14 +204,14 @@ def _gateway_token_problems(mesh: Mesh) -> dict[Key, Problem]:
             )
             name = proxy.destination_service_name
             text = f"{reason.text}. It {effect}"
-            found["service", name] = Problem(reason.cause, level, text, reason.remedy, name, node=node)
-    return found
+            problems["service", name] = Problem(reason.cause, level, text, reason.remedy, name, node=node)
+    return problems
 
 
 def _party(app: InstanceHealth, proxies: Sequence[InstanceHealth]) -> Party:
-    found = party_of(app, proxies)
+    party = party_of(app, proxies)
     has_sidecar = any(row.node.node == app.node.node and proxied_id(row) == app.service.id for row in proxies)
-    return found if has_sidecar else msgspec.structs.replace(found, sidecar="")  # it is not part of the mesh
+    return party if has_sidecar else msgspec.structs.replace(party, sidecar="")  # it is not part of the mesh
 
 
 def _service_problem(service: str, failing: Sequence[Party], count: int, has_port: bool) -> Problem:
@@ -230,12 +230,12 @@ def _service_problem(service: str, failing: Sequence[Party], count: int, has_por
         level, text = DEGRADED, f"{len(failing)} of {count} instances of {service} are unavailable: {why}"
     else:
         more = f" (and {len(failing) - 1} more with a problem)" if len(failing) > 1 else ""
-        lost = f"nobody can call {service}"
+        impact = f"nobody can call {service}"
         if cause == "unhealthy":
-            lost = f"no instance of {service} is healthy"  # sidecars still call them
+            impact = f"no instance of {service} is healthy"  # sidecars still call them
         elif cause == "sidecar" and not has_port:
-            lost = f"{service} cannot reach its upstreams"
-        level, text = STOPPED, f"{lost}: {why}{more}"
+            impact = f"{service} cannot reach its upstreams"
+        level, text = STOPPED, f"{impact}: {why}{more}"
     return Problem(cause, level, text, remedy, service, node=first.node)
 
 
@@ -381,7 +381,7 @@ class _Attribution:
 
     def problems(self) -> Iterator[Problem]:
         """Yield all problems, each with the calls that fail because of it."""
-        lost: dict[Key, list[str]] = {}
+        unreachable_services: dict[Key, list[str]] = {}
         for key, problem in tuple(self.known.items()):
             node = ("node", problem.node)
             if key[0] == "service" and problem.cause == "agent" and node in self.known:
@@ -389,9 +389,9 @@ class _Attribution:
                 self.failing[node] = self.failing.get(node, 0.0) + self.failing.pop(key, 0.0)
                 self.callers.setdefault(node, set()).update(self.callers.pop(key, ()))
                 if problem.level == STOPPED:
-                    lost.setdefault(node, []).append(problem.service)
+                    unreachable_services.setdefault(node, []).append(problem.service)
         for key, problem in self.known.items():
-            yield self._with_callers(key, problem, sorted(lost.get(key, ())))
+            yield self._with_callers(key, problem, sorted(unreachable_services.get(key, ())))
 
     def _with_callers(self, key: Key, problem: Problem, lost: Sequence[str]) -> Problem:
         callers = tuple(sorted(self.callers.get(key, ())))
@@ -502,16 +502,16 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
 
 def _active_tests(sidecars: Iterable[Mapping[str, Any]]) -> Iterator[Problem]:
     """Yield active fault injection and mirroring, with the results of the mirrored requests."""
-    found: dict[str, tuple[str, str, list[MirrorCounts]]] = {}
+    by_service: dict[str, tuple[str, str, list[MirrorCounts]]] = {}
     for sidecar in sidecars:
         if tested := sidecar.get("Tested", ""):
             entry = sidecar.get("TestedBy") or older.tests_entry(tested)  # a gateway applies its services' entries
-            mirrored = found.setdefault(sidecar["Service"], (tested, entry, []))[2]
+            mirrored = by_service.setdefault(sidecar["Service"], (tested, entry, []))[2]
             mirrored += msgspec.convert(sidecar.get("Copied", ()), list[MirrorCounts])
-    for service, (tested, entry, mirrored) in sorted(found.items()):
-        joined = merged_mirror_counts(mirrored)
-        text = "; ".join((f"{service}: {tested}", *(item.description for item in joined)))
-        unreachable = [item.service for item in joined if item.lost and not (item.same or item.other)]
+    for service, (tested, entry, mirrored) in sorted(by_service.items()):
+        totals = merged_mirror_counts(mirrored)
+        text = "; ".join((f"{service}: {tested}", *(item.description for item in totals)))
+        unreachable = [item.service for item in totals if item.lost and not (item.same or item.other)]
         remedy = (
             f"lictor why {shlex.quote(service)} {shlex.quote(unreachable[0])}" if unreachable else tests_remedy(entry)
         )

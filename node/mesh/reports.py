@@ -15,7 +15,8 @@ from raftstate.model.sidecar import ProbeResult
 from raftstate.model.traffic import NO_CAUSE, EjectedInstance, ObservedRequest, Refusal, RefusalCause, Tap, TappedCall
 
 REPORT = "mesh.report"
-"""The RPC verb for an agent's report. The reply is a :class:`Wanted`, sent when the next report is due."""
+"""The RPC verb for an agent's report. The reply is a :class:`ReportInstructions`, sent when the next report is
+due."""
 TRAFFIC = "mesh.traffic"
 """The RPC verb that returns the traffic of the whole mesh."""
 SEEN = "mesh.seen"

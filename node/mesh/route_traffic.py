@@ -93,11 +93,11 @@ def routes_by_gateway(reports: Iterable[AgentTraffic], gateway: str = "") -> dic
 
     A gateway is omitted if none of its instances counts requests by route.
     """
-    found: dict[str, dict[tuple[str, str], list[RouteTraffic]]] = {}
+    by_gateway: dict[str, dict[tuple[str, str], list[RouteTraffic]]] = {}
     for report in reports:
         for proxy in report.sidecars:
             if proxy.kind and proxy.observations is not None and gateway in ("", proxy.service):
-                routes = found.setdefault(proxy.service, {})
+                routes = by_gateway.setdefault(proxy.service, {})
                 for row in proxy.routes:
                     routes.setdefault((row.listener, row.route), []).append(row)
-    return {name: [summed_traffic(rows, *key) for key, rows in routes.items()] for name, routes in found.items()}
+    return {name: [summed_traffic(rows, *key) for key, rows in routes.items()] for name, routes in by_gateway.items()}

@@ -34,8 +34,8 @@ class Effect(Wire, frozen=True):
 
 def changed(held: Iterable[Intention], put: Iterable[Intention], deleted: Iterable[str]) -> list[Intention]:
     """Return the intentions after a change. ``deleted`` holds intention IDs."""
-    gone = set(deleted)
-    after = {intention_key(item): item for item in held if item.id not in gone}
+    deleted_ids = set(deleted)
+    after = {intention_key(item): item for item in held if item.id not in deleted_ids}
     return list((after | {intention_key(item): item for item in put}).values())
 
 
@@ -51,19 +51,19 @@ def simulated(
     tokens = JwtVerifier(assumes_valid=True)
     old, new = compile_policy(*before, tokens), compile_policy(*after, tokens)
     instances = _instance_intentions(before[0]) ^ _instance_intentions(after[0])
-    found: list[Effect] = []
+    effects: list[Effect] = []
     for pair in pairs:
         if pair["Calls"] or pair["Refusals"] or pair["Active"]:
-            found += (_row(pair, *effect) for effect in _effects(pair, old, new))
+            effects += (_row(pair, *effect) for effect in _effects(pair, old, new))
             if any(_covers(instance, pair) for instance in instances):
-                found.append(
+                effects.append(
                     _row(
                         pair,
                         DEPENDS,
                         "the change affects intentions for individual instances, but calls are recorded per service",
                     )
                 )
-    return found
+    return effects
 
 
 def _instance_intentions(intentions: Iterable[Intention]) -> set[tuple[IntentionKey, str, str]]:
@@ -99,16 +99,16 @@ def _effects(pair: Mapping[str, Any], old: Policy, new: Policy) -> Iterator[tupl
         elif not new_decision.allowed and (pair["Calls"] or pair["Active"]):
             yield BLOCKED, _reason(new_decision)
         return
-    known = [request for request in pair["Requests"] if request["Path"]]
-    for request in known:
-        requested = Request(request["Method"], request["Path"])
-        old_result = old.decide_request(source, destination, "", requested)
-        new_result = new.decide_request(source, destination, "", requested)
+    recorded_requests = [request for request in pair["Requests"] if request["Path"]]
+    for request in recorded_requests:
+        http_request = Request(request["Method"], request["Path"])
+        old_result = old.decide_request(source, destination, "", http_request)
+        new_result = new.decide_request(source, destination, "", http_request)
         if old_result.allowed != new_result.allowed:
             yield ALLOWED if new_result.allowed else BLOCKED, _reason(new_result), request["Method"], request["Path"]
     if _has_headers(old_decision) or _has_headers(new_decision):
         yield DEPENDS, "the permissions match on headers, which are not recorded"
-    elif len(known) < len(pair["Requests"]) or not known:
+    elif len(recorded_requests) < len(pair["Requests"]) or not recorded_requests:
         yield DEPENDS, "the permissions apply to each request, and some methods and paths were not recorded"
 
 

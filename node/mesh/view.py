@@ -43,10 +43,10 @@ class MeshView:
                 if loop.time() >= self._fetched_at + POLL_INTERVAL_S:
                     await self._refresh()
                     self._fetched_at = loop.time()
-            left_s = deadline - loop.time()
-            if self._index > min_index or left_s <= 0:
+            remaining_s = deadline - loop.time()
+            if self._index > min_index or remaining_s <= 0:
                 return self._index, self._value
-            await asyncio.sleep(min(left_s, POLL_INTERVAL_S))
+            await asyncio.sleep(min(remaining_s, POLL_INTERVAL_S))
 
     @property
     def is_fresh(self) -> bool:
@@ -58,8 +58,8 @@ class MeshView:
         loop = asyncio.get_running_loop()
         deadline = loop.time() + (FAILURE_DELAY_S if self.is_fresh else FRESH_S)
         index, _ = await self.read()
-        while (left_s := deadline - loop.time()) > 0:
-            index, _ = await self.read(index, left_s)
+        while (remaining_s := deadline - loop.time()) > 0:
+            index, _ = await self.read(index, remaining_s)
 
     async def _refresh(self) -> None:
         value = await self._backend.operator(TRAFFIC, {})

@@ -210,8 +210,8 @@ def _reasons(facts: Facts) -> Iterator[Reason]:
 
 
 def _unregistered(service: str, services: Sequence[str]) -> Reason:
-    near = most_similar(service, services)
-    hint = f"did you mean {near}? Otherwise, " if near else ""
+    suggestion = most_similar(service, services)
+    hint = f"did you mean {suggestion}? Otherwise, " if suggestion else ""
     return Reason(
         "not-registered",
         f"{service} is not registered: the catalog has no instance of it",
@@ -221,8 +221,8 @@ def _unregistered(service: str, services: Sequence[str]) -> Reason:
 
 def _caller_problems(facts: Facts) -> Iterator[Reason]:
     """Yield the first caller's problem, if every caller has one."""
-    found = [next(blockers(caller, facts.source), None) for caller in facts.callers]
-    yield from _counted([reason for reason in found if reason is not None] if None not in found else [])
+    reasons = [next(blockers(caller, facts.source), None) for caller in facts.callers]
+    yield from _counted([reason for reason in reasons if reason is not None] if None not in reasons else [])
 
 
 def _failing_splits(facts: Facts) -> Iterator[Reason]:
@@ -276,7 +276,7 @@ def limit_remedy(entry: Sequence[str]) -> str:
 
 def _callee_problems(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
     """Yield the first callee's problem, if every callee has one that prevents calls."""
-    found = []
+    reasons = []
     for callee in callees:
         reason = next(blockers(callee, (facts.routed_to or (facts.destination,))[0]), None)
         if reason is None and (reason := health_problem(callee, facts.destination)) is not None:
@@ -284,8 +284,8 @@ def _callee_problems(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]
             reason = msgspec.structs.replace(reason, text=text)
         if reason is None:
             return
-        found.append(reason)
-    yield from _counted(found)
+        reasons.append(reason)
+    yield from _counted(reasons)
 
 
 def _counted(found: list[Reason]) -> Iterator[Reason]:
@@ -320,7 +320,7 @@ def _denied(facts: Facts) -> Reason:
 
 
 def _cannot_verify_jwts(facts: Facts) -> Iterator[Reason]:
-    """Yield the first callee that cannot verify JWTs, if none of them can."""
+    """Yield the first callee's problem, if no callee can verify JWTs."""
     if all(callee.jwt_error for callee in facts.callees):
         description = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
         remedy = "upgrade Lictor on {}, and restart the sidecar"
@@ -414,10 +414,10 @@ def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
 
     ``cause`` has already been reported, so probes that failed for that cause are omitted.
     """
-    found = []
+    problems = []
     for party in parties:
         detail = party.probe.text if party.probe is not None and party.probe.cause not in ("", cause) else ""
-        known = (
+        descriptions = (
             party.agent,
             party.sidecar,
             party.revoked,
@@ -427,6 +427,6 @@ def instance_problems(parties: Iterable[Party], cause: str) -> list[str]:
             party.ejected,
             party.clock,
         )
-        if text := next(filter(None, known), ""):
-            found.append(f"{party.named}: {text}")
-    return found
+        if text := next(filter(None, descriptions), ""):
+            problems.append(f"{party.named}: {text}")
+    return problems

@@ -73,8 +73,8 @@ def _member(ctx: Context, node: Node, status: int, server_address: str, warning:
 
 async def _by_node(ctx: Context, servers: dict[str, str]) -> dict[str, str]:
     """Return the servers' addresses by node name. An agent knows servers only by the names in their certificates."""
-    found = await ctx.backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale")
-    rows = found.decode(list[CatalogService])
+    result = await ctx.backend.query("catalog.service", {"service": SERVER_SERVICE}, mode="stale")
+    rows = result.decode(list[CatalogService])
     names = node_names(
         servers.items(), {row.node: host_port(row.service_address or row.address, row.service_port) for row in rows}
     )
@@ -118,10 +118,10 @@ async def members(ctx: Context) -> list[MemberRow]:
 async def self_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """This agent's configuration and membership information."""
     options = ctx.agent.options
-    leader, found = await asyncio.gather(try_verb(ctx, LeaderAddress()), members(ctx))
-    member = next(item for item in found if item.name == options.node)
+    leader, all_members = await asyncio.gather(try_verb(ctx, LeaderAddress()), members(ctx))
+    member = next(item for item in all_members if item.name == options.node)
     raft = await try_verb(ctx, GetRaftStatus()) if options.is_server else None
-    servers = sum(1 for item in found if item.tags["role"] == "consul")
+    servers = sum(1 for item in all_members if item.tags["role"] == "consul")
     body: AgentSelf = {
         "Config": {
             "Datacenter": options.datacenter,
@@ -198,15 +198,17 @@ async def version(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def members_(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Every node with an agent; with ``?wan=1`` the servers, as ``NODE.DATACENTER``."""
     options = read_options(request.query, request.headers)
-    found = [member for member in await members(ctx) if ctx.may_read("node", member.name)]
+    visible_members = [member for member in await members(ctx) if ctx.may_read("node", member.name)]
     hidden = False
     with suppress(NodeError, TimeoutError):
         async with asyncio.timeout(LOOKUP_TIMEOUT_S):
             hidden = (await ctx.backend.query("health.agents", {}, mode="stale")).filtered
     if request.query.get("wan"):
-        servers = (item for item in found if item.tags["role"] == "consul")
-        found = [replace(server, name=f"{server.name}.{ctx.agent.options.datacenter}") for server in servers]
-    return json_response(filtered(found, options, MemberRow), headers=filtered_by_acls(hidden))
+        servers = (item for item in visible_members if item.tags["role"] == "consul")
+        visible_members = [
+            replace(server, name=f"{server.name}.{ctx.agent.options.datacenter}") for server in servers
+        ]
+    return json_response(filtered(visible_members, options, MemberRow), headers=filtered_by_acls(hidden))
 
 
 @routes.add("PUT", "/v1/agent/reload")

@@ -32,7 +32,7 @@ from raftstate.model.wire import Wire, to_json
 routes = Routes("agent connect", write=BODY)
 LEAF_WAIT_S = 10.0
 CLOSE_DELAY_S = 0.5
-"""Time for a sidecar to read the last line before the connection closes, since HTTP clients discard unread data."""
+"""How long a sidecar has to read the last line. HTTP clients discard unread data when the connection closes."""
 PID_HEADER = "X-Lictor-Pid"
 ACKS_HEADER = "X-Lictor-Answers"
 """``1``: the sidecar acknowledges each line with ``PUT /v1/agent/connect/answer/<sidecar-id>``."""
@@ -67,11 +67,11 @@ async def leaf(ctx: Context, request: web.Request) -> web.StreamResponse:
     options = read_options(request.query, request.headers)
     entry = ctx.agent.leaves.entry(service)
     hit = entry.leaf is not None
-    found = await entry.wait(0, LEAF_WAIT_S)
+    certificate = await entry.wait(0, LEAF_WAIT_S)
     if options.min_index:
-        found = await entry.wait(options.min_index, options.wait_s)
-    headers = query_headers(found.modify_index, True, 0, "leader") | {"X-Cache": "HIT" if hit else "MISS"}
-    return json_response(found, headers=headers)
+        certificate = await entry.wait(options.min_index, options.wait_s)
+    headers = query_headers(certificate.modify_index, True, 0, "leader") | {"X-Cache": "HIT" if hit else "MISS"}
+    return json_response(certificate, headers=headers)
 
 
 class Authorize(Wire, frozen=True):

@@ -47,12 +47,15 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 def _service_row(ctx: Context, service: LocalService) -> AgentServiceRow:
     """Return a service, including the proxy settings that only its agent knows."""
-    rendered, provided = agent_service_shape(service.row, ctx.agent.options.datacenter), service.definition.proxy
-    if provided is None or not rendered.proxy:
+    rendered, proxy_definition = (
+        agent_service_shape(service.row, ctx.agent.options.datacenter),
+        service.definition.proxy,
+    )
+    if proxy_definition is None or not rendered.proxy:
         return rendered
-    pairs = zip(rendered.proxy.upstreams, provided.upstreams, strict=True)
+    pairs = zip(rendered.proxy.upstreams, proxy_definition.upstreams, strict=True)
     upstreams = tuple(replace(row, datacenter=item.datacenter) for row, item in pairs)
-    paths = tuple(replace(path, protocol=path.protocol or "http") for path in provided.expose.paths)
+    paths = tuple(replace(path, protocol=path.protocol or "http") for path in proxy_definition.expose.paths)
     return replace(rendered, proxy=replace(rendered.proxy, upstreams=upstreams, expose=ExposeRow(paths=paths)))
 
 
@@ -65,15 +68,15 @@ async def service(ctx: Context, request: web.Request) -> web.StreamResponse:
     service_id = request.match_info["id"]
 
     def current_row() -> AgentServiceRow | None:
-        found = ctx.local.services.get(service_id)
-        if found is None:
+        local_service = ctx.local.services.get(service_id)
+        if local_service is None:
             return None
-        rendered = _service_row(ctx, found)
+        rendered = _service_row(ctx, local_service)
         return replace(rendered, content_hash=hashlib.sha256(to_json(rendered)).hexdigest()[:16])
 
     def has_changed() -> bool:
-        found = current_row()
-        return found is None or found.content_hash != request.query["hash"]
+        row = current_row()
+        return row is None or row.content_hash != request.query["hash"]
 
     if request.query.get("hash"):
         await _wait_for_change(ctx, ("service", service_id), wait_of(request.query), has_changed)

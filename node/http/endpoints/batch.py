@@ -101,11 +101,11 @@ async def warnings(ctx: Context, request: web.Request) -> web.StreamResponse:
 
     body = await body_as(ctx, request, tuple[ChangeBody, ...])
     builder = _ChangeBuilder(ctx, request)
-    of_input: list[str] = []
-    with WarningsTo(of_input.append):
+    input_warnings: list[str] = []
+    with WarningsTo(input_warnings.append):
         changes = [builder.change(number, item) for number, item in enumerate(body) if not (item.policy or item.role)]
-    found = await warnings_of(ctx, (change.command for change in changes))
-    return json_response([without_private_keys(text) for text in dict.fromkeys((*of_input, *found))])
+    entry_warnings = await warnings_of(ctx, (change.command for change in changes))
+    return json_response([without_private_keys(text) for text in dict.fromkeys((*input_warnings, *entry_warnings))])
 
 
 async def _authorized_batch(ctx: Context, request: web.Request) -> c.Batch:

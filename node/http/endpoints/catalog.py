@@ -59,13 +59,13 @@ async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     names = result.raw
     if matches is None:
         return query_response(result, names)
-    found: dict[str, set[str]] = {}
+    tags_by_service: dict[str, set[str]] = {}
     async for row in CatalogInstances(ctx, names):
         if has_meta(row.node.meta, options) and matches(
             catalog_service_shape(to_catalog_service(row.node, row.service))
         ):
-            found.setdefault(row.service.service, set()).update(row.service.tags)
-    return query_response(result, {name: sorted(tags) for name, tags in sorted(found.items())})
+            tags_by_service.setdefault(row.service.service, set()).update(row.service.tags)
+    return query_response(result, {name: sorted(tags) for name, tags in sorted(tags_by_service.items())})
 
 
 async def _instances(ctx: Context, request: web.Request, query: str, params: dict[str, Any]) -> web.Response:
@@ -73,8 +73,8 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
     origin, central = await near_location(ctx, result.options), await central_config(ctx, request)
 
     def rows() -> list[CatalogService]:
-        found = with_meta(result.decode(list[CatalogService]), result.options, lambda row: row.node_meta)
-        return nearest(found, origin, lambda row: location_of(row.node, row.node_meta, row.service_locality))
+        instances = with_meta(result.decode(list[CatalogService]), result.options, lambda row: row.node_meta)
+        return nearest(instances, origin, lambda row: location_of(row.node, row.node_meta, row.service_locality))
 
     return await rows_response(ctx, request, result, rows, catalog_service_shape, CatalogServiceRow, central)
 
@@ -95,24 +95,24 @@ async def connect(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and its services by ID; null if the node is unknown."""
     result = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
-    found = result.optional(CatalogNode)
-    if found is None:
+    catalog_node = result.optional(CatalogNode)
+    if catalog_node is None:
         return query_response(result, None)
-    rows = filtered([service_shape(row) for row in found.services.values()], result.options, ServiceRow)
-    return query_response(result, {"Node": node_shape(found.node), "Services": {row.id: row for row in rows}})
+    rows = filtered([service_shape(row) for row in catalog_node.services.values()], result.options, ServiceRow)
+    return query_response(result, {"Node": node_shape(catalog_node.node), "Services": {row.id: row for row in rows}})
 
 
 @routes.add("GET", "/v1/catalog/node-services/{node:.*}", response=NodeServiceList)
 async def node_services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """A node and the list of its services."""
     result = await read(ctx, request, "catalog.node", subject_params(request, "node"), rows=False)
-    found = result.optional(CatalogNode)
-    if found is None:
+    catalog_node = result.optional(CatalogNode)
+    if catalog_node is None:
         return query_response(result, {"Node": None, "Services": None})
     central = await central_config(ctx, request)
-    existing = [row if central is None else central(row) for row in found.services.values()]
-    rows = filtered([service_shape(row) for row in existing], result.options, ServiceRow)
-    return query_response(result, {"Node": node_shape(found.node), "Services": rows})
+    instances = [row if central is None else central(row) for row in catalog_node.services.values()]
+    rows = filtered([service_shape(row) for row in instances], result.options, ServiceRow)
+    return query_response(result, {"Node": node_shape(catalog_node.node), "Services": rows})
 
 
 @routes.add("PUT", "/v1/catalog/register", body=Registration, response=bool)

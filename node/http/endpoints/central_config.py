@@ -23,9 +23,9 @@ async def central_config(ctx: Context, request: web.Request) -> Callable[[Any], 
     """Return a function that merges the entries' defaults into a row, or None if the request does not ask for it."""
     if "merge-central-config" not in request.query:
         return None
-    found = (await ctx.backend.query("config.list", {"kind": "service-defaults"})).value
+    entries = (await ctx.backend.query("config.list", {"kind": "service-defaults"})).value
     proxy_defaults = (await ctx.backend.query("config.get", {"kind": "proxy-defaults", "name": "global"})).value
-    defaults = {str(entry["Name"]): entry for entry in found}
+    defaults = {str(entry["Name"]): entry for entry in entries}
     return lambda row: merge_defaults(row, defaults, proxy_defaults)
 
 

@@ -149,9 +149,9 @@ async def revoke(ctx: Context, request: web.Request) -> web.StreamResponse:
     if body.kind not in REVOCATION_KINDS or not body.value:
         raise BadRequest(f"Kind must be one of {', '.join(REVOCATION_KINDS)} and Value must be set")
     command = commands.Revoke(body.kind, _value(body.kind, body.value), body.service, body.reason)
-    done = await write(ctx, request, command)
+    result = await write(ctx, request, command)
     registered = body.kind == "serial" or await _is_registered(ctx, body)
-    return json_response(done, headers={} if registered else {UNREGISTERED_HEADER: "true"})
+    return json_response(result, headers={} if registered else {UNREGISTERED_HEADER: "true"})
 
 
 async def _is_registered(ctx: Context, body: RevocationBody) -> bool:

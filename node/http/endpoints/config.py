@@ -100,8 +100,8 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a configuration entry. With ``?cas=``, only if its ModifyIndex matches."""
     cas = cas_index(request)
     command = commands.DeleteConfigEntry(_validated_kind(request), request.match_info["name"], cas)
-    done = await write(ctx, request, command)
-    return json_response(done if cas is not None else {})
+    was_deleted = await write(ctx, request, command)
+    return json_response(was_deleted if cas is not None else {})
 
 
 class Overrides(Wire, frozen=True):

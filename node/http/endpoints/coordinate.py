@@ -38,8 +38,8 @@ class CoordinateBody(Wire, frozen=True):
 
 
 async def _stored(ctx: Context) -> dict[str, Coordinate]:
-    found = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX})
-    rows = found.decode(list[KVEntry])
+    result = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX})
+    rows = result.decode(list[KVEntry])
     return {row.key.removeprefix(PREFIX): msgspec.json.decode(row.value or b"{}", type=Coordinate) for row in rows}
 
 
@@ -77,10 +77,10 @@ async def node(ctx: Context, request: web.Request) -> web.StreamResponse:
     """One node's coordinates."""
     name = path_part(request, "node", "node name")
     result = await read(ctx, request, "catalog.node", {"node": name}, rows=False)
-    found = [entry for entry in await _entries(ctx) if entry["Node"].lower() == name.lower()]
-    if not found:
+    entries = [entry for entry in await _entries(ctx) if entry["Node"].lower() == name.lower()]
+    if not entries:
         raise HttpError(404, "", result.headers)
-    return query_response(result, found)
+    return query_response(result, entries)
 
 
 @routes.add("PUT", "/v1/coordinate/update", body=CoordinateBody)

@@ -27,7 +27,7 @@ from raftstate.model.external import GatewayLink
 routes = Routes("dashboard", read=FILTER)
 EXTERNAL = "external"
 _UNKNOWN_VERB = (BadRequest, Refused)
-"""The errors that an older server returns for an RPC it does not implement: without ACLs, and with them."""
+"""What an older server returns for an unknown RPC: BadRequest if ACLs are disabled, and Refused otherwise."""
 
 
 @routes.add("GET", "/v1/mesh/history/{service:.*}", access=requires_read("service"), response=ServiceHistory)
@@ -72,8 +72,10 @@ async def _gateway_response(ctx: Context, only: str) -> web.StreamResponse:
     if only and not kinds:
         raise HttpError(404, f"there is no gateway named {only[:80]!r}: it has no entry and is not registered")
     views = await _views(ctx, entries, only) if kinds else GatewayViews(entries)
-    found = [views.view(kind, name, await _external_services(ctx, kind, name)) for name, kind in kinds.items()]
-    return json_response(found[0] if only else found, headers=filtered_by_acls(not may_diagnose(ctx)))
+    gateway_views = [
+        views.view(kind, name, await _external_services(ctx, kind, name)) for name, kind in kinds.items()
+    ]
+    return json_response(gateway_views[0] if only else gateway_views, headers=filtered_by_acls(not may_diagnose(ctx)))
 
 
 async def _gateway_kinds(ctx: Context, entries: Entries) -> dict[str, str]:

@@ -100,19 +100,19 @@ async def list_all(ctx: Context, request: web.Request) -> web.StreamResponse:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + options.wait_s
     while True:
-        result, found, hidden = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX}), [], False
+        result, events, hidden = await ctx.unfiltered.query("kv.list", {"prefix": PREFIX}), [], False
         for entry in sorted(result.decode(list[KVEntry]), key=lambda entry: entry.create_index):
             event = msgspec.json.decode(entry.value or b"{}", type=Event)
             if not ctx.may_read("event", event.name):
                 hidden = True
             elif targets_this_node(ctx, event) and (not name_filter or event.name == name_filter):
-                found.append(msgspec.structs.replace(event, l_time=entry.create_index))
-        index = index_of(found[-1].id) if found else 1
+                events.append(msgspec.structs.replace(event, l_time=entry.create_index))
+        index = index_of(events[-1].id) if events else 1
         remaining_s = deadline - loop.time()
         if index != options.min_index or remaining_s <= 0:
             break
         await ctx.backend.newer("kv.list", {"prefix": PREFIX}, result.index, remaining_s)
-    return json_response(found, headers={"X-Consul-Index": str(index), **filtered_by_acls(hidden)})
+    return json_response(events, headers={"X-Consul-Index": str(index), **filtered_by_acls(hidden)})
 
 
 def index_of(event_id: str) -> int:

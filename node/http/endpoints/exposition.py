@@ -49,9 +49,9 @@ def _counter_lines() -> Iterator[str]:
     for name, metric in sorted(COUNTERS.items()):
         yield from _header_lines(name, metric.help, "counter")
         yield from (f"{name}{_labels(labels)} {_number(item.value)}" for labels, item in _labelled(metric))
-    for name, (help, found) in sorted(_by_consul_name(COUNTERS).items()):
+    for name, (help, series) in sorted(_by_consul_name(COUNTERS).items()):
         yield from _header_lines(name, help, "counter")
-        yield f"{prometheus_name(name)} {_number(sum(item.value for item in found))}"
+        yield f"{prometheus_name(name)} {_number(sum(item.value for item in series))}"
 
 
 def _timing_lines() -> Iterator[str]:
@@ -83,13 +83,13 @@ def _labelled(metric: Metric[Any]) -> Iterator[tuple[Labels, Any]]:
 
 def _by_consul_name(metrics: Mapping[str, Metric[Any]]) -> dict[str, tuple[str, list[Any]]]:
     """Return (help, series) by Consul's name, omitting metrics that have none."""
-    found: dict[str, tuple[str, list[Any]]] = {}
+    by_name: dict[str, tuple[str, list[Any]]] = {}
     for metric in metrics.values():
         for values, series in metric.series():
             name = metric.consul if isinstance(metric.consul, str) else metric.consul.get(values[0], "")
             if name:
-                found.setdefault(name, (metric.help, []))[1].append(series)
-    return found
+                by_name.setdefault(name, (metric.help, []))[1].append(series)
+    return by_name
 
 
 def as_json(samples: Iterable[Sample]) -> dict[str, list[dict[str, Any]]]:
@@ -99,17 +99,17 @@ def as_json(samples: Iterable[Sample]) -> dict[str, list[dict[str, Any]]]:
         for name, metric in sorted(COUNTERS.items())
         for labels, item in _labelled(metric)
     ]
-    for name, (_, found) in sorted(_by_consul_name(COUNTERS).items()):
-        total = sum(item.value for item in found)
+    for name, (_, series) in sorted(_by_consul_name(COUNTERS).items()):
+        total = sum(item.value for item in series)
         counters.append(_json_row(name, (), total, total, []))
     timings = [
         _json_row(name, labels, item.count, item.sum_s, item.recent())
         for name, metric in sorted(TIMINGS.items())
         for labels, item in _labelled(metric)
     ]
-    for name, (_, found) in sorted(_by_consul_name(TIMINGS).items()):
-        count, total_ms = sum(item.count for item in found), sum(item.sum_s for item in found) * 1000
-        timings.append(_json_row(name, (), count, total_ms, _recent_ms(found)))
+    for name, (_, series) in sorted(_by_consul_name(TIMINGS).items()):
+        count, total_ms = sum(item.count for item in series), sum(item.sum_s for item in series) * 1000
+        timings.append(_json_row(name, (), count, total_ms, _recent_ms(series)))
     gauges = [{"Name": sample.name, "Value": sample.value, "Labels": dict(sample.labels)} for sample in samples]
     return {"Gauges": gauges, "Points": [], "Counters": counters, "Samples": timings}
 

@@ -16,9 +16,9 @@ routes = Routes("external nodes", read=FILTER)
 @routes.add("GET", "/v1/mesh/external", response=list[ExternalNode])
 async def external(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The nodes registered with ``external-node``, and which agent runs each check or why none does."""
-    found = msgspec.convert(await call_verb(ctx.unfiltered, ListExternal()), list[ExternalNode])
-    visible = [_readable(ctx, node) for node in found if ctx.may_read("node", node.node)]
-    hidden = visible != found
+    nodes = msgspec.convert(await call_verb(ctx.unfiltered, ListExternal()), list[ExternalNode])
+    visible = [_readable(ctx, node) for node in nodes if ctx.may_read("node", node.node)]
+    hidden = visible != nodes
     return json_response(visible, headers=filtered_by_acls(hidden))
 
 

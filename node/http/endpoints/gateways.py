@@ -83,24 +83,24 @@ async def with_status(ctx: Context, entries: list[dict[str, Any]]) -> list[dict[
 
 async def _problems(ctx: Context) -> dict[str, list[str]]:
     """Return the problems of running sidecars and gateways, by service."""
-    found: dict[str, list[str]] = {}
+    problems: dict[str, list[str]] = {}
     try:
         sidecars = (await ctx.mesh.read())[1]["Sidecars"]
     except NodeError:
         return {}  # the entries can still be returned
     for row in sidecars:
         if row["Trouble"]:
-            found.setdefault(row["Service"], []).append(f"{row['Instance']} on {row['Node']}: {row['Trouble']}")
-    return found
+            problems.setdefault(row["Service"], []).append(f"{row['Instance']} on {row['Node']}: {row['Trouble']}")
+    return problems
 
 
 async def _wildcard_candidates(ctx: Context, entries: Entries) -> list[str]:
     """Return the services that the ``*`` of an ingress listener can match: those that have a sidecar."""
     names = set((await ctx.unfiltered.query("catalog.services", {}, mode="stale")).value)
-    found = {name for name in names if name + SIDECAR_SUFFIX in names}
+    candidates = {name for name in names if name + SIDECAR_SUFFIX in names}
     for gateway in gateways(entries):  # a sidecar may be registered under any name
-        found.update(await wildcard_destinations(ctx.unfiltered, ctx.agent.options.datacenter, gateway, entries))
-    return sorted(found & names)
+        candidates.update(await wildcard_destinations(ctx.unfiltered, ctx.agent.options.datacenter, gateway, entries))
+    return sorted(candidates & names)
 
 
 async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[IngressPath]:
@@ -163,10 +163,10 @@ async def ingress(ctx: Context, request: web.Request) -> web.StreamResponse:
     entries = await entries_of(ctx.unfiltered) if ctx.may_read("service", service) else {}
     result = await read(ctx, request, "health.connect", {"service": service})
     gateway_names = await gateways_to(ctx.unfiltered, ctx.agent.options.datacenter, service, entries)
-    found = [await ctx.backend.query("health.service", {"service": name}) for name in gateway_names]
+    results = [await ctx.backend.query("health.service", {"service": name}) for name in gateway_names]
 
     def rows() -> list[InstanceHealth]:
-        return [row for item in found for row in item.decode(list[InstanceHealth])]
+        return [row for item in results for row in item.decode(list[InstanceHealth])]
 
     # Always pass a function, to bypass the response cache: it is keyed on a query result that omits the gateways.
     transform = await central_config(ctx, request) or (lambda row: row)

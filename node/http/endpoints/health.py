@@ -40,13 +40,13 @@ async def _instances(ctx: Context, request: web.Request, query: str, params: dic
     origin, central = await near_location(ctx, result.options), await central_config(ctx, request)
 
     def rows() -> list[InstanceHealth]:
-        found = result.decode(list[InstanceHealth])
+        instances = result.decode(list[InstanceHealth])
         if passing:
-            found = [row for row in found if row.status() == PASSING]
+            instances = [row for row in instances if row.status() == PASSING]
         if result.options.cached:
-            found.sort(key=lambda row: (row.service.id, row.service.node))
-        found = with_meta(found, result.options, lambda row: row.node.meta)
-        return nearest(found, origin, location_of_instance)
+            instances.sort(key=lambda row: (row.service.id, row.service.node))
+        instances = with_meta(instances, result.options, lambda row: row.node.meta)
+        return nearest(instances, origin, location_of_instance)
 
     return await rows_response(ctx, request, result, rows, health_shape, HealthRow, central)
 

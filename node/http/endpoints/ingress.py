@@ -43,10 +43,10 @@ async def outside(ctx: Context, request: web.Request) -> web.StreamResponse:
             (item.gateway, callee) for item in paths for callee in (item.service, item.auth_service) if callee
         )
     )
-    found = await asyncio.gather(
+    diagnoses = await asyncio.gather(
         *(diagnose_calls(ctx, (gateway, ""), (callee, ""), None, include_jwt=False) for gateway, callee in pairs)
     )
-    reasons = dict(zip(pairs, (reason for _, reason in found), strict=True))
+    reasons = dict(zip(pairs, (reason for _, reason in diagnoses), strict=True))
     not_issued = {
         status.name: status
         for status in await certificate_statuses_of(ctx.unfiltered, entries)
@@ -90,7 +90,10 @@ def _listener_problem(path: IngressPath, states: Mapping[str, ObjectState]) -> R
 def _certificate_problem(
     path: IngressPath, entries: Entries, not_issued: Mapping[str, CertificateStatus]
 ) -> Reason | None:
-    """Return the problem with a listener's certificates, if any. ``not_issued``: their statuses, by name."""
+    """Return the problem with a listener's certificates, if any.
+
+    ``not_issued`` has the status of each ACME certificate that is not being served, by name.
+    """
     listener = f"listener {path.listener} of the gateway {path.gateway}"
     if path.missing:
         text = f"{listener} refers to certificates that do not exist: {', '.join(path.missing)}"

@@ -211,16 +211,16 @@ async def match(ctx: Context, request: web.Request) -> web.StreamResponse:
     names = request.query.getall("name", [])
     if not names:
         raise HttpError(500, "required query parameter 'name' not set")
-    found: dict[str, Any] = {}
+    matches: dict[str, Any] = {}
     result: ReadResult | None = None
     for reference in names:
         service, instance = await resolve_reference(ctx, name_of(reference, "name"))
         result = await read(
             ctx, request, "intentions.match", {"by": by, "name": service, "instance": instance or WILDCARD}
         )
-        found[reference] = [intention_row(row) for row in _rows(result)]
+        matches[reference] = [intention_row(row) for row in _rows(result)]
     assert result is not None
-    return query_response(result, found)
+    return query_response(result, matches)
 
 
 def _check_permissions(ctx: Context, request: web.Request) -> tuple[Permission]:
@@ -249,10 +249,10 @@ async def check(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 async def resolve_reference(ctx: Context, reference: str) -> tuple[str, str]:
     """Return the (service, instance) that a reference resolves to. Raises HttpError if it is ambiguous."""
-    found = (await ctx.backend.query("intentions.resolve", {"reference": reference})).value
-    if "Error" in found:
-        raise HttpError(409, str(found["Error"]))
-    return str(found["Service"]), str(found["Instance"])
+    resolution = (await ctx.backend.query("intentions.resolve", {"reference": reference})).value
+    if "Error" in resolution:
+        raise HttpError(409, str(resolution["Error"]))
+    return str(resolution["Service"]), str(resolution["Instance"])
 
 
 @routes.add("GET", "/v1/connect/intentions/{id}", response=IntentionRow)

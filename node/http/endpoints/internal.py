@@ -102,21 +102,23 @@ def _summary(name: str, rows: list[InstanceHealth], unreachable: Container[tuple
 
 async def _summaries(ctx: Context, names: Iterable[str]) -> tuple[dict[str, list[InstanceHealth]], bool]:
     """Return the instances by service (including services with none), and whether ACLs filtered any out."""
-    found: dict[str, list[InstanceHealth]] = {name: [] for name in names}
-    instances = CatalogInstances(ctx, found)
+    by_service: dict[str, list[InstanceHealth]] = {name: [] for name in names}
+    instances = CatalogInstances(ctx, by_service)
     async for row in instances:
-        found[row.service.service].append(row)
-    return found, instances.filtered
+        by_service[row.service.service].append(row)
+    return by_service, instances.filtered
 
 
 @routes.add("GET", "/v1/internal/ui/services", response=list[ServiceSummary])
 async def services(ctx: Context, request: web.Request) -> web.StreamResponse:
     """All services, with the health of their instances."""
     result = await read(ctx, request, "catalog.services", {}, rows=False)
-    found, hidden = await _summaries(ctx, result.raw)
+    by_service, hidden = await _summaries(ctx, result.raw)
     result.headers |= filtered_by_acls(hidden)
-    unreachable = _unreachable(row for rows in found.values() for row in rows)
-    return query_response(result, await json_list(list(found.items()), lambda item: _summary(*item, unreachable)))
+    unreachable = _unreachable(row for rows in by_service.values() for row in rows)
+    return query_response(
+        result, await json_list(list(by_service.items()), lambda item: _summary(*item, unreachable))
+    )
 
 
 @routes.add("GET", "/v1/internal/ui/locks", response=list[KVEntry])
@@ -146,9 +148,11 @@ async def topology(ctx: Context, request: web.Request) -> web.StreamResponse:
         if upstream.destination_name
     }
     upstreams, downstreams = [], []
-    found, hidden = await _summaries(ctx, sorted({*names, *filter(partial(ctx.may_read, "service"), upstream_names)}))
+    by_service, hidden = await _summaries(
+        ctx, sorted({*names, *filter(partial(ctx.may_read, "service"), upstream_names)})
+    )
     hidden = hidden or services.filtered
-    for other, rows in found.items():
+    for other, rows in by_service.items():
         if other == name or (rows and rows[0].service.kind == KIND_CONNECT_PROXY):
             continue
         outbound = policy.decide(Identity(service=name), other, "")

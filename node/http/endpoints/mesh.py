@@ -118,15 +118,15 @@ async def tap(ctx: Context, request: web.Request) -> web.StreamResponse:
     """
     spec = _tap(request)
     response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson", "Cache-Control": "no-store"})
-    requested = TapRequest(spec)
-    reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
+    tap_request = TapRequest(spec)
+    reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(tap_request)}), TapReply)
     await response.prepare(request)
     while request.transport is not None and not request.transport.is_closing():
         # Write even when idle, to detect a disconnected reader so that the sidecars can stop tapping.
         await response.write(b"".join(to_json(call) + b"\n" for call in reply.calls) or b"\n")
         await asyncio.sleep(TAP_POLL_S)
-        requested = TapRequest(spec, reply.after)
-        reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(requested)}), TapReply)
+        tap_request = TapRequest(spec, reply.after)
+        reply = msgspec.convert(await ctx.unfiltered.operator(TAP, {"request": to_msgpack(tap_request)}), TapReply)
     return response
 
 

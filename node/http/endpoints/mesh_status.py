@@ -163,10 +163,10 @@ async def _external(ctx: Context) -> list[ExternalNode]:
     """Return the external nodes; none if the servers do not respond."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            found = msgspec.convert(await call_verb(ctx.unfiltered, ListExternal()), list[ExternalNode])
+            nodes = msgspec.convert(await call_verb(ctx.unfiltered, ListExternal()), list[ExternalNode])
     except (NodeError, TimeoutError):
         return []
-    return [node for node in found if ctx.may_read("node", node.node)]
+    return [node for node in nodes if ctx.may_read("node", node.node)]
 
 
 async def _exposed_keys(ctx: Context) -> list[ExposedKey]:
@@ -198,9 +198,9 @@ async def _instances(ctx: Context, checks: Iterable[Check]) -> list[InstanceHeal
     """Return all instances of each service that has a critical instance or a critical sidecar."""
     names = {check.service_name for check in checks if check.service_name}
     for node in [check.node for check in checks if check.check_id == SERF_HEALTH][:FAILED_NODES_MAX]:
-        found = await ctx.backend.query("catalog.node", {"node": node}, mode="stale")
-        if found.raw is not None:
-            names |= {service.service for service in found.decode(CatalogNode).services.values()}
+        result = await ctx.backend.query("catalog.node", {"node": node}, mode="stale")
+        if result.raw is not None:
+            names |= {service.service for service in result.decode(CatalogNode).services.values()}
     rows = [row async for row in CatalogInstances(ctx, sorted(names - {SERVER_SERVICE}))]
     apps = {row.service.proxy.destination_service_name for row in rows if row.service.proxy is not None}
     return rows + [row async for row in CatalogInstances(ctx, sorted(apps - names))]
@@ -213,7 +213,7 @@ async def _classify_pairs(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tupl
     exact-match intention.
     """
     denied = [(pair["Source"], pair["Destination"]) for pair in pairs if pair["LastRefusal"] or pair["LastAudited"]]
-    allowed, per_request, by_name = set(), set(), set()
+    allowed, per_request, explicitly_denied = set(), set(), set()
     for destination in {to for _, to in denied}:
         params = {"by": "destination", "name": destination, "instance": "*"}
         rows = (await ctx.unfiltered.query("intentions.match", params, mode="stale")).decode(list[Intention])
@@ -226,5 +226,5 @@ async def _classify_pairs(ctx: Context, pairs: Iterable[dict[str, Any]]) -> tupl
                 elif decision.allowed:
                     allowed.add((source, destination))
                 elif (row := decision.intention) and (row.source_name, row.destination_name) == (source, to):
-                    by_name.add((source, destination))
-    return frozenset(allowed), frozenset(per_request), frozenset(by_name)
+                    explicitly_denied.add((source, destination))
+    return frozenset(allowed), frozenset(per_request), frozenset(explicitly_denied)

@@ -78,15 +78,15 @@ _STATE_IN_CONSUL = {
 
 async def gauges(ctx: Context) -> list[Sample]:
     """Return the current values of this node's gauges."""
-    found = [*_agent_gauges(ctx), *_process_gauges(ctx)]
+    samples = [*_agent_gauges(ctx), *_process_gauges(ctx)]
     if ctx.agent.options.is_server:
         status, rows = await asyncio.gather(try_verb(ctx, GetRaftStatus()), try_verb(ctx, GetRowCounts()))
-        found += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
+        samples += [*_raft_gauges(status or {}), *_state_gauges(rows or {})]
         if status and status["state"] == "leader":
-            found += _autopilot_gauges(await try_verb(ctx, GetAutopilotHealth()))
+            samples += _autopilot_gauges(await try_verb(ctx, GetAutopilotHealth()))
             certificates = await ctx.unfiltered.query("public_certificates.list", {}, mode="stale")
-            found += _acme_gauges(certificates.decode(list[AcmeCertificate]))
-    return found
+            samples += _acme_gauges(certificates.decode(list[AcmeCertificate]))
+    return samples
 
 
 def _agent_gauges(ctx: Context) -> Iterator[Sample]:

@@ -104,8 +104,8 @@ async def configuration(ctx: Context, request: web.Request) -> web.StreamRespons
         members = ((member["id"], member["address"], member["voter"]) for member in status["members"])
         names = {member["id"]: member.get("node", member["id"]) for member in status["members"]}
         return json_response({"Servers": raft_servers(members, status["leader"], names), "Index": 0})
-    found = await call_verb(ctx.backend, GetRaftConfiguration())
-    return json_response(found | {"Index": 0})  # Consul's is always 0
+    raft_configuration = await call_verb(ctx.backend, GetRaftConfiguration())
+    return json_response(raft_configuration | {"Index": 0})  # Consul's is always 0
 
 
 @routes.add("DELETE", "/v1/operator/raft/peer", response=bool)
@@ -154,14 +154,14 @@ async def autopilot_health(ctx: Context, request: web.Request) -> web.StreamResp
 @routes.add("GET", "/v1/operator/autopilot/state", response=AutopilotState)
 async def autopilot_state(ctx: Context, request: web.Request) -> web.StreamResponse:
     """The autopilot state: the leader, the voters, and each server's health."""
-    found = state(await call_verb(ctx.backend, GetAutopilotHealth()))
+    body = state(await call_verb(ctx.backend, GetAutopilotHealth()))
     nodes = await ctx.backend.query("catalog.nodes", {}, mode="stale")
     node_ids = {row.node: row.id or row.node for row in nodes.decode(list[Node])}
-    ids = {id: node_ids.get(row["Name"], id) for id, row in found["Servers"].items()}
-    found["Servers"] = {ids.get(id, id): row | {"ID": ids.get(id, id)} for id, row in found["Servers"].items()}
-    found["Leader"] = ids.get(found["Leader"], found["Leader"])
-    found["Voters"] = [ids.get(id, id) for id in found["Voters"]]
-    return json_response(found)
+    ids = {id: node_ids.get(row["Name"], id) for id, row in body["Servers"].items()}
+    body["Servers"] = {ids.get(id, id): row | {"ID": ids.get(id, id)} for id, row in body["Servers"].items()}
+    body["Leader"] = ids.get(body["Leader"], body["Leader"])
+    body["Voters"] = [ids.get(id, id) for id in body["Voters"]]
+    return json_response(body)
 
 
 @routes.add("GET", "/v1/operator/autopilot/configuration", response=AutopilotSettings)
@@ -211,8 +211,8 @@ async def set_autopilot_configuration(ctx: Context, request: web.Request) -> web
             )
     trailing = body.max_trailing_logs or DEFAULTS.max_trailing_logs  # Go clients send 0 for an unset field
     config = AutopilotConfig(body.cleanup_dead_servers, trailing, body.min_quorum)
-    done = await write(ctx, request, SetAutopilot(config, cas_index(request)))
-    return json_response(done)
+    was_applied = await write(ctx, request, SetAutopilot(config, cas_index(request)))
+    return json_response(was_applied)
 
 
 @routes.add("GET", "/v1/operator/usage", response=Usage)

@@ -33,14 +33,14 @@ async def ports(ctx: Context, request: web.Request) -> web.StreamResponse:
     ][:PROBE_TARGETS_MAX]
     nodes = await _other_nodes(ctx) if callees else []
     replies = await asyncio.gather(*(_probe_from(ctx, node, callees) for node in nodes))
-    found = [
+    probes = [
         PortProbe(
             From=node, Service=service, Instance=instance, Address=item.address, Cause=item.cause, Text=item.text
         )
         for node, reply in zip(nodes, replies, strict=True)
         for (service, _, instance), item in zip(callees, reply.results, strict=False)
     ]
-    return json_response(found)
+    return json_response(probes)
 
 
 async def _other_nodes(ctx: Context) -> list[str]:

@@ -145,10 +145,10 @@ async def _write(ctx: Context, request: web.Request, body: QueryBody, command: c
     """Write a query. If it has a token, it is sent to a server, which encrypts the secret."""
     if body.token:
         await authorize_command(ctx, request, command)
-        written = await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), body.token)
+        query_id = await write_acl(ctx.unfiltered, request_token(request), command, request_id(request), body.token)
     else:
-        written = await write(ctx, request, command)
-    return str(written)
+        query_id = await write(ctx, request, command)
+    return str(query_id)
 
 
 @routes.add("POST", "/v1/query", body=QueryBody, response=Created)
@@ -179,15 +179,15 @@ async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
 
 def query_row(row: PreparedQuery, token: str) -> PreparedQueryRow:
     """Return a prepared query as Consul shows it."""
-    requested = row.service
+    service_query = row.service
     service = from_fields_of(
         ServiceQueryRow,
-        requested,
+        service_query,
         failover={"NearestN": 0, "Datacenters": None, "Targets": None},
-        ignore_check_ids=requested.ignore_check_ids or None,
-        tags=requested.tags or None,
-        node_meta=requested.node_meta or None,
-        service_meta=requested.service_meta or None,
+        ignore_check_ids=service_query.ignore_check_ids or None,
+        tags=service_query.tags or None,
+        node_meta=service_query.node_meta or None,
+        service_meta=service_query.service_meta or None,
         peer="",
     )
     return from_fields_of(PreparedQueryRow, row, token=token, service=service, dns=DnsRow(row.dns_ttl))
@@ -260,13 +260,13 @@ async def execute(ctx: Context, request: web.Request) -> web.StreamResponse:
         if not reader.can_read("service", row.service.service) and not await _may_read(ctx, row):
             raise NotFound(NOT_FOUND)  # an empty result would reveal the service's name
         is_restricted = not reader.can_read_all("service", "node")
-    found, result = await instances(backend, row.service, mode, connect=connect)
+    matches, result = await instances(backend, row.service, mode, connect=connect)
     near = request.query.get("near", "") or row.service.near
     origin = await location_near(backend, near, ctx.agent.node_row(), request.remote or "")
-    found = shuffled_by_distance(found, origin)
+    matches = shuffled_by_distance(matches, origin)
     value: ExecutedRow = {
         "Service": row.service.service,
-        "Nodes": [health_shape(item) for item in (found[:limit] if limit else found)],
+        "Nodes": [health_shape(item) for item in (matches[:limit] if limit else matches)],
         "DNS": DnsRow(row.dns_ttl),
         "Datacenter": ctx.agent.options.datacenter,
         "PeerName": "",

@@ -94,8 +94,8 @@ async def why(ctx: Context, request: web.Request) -> web.StreamResponse:
     )
     permissions = (Permission("service", READ, source[0]), Permission("service", READ, destination[0]))
     require_permissions(request, *permissions, intention_permission(destination[0], READ))
-    requested = (method or "GET", path or "/") if path or method else None
-    facts, reason = await diagnose_calls(ctx, source, destination, requested)
+    request_line = (method or "GET", path or "/") if path or method else None
+    facts, reason = await diagnose_calls(ctx, source, destination, request_line)
     probes = tuple(
         from_fields_of(InstanceProbe, callee.probe, instance=callee.id, node=callee.node)
         for callee in facts.callees
@@ -150,7 +150,7 @@ async def diagnose_calls(
 
 
 async def _blocked_upstream(ctx: Context, facts: Facts) -> Reason | None:
-    """Return the first caller's upstream for the destination whose port accepts no connections."""
+    """Return a problem if the port of a caller's upstream for the destination accepts no connections."""
     callers = {(caller.node, caller.id) for caller in facts.callers if not caller.agent}
     proxies = [item for item in proxies_of((await ctx.mesh.read())[1]) if (item.node, item.instance) in callers]
     probes = await probe_upstreams(ctx, proxies, facts.destination)
@@ -209,7 +209,7 @@ class _FactCollector:
             )
         )
         callees: list[Party] = []
-        found: dict[Target, frozenset[tuple[str, str]]] = {}
+        callees_by_target: dict[Target, frozenset[tuple[str, str]]] = {}
         endpoints: dict[tuple[str, str], Endpoint] = {}
         ports: set[int] = set()
         for target in targets:
@@ -223,9 +223,9 @@ class _FactCollector:
                 plan = msgspec.structs.replace(plan, error=f"subset {target.subset}: {error}")
                 break
             endpoints |= matching
-            existing = [party for party in parties if not target.filter or (party.node, party.id) in matching]
-            callees += existing
-            found[target] = frozenset((item.node, item.id) for item in existing)
+            target_callees = [party for party in parties if not target.filter or (party.node, party.id) in matching]
+            callees += target_callees
+            callees_by_target[target] = frozenset((item.node, item.id) for item in target_callees)
         services = tuple(dict.fromkeys(target.service for target in targets))
         routed_to = () if destination in services else services  # splits or failover may add other services
         caller, verdict = await self._verdict(services[0] if services else destination, callers, callees)
@@ -252,7 +252,7 @@ class _FactCollector:
                 Share(
                     split.percent,
                     split.targets[0].description,
-                    frozenset().union(*(found.get(item, ()) for item in split.targets)),
+                    frozenset().union(*(callees_by_target.get(item, ()) for item in split.targets)),
                 )
                 for split in (splits if not self._destination[1] else ())
             ),
@@ -276,13 +276,13 @@ class _FactCollector:
             for item in sidecar["LeftOut"]
             if item["Service"] in services
         }
-        older = set(older_sidecars(traffic["Sidecars"])) if facts.verdict.needs_token else set()
+        outdated_sidecars = set(older_sidecars(traffic["Sidecars"])) if facts.verdict.needs_token else set()
         unavailable = "its sidecar runs an older release, which cannot verify JWTs"
         callees = [
             msgspec.structs.replace(
                 callee,
                 ejected=ejected.get(callee.id, ""),
-                jwt_error=unavailable if (callee.node, callee.id) in older else "",
+                jwt_error=unavailable if (callee.node, callee.id) in outdated_sidecars else "",
             )
             for callee in facts.callees
         ]
@@ -336,8 +336,8 @@ class _FactCollector:
 
     async def _has_destination(self, service: str) -> bool:
         """Whether the service's defaults declare an external destination."""
-        found = (await self._ctx.backend.query("config.get", {"kind": "service-defaults", "name": service})).value
-        return stored_destination(found) is not None
+        entry = (await self._ctx.backend.query("config.get", {"kind": "service-defaults", "name": service})).value
+        return stored_destination(entry) is not None
 
     async def _instances_of(self, service: str) -> list[InstanceHealth]:
         rows: list[InstanceHealth] = await self._rows("health.service", list[InstanceHealth], service=service)
@@ -369,12 +369,12 @@ class _FactCollector:
             return [_Split(100.0, (Target("", destination),))], ""
         from proxy.router.routes import route_of  # imported late: agents do not route requests
 
-        requested = (
+        request = (
             RequestView(self._request_line[0].encode(), self._request_line[1].encode(), NO_HEADERS)
             if self._request_line is not None
             else None
         )
-        route = route_of(plan, requested)
+        route = route_of(plan, request)
         name = route.next_node if route is not None else plan.start
         node = plan.nodes[name]
         routed_by = "router" if isinstance(plan.nodes[plan.start], RouterNode) else "resolver"
@@ -391,25 +391,27 @@ class _FactCollector:
         return splits, f"service-{routed_by} {destination}"
 
     async def _verdict(self, service: str, callers: Sequence[Party], callees: Sequence[Party]) -> tuple[str, Verdict]:
-        """Return the ID of the first caller that may call an instance, with the decision; otherwise the first denial.
+        """Return a caller's ID and its verdict: the first that allows a call, or else the first denial.
 
         Intentions may name individual instances, so the decision for an instance can differ from its service's.
         """
-        capable = [item.id for item in callers if not (item.agent or item.sidecar)] or [item.id for item in callers]
+        working_callers = [item.id for item in callers if not (item.agent or item.sidecar)] or [
+            item.id for item in callers
+        ]
         audited = await self._is_audited(service)
         first_denial: tuple[str, Verdict] | None = None
         for callee in [item.id for item in callees[:PROBE_TARGETS_MAX]] or [""]:
             rows = await self._rows(
                 "intentions.match", list[Intention], by="destination", name=service, instance=callee or "*"
             )
-            policy, older = self._policy(rows), self._policy(map(without_jwt, rows))
-            for caller in capable[:PROBE_TARGETS_MAX] or [self._source[1]]:
+            policy, older_policy = self._policy(rows), self._policy(map(without_jwt, rows))
+            for caller in working_callers[:PROBE_TARGETS_MAX] or [self._source[1]]:
                 source = Identity(service=self._source[0], instance=caller)
                 decision = policy.decide(source, service, callee)
                 if decision.permissions and self._request_line is not None:
                     request = Request.of(*self._request_line)
                     decision = policy.decide_request(source, service, callee, request)
-                    needs_token = not older.decide_request(source, service, callee, request).allowed
+                    needs_token = not older_policy.decide_request(source, service, callee, request).allowed
                 else:
                     needs_token = any(permission.action == ALLOW_JWT for permission in decision.permissions)
                 intention_name = describe(decision.intention) if decision.intention is not None else ""

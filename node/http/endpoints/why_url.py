@@ -32,17 +32,20 @@ Explain = Callable[[str, str, str], Awaitable[tuple[Facts, Reason]]]
 
 
 async def explain_url(ctx: Context, url: Url, method: str, explain: Explain) -> tuple[list[Step], Reason]:
-    """Return the stages that a request passes, and what stops it. Of several gateways, one that works is chosen."""
+    """Return the stages that a request passes, and what stops it.
+
+    If several gateways match the URL, a working gateway is preferred.
+    """
     states = {item.id: item for item in (await report_of(ctx)).objects}
     by_gateway = {item.parents[0]: item for item in reversed(listeners_for(url, states.values()))}
-    found = []
+    traces = []
     for listener in by_gateway.values():
         steps: list[Step] = []
-        found.append((steps, await _trace_request(ctx, url, method, listener, states, steps, explain)))
-    if not found:
+        traces.append((steps, await _trace_request(ctx, url, method, listener, states, steps, explain)))
+    if not traces:
         text = f"no gateway has an {'HTTPS' if url.is_tls else 'HTTP'} listener for {url.host} on port {url.port}"
         return [], Reason("port", text, "to see the listeners: lictor status -all")
-    return min(found, key=lambda item: (item[1].cause != NOTHING, -len(item[0])))
+    return min(traces, key=lambda item: (item[1].cause != NOTHING, -len(item[0])))
 
 
 async def _trace_request(
@@ -67,15 +70,15 @@ async def _trace_request(
         if certificate.state != WORKING:
             return _reason(certificate)
         steps.append(Step("certificate", f"{certificate.kind} {certificate.name}: {certificate.text}"))
-    if (failed := await _handshakes(ctx, url, gateway, listener, steps)) is not None:
-        return failed
+    if (failure := await _handshakes(ctx, url, gateway, listener, steps)) is not None:
+        return failure
     name = "" if listener.name == f"port {url.port}" else listener.name
     params = {"service": listener_service(gateway.name, name), "datacenter": ctx.agent.options.datacenter}
     plan = (await ctx.unfiltered.query("gateway.plan", params)).decode(Plan)
-    if (found := rule_for(url, method, plan)) is None:
+    if (matched_rule := rule_for(url, method, plan)) is None:
         text = f"no rule matches {method} {url.host}{url.target}, so the gateway {gateway.name} responds with 404"
         return Reason("route", text, "check the routes' Parents, Hostnames and Matches: lictor status -all")
-    route, number, rule, match = found
+    route, number, rule, match = matched_rule
     steps += (
         Step("rule", f"number {number} of the route {route}"),
         Step("filters", ", ".join(filters_of(rule, plan)) or "none"),
@@ -104,12 +107,12 @@ async def _handshakes(
     ctx: Context, url: Url, gateway: ObjectState, listener: ObjectState, steps: list[Step]
 ) -> Reason | None:
     """Perform a handshake with each running instance of the gateway. Return the first failure."""
-    running = [instance for instance in gateway.details["Instances"] if instance["Healthy"]][:PROBE_TARGETS_MAX]
+    instances = [instance for instance in gateway.details["Instances"] if instance["Healthy"]][:PROBE_TARGETS_MAX]
     requests = [
         AgentProbeRequest(
             instance["Node"], gateway.name, instance["ID"], (), listeners=(listener.name,), host=url.host
         )
-        for instance in running
+        for instance in instances
     ]
     replies = await asyncio.gather(*(run_probes(ctx, request) for request in requests))
     for request, results in zip(requests, replies, strict=True):

@@ -224,7 +224,7 @@ class Connection(asyncio.Protocol):
 
     def _run_handler(self, head: Head, body: Body) -> None:
         task = asyncio.Task(self._respond(head, body), loop=self._listener.loop, **_EAGER)
-        if not task.done():  # an eager task may be done, and replaced by another
+        if not task.done():  # an eager task may have finished already, and started the next request's task
             self._task = task
 
     def _await_head(self) -> None:

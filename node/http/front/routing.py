@@ -46,19 +46,19 @@ class Router:
     async def match(self, request: web.Request) -> UrlMappingMatchInfo:
         """Return the request's route with its parameters, or the route that returns 404 or 405."""
         method, path = request.method, request.rel_url.raw_path
-        found = self._static_routes.get((method, path))
-        if found is not None:
-            return found
+        match_info = self._static_routes.get((method, path))
+        if match_info is not None:
+            return match_info
         route = self._kv_routes.get(method) if path.startswith(KV_PREFIX) and "%" not in path else None
         if route is not None:
-            found = UrlMappingMatchInfo({"key": path[len(KV_PREFIX) :]}, route)
+            match_info = UrlMappingMatchInfo({"key": path[len(KV_PREFIX) :]}, route)
         else:
-            found = await self._app.router.resolve(request)
-        found.add_app(self._app)
-        found.freeze()
-        if found.http_exception is None and isinstance(found.route.resource, PlainResource):
-            self._static_routes[method, path] = found
-        return found
+            match_info = await self._app.router.resolve(request)
+        match_info.add_app(self._app)
+        match_info.freeze()
+        if match_info.http_exception is None and isinstance(match_info.route.resource, PlainResource):
+            self._static_routes[method, path] = match_info
+        return match_info
 
     def _chain(self, handler: Any, *, cache: bool) -> Any:
         """Wrap the handler in the middlewares, with the first one outermost."""

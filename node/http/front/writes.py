@@ -1,6 +1,6 @@
 """The fast path for writes: proposes a command without creating a task or aiohttp request, or running a handler.
 
-Those cost a server more than the write itself. The leader, and servers connected to it, use the fast path for
+Those steps cost more than the write itself. The leader, and servers connected to it, use the fast path for
 commands that depend only on the request's path and body. With ACLs, the token must also be known on this node and
 have the permissions that the command declares.
 
@@ -72,13 +72,13 @@ class FastWrites:
         """
         if head.method not in self._methods:
             return False
-        found = self._find(head)
-        if found is None or not self._may_write(head.fields):
+        route = self._find(head)
+        if route is None or not self._may_write(head.fields):
             return False
         ctx = self._ctx
         if len(body) > ctx.options.body_bytes_max:
             return False
-        build, path, key = found
+        build, path, key = route
         warnings: list[str] = []
         try:
             with WarningsTo(warnings.append):

@@ -58,6 +58,7 @@ class OutsideState(TypedDict):
 
     Service: str
     Places: list[str]
+    """The service's endpoints."""
     TLS: bool
     CertificateNames: list[str]
     CertificateExpires: str
@@ -77,8 +78,10 @@ class SidecarState(TypedDict):
     Intentions: str
     Configuration: str
     Tested: str
+    """A description of its active fault injection and mirroring."""
     TestedBy: str
     Copied: list[MirrorCounts]
+    """The results of its mirrored requests."""
     Outside: list[OutsideState]
     LeftOut: list[LeftOut]
     Observations: ProxyObservations | None
@@ -91,6 +94,7 @@ class MeshTraffic(TypedDict):
     Pairs: list[PairTraffic]
     Sidecars: list[SidecarState]
     Silent: list[str]
+    """The nodes whose agents have not reported recently."""
 
 
 class MeshStatus(TypedDict):
@@ -120,7 +124,9 @@ class Why(Reason, frozen=True, kw_only=True):
 
     status: int
     tried: tuple[InstanceProbe, ...]
+    """The probe result of each instance that was probed."""
     troubles: list[str]
+    """The problems of individual instances."""
     steps: tuple[Step, ...] = ()
     """For a URL: the stages that the request passes."""
 
@@ -177,4 +183,5 @@ class MeshSeen(TypedDict):
     Pairs: list[SeenPair]
     Since: dict[str, str]
     Silent: list[str]
+    """The nodes whose agents have not reported recently."""
     Uncounted: list[str]

@@ -58,11 +58,11 @@ class File:
 @cache
 def files() -> dict[str, File]:
     """Return the web UI's files by their path in ``assets/``, including the generated description of entry kinds."""
-    found = {KINDS_FILE: _file(_kinds(), ".json")}
+    by_path = {KINDS_FILE: _file(_kinds(), ".json")}
     for path in sorted(ASSETS.rglob("*")):
         if path.suffix in _TYPES:
-            found[path.relative_to(ASSETS).as_posix()] = _file(path.read_bytes(), path.suffix)
-    return found
+            by_path[path.relative_to(ASSETS).as_posix()] = _file(path.read_bytes(), path.suffix)
+    return by_path
 
 
 def _file(body: bytes, suffix: str) -> File:

@@ -53,7 +53,7 @@ async def replace(ctx: Context, request: web.Request, what: str, command: AclCom
 
 
 async def decrypt_secrets(ctx: Context, request: web.Request, sealed: Mapping[str, bytes]) -> dict[str, str]:
-    """Decrypt secrets and return them by name; none if the request's token lacks ``acl:write``."""
+    """Decrypt secrets and return them by name. The result is empty if the request's token lacks ``acl:write``."""
     principal = request.get(PRINCIPAL)
     if principal is None or not principal.authorizer.allows("acl", "", WRITE):
         return {}
@@ -96,7 +96,7 @@ class ObjectType(Generic[Row, Body]):
     from_body: Callable[[Context, Body, str, Row | None], Awaitable[tuple[Row, str]]]
     """Builds a row and its secret from a body, a key and the existing row. Raises BadRequest."""
     render: Callable[[Context, web.Request, Sequence[Row], bool], Awaitable[Sequence[Any]]]
-    """Converts rows to responses. For a list request (True), it also applies the request's filters."""
+    """Converts rows to responses. The last argument is True for a list request, whose filters it also applies."""
     upsert: Callable[..., AclCommand]
     delete: Callable[[str], AclCommand]
     key: str = "id"
@@ -111,8 +111,8 @@ class ObjectType(Generic[Row, Body]):
 
     async def _stored_row(self, ctx: Context, key: str) -> Row | None:
         """Read the row with this key from the leader."""
-        found = await ctx.backend.query(f"acl.{self.what.replace(' ', '_')}", {self.key: key})
-        return found.decode(self.row) if found.raw is not None else None
+        result = await ctx.backend.query(f"acl.{self.what.replace(' ', '_')}", {self.key: key})
+        return result.decode(self.row) if result.raw is not None else None
 
     async def read_all(self, ctx: Context, request: web.Request) -> web.StreamResponse:
         """Return all rows."""
@@ -156,9 +156,9 @@ class ObjectType(Generic[Row, Body]):
         row, secret = await self.from_body(ctx, body, key, old)
         command = self.upsert(row, cas_index=old.modify_index if old else 0)
         await replace(ctx, request, f"{self.what.capitalize()} {key}", command, secret)
-        written = await self._stored_row(ctx, key)
-        assert written is not None
-        return json_response((await self.render(ctx, request, [written], False))[0])
+        stored_row = await self._stored_row(ctx, key)
+        assert stored_row is not None
+        return json_response((await self.render(ctx, request, [stored_row], False))[0])
 
 
 def add_endpoints(routes: Routes, object_type: ObjectType[Any, Any], *, listing: str, deletion: str) -> None:

@@ -67,8 +67,8 @@ async def logout(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def auth_url(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Return the URL at which a browser logs in to an auth method's OIDC provider."""
     body = await body_as(ctx, request, AuthUrlBody)
-    requested = LoginUrl(body.auth_method, body.redirect_uri, body.client_nonce, body.meta or {})
-    return json_response({"AuthURL": await call_verb(ctx.backend, requested)})
+    verb = LoginUrl(body.auth_method, body.redirect_uri, body.client_nonce, body.meta or {})
+    return json_response({"AuthURL": await call_verb(ctx.backend, verb)})
 
 
 @routes.add("POST", "/v1/acl/oidc/callback", body=CallbackBody, response=TokenRow)

@@ -53,7 +53,7 @@ class PolicyBody(IndexedBody, frozen=True):
 
 
 class TemplatedPolicyBody(Wire, frozen=True):
-    """A builtin policy template with its variables. Consul shows ``TemplateID`` beside the name."""
+    """A builtin policy template with its variables. ``TemplateID`` is accepted because Consul returns it."""
 
     template_name: Name = ""
     template_id: str = ""

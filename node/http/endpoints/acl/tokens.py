@@ -109,7 +109,10 @@ def _validate_uuid(provided: str, what: str) -> str:
 
 
 async def respond_with_token(ctx: Context, request: web.Request, accessor_id: str, secret: str = "") -> web.Response:
-    """Respond with a token that was just written. Unless ``secret`` is passed, showing it requires ``acl:write``."""
+    """Respond with a token that was just written.
+
+    The response includes its secret if ``secret`` is passed, or if the request's token has ``acl:write``.
+    """
     return json_response(await _token_response(ctx, request, await _token(ctx, accessor_id), secret))
 
 
@@ -137,13 +140,13 @@ async def _expanded(ctx: Context, row: Token, rendered: TokenRow) -> TokenRow:
     """Return a token's response with its policies and roles expanded."""
     policies = {item.id: item for item in (await ctx.backend.query("acl.policies")).decode(list[Policy])}
     roles = {item.id: item for item in (await ctx.backend.query("acl.roles")).decode(list[Role])}
-    existing = [roles[id] for id in row.roles if id in roles]
-    ids = dict.fromkeys([*row.policies, *(id for item in existing for id in item.policies)])
+    token_roles = [roles[id] for id in row.roles if id in roles]
+    ids = dict.fromkeys([*row.policies, *(id for item in token_roles for id in item.policies)])
     assert ctx.access is not None
     return msgspec.structs.replace(
         rendered,
         expanded_policies=[policy_row(policies[id]) for id in ids if id in policies],
-        expanded_roles=[role_row(item, {id: policy.name for id, policy in policies.items()}) for item in existing],
+        expanded_roles=[role_row(item, {id: policy.name for id, policy in policies.items()}) for item in token_roles],
         default_policy="allow" if ctx.access.tokens.default else "deny",
         down_policy="extend-cache",
     )
@@ -158,8 +161,8 @@ def _services(row: Token) -> Iterator[str]:
 
 
 async def _token(ctx: Context, accessor_id: str) -> Token:
-    found = await ctx.backend.query("acl.token", {"accessor_id": accessor_id})
-    return _require_unexpired(found.decode(Token) if found.raw is not None else None)
+    result = await ctx.backend.query("acl.token", {"accessor_id": accessor_id})
+    return _require_unexpired(result.decode(Token) if result.raw is not None else None)
 
 
 def _require_unexpired(row: Token | None, headers: dict[str, str] | None = None) -> Token:
@@ -179,7 +182,7 @@ async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
     rows: list[Token] = []
     secrets: dict[str, str] = {}
     async for part in in_slices(result.decode(list[Token])):
-        found = [
+        matching_rows = [
             row
             for row in part
             if not (row.expiration_time and expired(row.expiration_time, now))
@@ -188,8 +191,8 @@ async def tokens(ctx: Context, request: web.Request) -> web.StreamResponse:
             and filters["authmethod"] in ("", row.auth_method)
             and filters["servicename"] in ("", *_services(row))
         ]
-        rows += found
-        secrets |= await _secrets(ctx, request, found)
+        rows += matching_rows
+        secrets |= await _secrets(ctx, request, matching_rows)
     rendered = await json_list(rows, lambda row: token_row(row, policies, roles, secrets.get(row.accessor_id, "")))
     return query_response(result, rendered)
 
@@ -280,12 +283,12 @@ async def own(ctx: Context, request: web.Request) -> web.StreamResponse:
     accessor_id = principal.accessor_id
     if not accessor_id:  # this host's acl_token_file secret, which is valid regardless of cluster state
         params = {"secret_hash": ctx.access.hash_for(secret), "datacenter": ctx.agent.options.datacenter}
-        found = await ctx.backend.query("acl.resolve", params)
-        if found.raw is None:
+        result = await ctx.backend.query("acl.resolve", params)
+        if result.raw is None:
             raise NotFound(
                 "this secret is valid only on this host, through its acl_token_file; the cluster has no such token"
             )
-        accessor_id = found.decode(Grants).accessor_id
+        accessor_id = result.decode(Grants).accessor_id
     return await _read_token(ctx, request, accessor_id, secret)
 
 
@@ -340,10 +343,10 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
         "auth_method": old.auth_method,
     }
     row = msgspec.structs.replace(row, **immutable)
-    stored = accessor != ANONYMOUS_ID or old.create_index > 1
+    is_stored = accessor != ANONYMOUS_ID or old.create_index > 1
     # If the request includes the secret of a token written by an older version, it is stored encrypted and can be
     # shown in later reads.
-    command = c.UpsertToken(row, cas_index=old.modify_index if stored else 0)
+    command = c.UpsertToken(row, cas_index=old.modify_index if is_stored else 0)
     await replace(ctx, request, f"Token {accessor}", command, secret)
     return await respond_with_token(ctx, request, accessor)
 
@@ -352,9 +355,9 @@ async def update(ctx: Context, request: web.Request) -> web.StreamResponse:
 async def delete(ctx: Context, request: web.Request) -> web.StreamResponse:
     """Delete a token, on all nodes at once."""
     id = id_from_path(request, "token")
-    found = await ctx.backend.query("acl.token", {"accessor_id": id})
-    if found.raw is not None:
-        existing = found.decode(Token)
+    result = await ctx.backend.query("acl.token", {"accessor_id": id})
+    if result.raw is not None:
+        existing = result.decode(Token)
         id = existing.accessor_id
         assert ctx.access is not None
         if existing.secret_hash and existing.secret_hash == ctx.access.hash_for(request_token(request)):
