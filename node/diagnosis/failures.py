@@ -18,7 +18,7 @@ from node.diagnosis.objects import LISTENER, SERVICE, UPSTREAM, object_id
 from node.diagnosis.references import read_command, services_of
 from node.mesh.older import Entries
 from node.mesh.pairs import is_noise, refusals_per_s
-from node.mesh.problems import DEGRADED, ERRORS_MANY, ERRORS_MIN, STOPPED, Problem
+from node.mesh.problems import DEGRADED, ERRORS_MIN, FAILING_ERROR_RATE, STOPPED, Problem
 from proxy.message import local_reply
 from raftstate.model.catalog import KIND_INGRESS_GATEWAY
 from raftstate.model.observations import (
@@ -158,7 +158,7 @@ def _evidence(streak: FailureStreak) -> str:
 
 def _problem(streak: FailureStreak, entries: Entries) -> Problem:
     cause, outcome, remedy = _explanation(streak, entries)
-    level = STOPPED if streak.count >= ERRORS_MANY * streak.attempts else DEGRADED
+    level = STOPPED if streak.count >= FAILING_ERROR_RATE * streak.attempts else DEGRADED
     rate = round(streak.count / max(streak.last - streak.since, 1.0), 3)
     callers = (streak.source,) if streak.destination else ()
     text = f"{_where(streak)} {outcome}: {_evidence(streak)}"

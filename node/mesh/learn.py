@@ -16,14 +16,14 @@ REPORTED_S = 60.0
 """Maximum delay between a request and the time its call is counted."""
 
 
-def learned_intentions(seen: Mapping[str, Any], held: Iterable[Intention], since: float) -> list[Intention]:
+def learned_intentions(seen: Mapping[str, Any], current: Iterable[Intention], since: float) -> list[Intention]:
     """Return the intentions that allow every call since ``since`` (Unix time) and nothing else.
 
-    ``seen`` is the body of ``/v1/mesh/seen``, and ``held`` the existing intentions. An existing intention is kept if
+    ``seen`` is the body of ``/v1/mesh/seen``, and ``current`` the existing intentions. An intention is kept if
     it denies, if its permissions covered all calls, or if calls to its destination are not counted. A learned
     intention keeps the denials and JWT requirements of the intention that currently applies to its calls.
     """
-    stored = {intention_key(item): item for item in held}
+    stored = {intention_key(item): item for item in current}
     shared_jwts = _shared_jwts(stored.values())
     uncounted = set(seen.get("Uncounted", ()))
     intentions = {
@@ -69,17 +69,17 @@ def _shared_jwts(intentions: Iterable[Intention]) -> dict[str, JwtRequirement | 
     return {service: jwts.pop() for service, jwts in required.items() if len(jwts) == 1}
 
 
-def _merged(held: tuple[Permission, ...], pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
-    """Return the permissions of a learned intention. ``held`` are the permissions that currently apply.
+def _merged(current: tuple[Permission, ...], pair: Mapping[str, Any], since: float) -> tuple[Permission, ...]:
+    """Return the permissions of a learned intention. ``current`` are the permissions that currently apply.
 
     They are replaced only if all of them are plain allows and every request is known. Otherwise they are kept, ahead
     of the learned ones.
     """
     learned = _permissions(pair, since)
-    if not held or (learned and all(item.action == ALLOW and item.jwt is None for item in held)):
+    if not current or (learned and all(item.action == ALLOW and item.jwt is None for item in current)):
         return learned
-    added = [item for item in learned if item not in held] if pair["LastAudited"] >= time_text(since) else []
-    return (*held, *added)[:PERMISSIONS_MAX]
+    added = [item for item in learned if item not in current] if pair["LastAudited"] >= time_text(since) else []
+    return (*current, *added)[:PERMISSIONS_MAX]
 
 
 def _covers(destination: str, services: Set[str]) -> bool:

@@ -28,11 +28,11 @@ from raftstate.model.wire import from_fields_of
 
 WINDOW_S = 10.0
 """The window over which rates and latencies are computed."""
-MINUTES_S = 150.0
+RECENT_PERIOD_S = 150.0
 """Recent calls are counted over one to two periods of this length."""
 KEEP_S = 7 * 24 * 3600.0
 """How long a pair is remembered after its last call."""
-ENDED_MAX = 1000
+DISCONNECTED_SIDECARS_MAX = 1000
 """How many disconnected sidecars keep their counters, so that calls are not counted twice after a reconnect."""
 
 
@@ -90,7 +90,7 @@ class _Sidecar:
 
 
 @dataclass(slots=True)
-class _Minutes:
+class _RecentCounts:
     """Recent calls and errors, for the current period and the previous one."""
 
     since: float = 0.0
@@ -100,8 +100,8 @@ class _Minutes:
 
     def add(self, calls: int, errors: int, now: float) -> None:
         """Add recent calls."""
-        if now >= self.since + MINUTES_S:
-            self.before = (self.calls, self.errors) if now < self.since + 2 * MINUTES_S else (0, 0)
+        if now >= self.since + RECENT_PERIOD_S:
+            self.before = (self.calls, self.errors) if now < self.since + 2 * RECENT_PERIOD_S else (0, 0)
             self.since, self.calls, self.errors = now, 0, 0
         self.calls += calls
         self.errors += errors
@@ -126,7 +126,7 @@ class _Pair(msgspec.Struct):
     last_audited: float = 0.0
     audited_by: Refusal = Refusal()
     requests: tuple[ObservedRequest, ...] = ()
-    minutes: _Minutes = msgspec.field(default_factory=_Minutes)
+    minutes: _RecentCounts = msgspec.field(default_factory=_RecentCounts)
     last_error: float = 0.0
     failed_by: str = ""
     failure_reason: str = ""
@@ -137,7 +137,7 @@ class _Pair(msgspec.Struct):
         return max(self.last_call, self.last_refusal)
 
 
-_NOTHING = CallerCounts("")
+_NO_COUNTS = CallerCounts("")
 
 
 class Ledger:
@@ -162,7 +162,7 @@ class Ledger:
                 continue  # from a release with different buckets
             key = (counts.source, counts.destination or service)
             part = sidecar.parts.get(key)
-            before = part.counts if part is not None else _NOTHING
+            before = part.counts if part is not None else _NO_COUNTS
             if part is None:
                 part = sidecar.parts[key] = _Part(counts)
                 if sidecar.reported_at:  # this is a new caller
@@ -182,7 +182,7 @@ class Ledger:
         pair = self._pairs.get(key)
         if pair is None:
             if len(self._pairs) >= PAIRS_MAX:
-                self._make_room()
+                self._evict_idle_pairs()
             pair = self._pairs[key] = _Pair()
         pair.protocol = counts.protocol if counts.calls or not pair.calls else pair.protocol
         calls, errors = max(0, counts.calls - before.calls), max(0, counts.errors - before.errors)
@@ -203,7 +203,7 @@ class Ledger:
         if counts.requests and counts.requests != before.requests:
             pair.requests = merge_requests((pair.requests, counts.requests))
 
-    def _make_room(self) -> None:
+    def _evict_idle_pairs(self) -> None:
         """Drop the 10% of pairs that have been idle longest."""
         for key in sorted(self._pairs, key=lambda item: self._pairs[item].last)[: PAIRS_MAX // 10]:
             del self._pairs[key]
@@ -215,7 +215,7 @@ class Ledger:
             for part in sidecar.parts.values():
                 part.samples.clear()
         disconnected_ids = [id for id, item in self._sidecars.items() if not item.live]
-        for id in disconnected_ids[: max(0, len(disconnected_ids) - ENDED_MAX)]:
+        for id in disconnected_ids[: max(0, len(disconnected_ids) - DISCONNECTED_SIDECARS_MAX)]:
             del self._sidecars[id]
 
     def rows(self, at: float, unresponsive: Container[str] = ()) -> tuple[PairTraffic, ...]:

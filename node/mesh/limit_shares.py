@@ -19,9 +19,9 @@ FRESH_S = 5.0
 """How long a proxy's reported demand stays valid."""
 KEYS_MAX = 50_000
 """Maximum number of clients, callers and header values tracked across all limits."""
-PACE = 0.92
+PAYBACK_FRACTION = 0.92
 """Fraction of the limit that is admitted until the excess has been paid back."""
-SPARE = 0.02
+RESERVE_FRACTION = 0.02
 """Fraction of total demand reserved for proxies with no demand, because clients move between proxies."""
 
 
@@ -88,8 +88,8 @@ class LimitShares:
                 key.exceeded = debt_s > (-key.burst_s / 2 if key.exceeded else 0.0)
                 if count < 2 or not key.exceeded or (total := key.total(proxies)) <= 1.0:
                     continue
-                pace = PACE if debt_s > 0 else 1.0
-                spare = SPARE * total / count
+                pace = PAYBACK_FRACTION if debt_s > 0 else 1.0
+                spare = RESERVE_FRACTION * total / count
                 requested = key.demands.get(proxy, (0.0, now))[0]
                 share = pace * (requested + spare) / (total + count * spare)
                 shares.append(LimitShare(limit, name, round(share, 4)))

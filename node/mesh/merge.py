@@ -54,14 +54,14 @@ def traffic_of(reports: Iterable[tuple[str, AgentTraffic]], silent: Iterable[str
     }
 
 
-def _external_service_row(one: ExternalState) -> dict[str, Any]:
+def _external_service_row(state: ExternalState) -> dict[str, Any]:
     return {
-        "Service": one.service,
-        "Places": list(one.endpoints),
-        "TLS": one.tls,
-        "CertificateNames": list(one.names),
-        "CertificateExpires": time_text(one.expires),
-        "Trouble": one.error,
+        "Service": state.service,
+        "Places": list(state.endpoints),
+        "TLS": state.tls,
+        "CertificateNames": list(state.names),
+        "CertificateExpires": time_text(state.expires),
+        "Trouble": state.error,
     }
 
 

@@ -15,11 +15,11 @@ from node.mesh import older
 from raftstate.model.observations import ABANDONED
 from raftstate.model.traffic import NO_CAUSE, RefusalCause
 
-SETTLED_S = 4.0
+RECOVERY_S = 4.0
 """Calls have recovered if the last call came this long after the last failure (two sidecar reports)."""
-GAPS = 3.0
+RECOVERY_INTERVALS = 3.0
 """For rare failures, recovery takes this multiple of the average time between two failures."""
-SETTLED_S_MAX = 8.0
+RECOVERY_S_MAX = 8.0
 """Upper bound on the recovery time. As a burst of failures leaves the window, its last few look like rare failures.
 """
 ABANDONED_NOISE = 0.2
@@ -36,7 +36,7 @@ def is_noise(pair: Mapping[str, Any], now: float) -> bool:
     if failure_reason(pair) != ABANDONED:
         return False
     calls, errors = pair["CallsPerSecond"], pair["ErrorsPerSecond"]
-    if not calls or (pair["LastCall"] and now - datetime.fromisoformat(pair["LastCall"]).timestamp() > SETTLED_S):
+    if not calls or (pair["LastCall"] and now - datetime.fromisoformat(pair["LastCall"]).timestamp() > RECOVERY_S):
         calls, errors = pair["RecentCalls"], pair["RecentErrors"]  # a stopped client's last calls dominate the rates
     return bool(errors < ABANDONED_NOISE * calls)
 
@@ -66,4 +66,4 @@ def _current_rate(rate: float, failure: str, call: str) -> float:
     if not rate or not failure or not call:
         return rate
     since_s = (datetime.fromisoformat(call) - datetime.fromisoformat(failure)).total_seconds()
-    return 0.0 if since_s > min(max(SETTLED_S, GAPS / rate), SETTLED_S_MAX) else rate
+    return 0.0 if since_s > min(max(RECOVERY_S, RECOVERY_INTERVALS / rate), RECOVERY_S_MAX) else rate

@@ -37,17 +37,17 @@ from raftstate.model.wire import Wire
 
 STOPPED, REFUSED, DEGRADED, INFO = range(4)
 """Severity: calls or writes fail; calls are denied; degraded; informational."""
-ERRORS_MIN, ERRORS_MANY = 0.01, 0.2
-"""Error rates below `ERRORS_MIN` are ignored. At `ERRORS_MANY` or above, the service counts as failing."""
-CAUSED_MIN = 0.5
+ERRORS_MIN, FAILING_ERROR_RATE = 0.01, 0.2
+"""Error rates below `ERRORS_MIN` are ignored. At `FAILING_ERROR_RATE` or above, the service counts as failing."""
+UPSTREAM_RATIO_MIN = 0.5
 """A service's errors are attributed to an upstream if at least this many calls to the upstream fail per error."""
 RECENT_S = 900.0
 """How long a single denied call stays in the report, as long as it would still be denied."""
 REPORTED_S = 15.0
 """Maximum delay between a call and its sidecar's report."""
-SOON_S = 7 * 86400.0
+EXPIRY_WARNING_S = 7 * 86400.0
 """How long before an external service's certificate expires to warn about it."""
-NAMED_MAX = 3
+LISTED_NAMES_MAX = 3
 
 
 class Problem(Wire, frozen=True):
@@ -270,15 +270,15 @@ class _Attribution:
     def __post_init__(self) -> None:
         sidecars = self.mesh.traffic["Sidecars"]
         self._external = {item["Service"] for sidecar in sidecars for item in sidecar.get("Outside", ())}
-        self._from: dict[str, list[Mapping[str, Any]]] = {}
+        self._failing_by_source: dict[str, list[Mapping[str, Any]]] = {}
         for pair in self.mesh.traffic["Pairs"]:
             if failing_per_s(pair):
-                self._from.setdefault(pair["Source"], []).append(pair)
+                self._failing_by_source.setdefault(pair["Source"], []).append(pair)
 
     def add(self, pair: Mapping[str, Any]) -> None:
         """Attribute a pair's failing calls to their cause."""
-        if self._is_refused(pair):
-            self._count(self._refused(pair), pair, refusals_per_s(pair))
+        if self._is_rejected(pair):
+            self._count(self._rejection_cause(pair), pair, refusals_per_s(pair))
         if errors_per_s(pair) >= ERRORS_MIN * pair["CallsPerSecond"] > 0 and not is_noise(pair, self.mesh.now):
             self._count(self._cause_of(pair, frozenset()), pair, errors_per_s(pair))
 
@@ -286,7 +286,7 @@ class _Attribution:
         self.failing[key] = self.failing.get(key, 0.0) + per_second
         self.callers.setdefault(key, set()).add(pair["Source"])
 
-    def _is_refused(self, pair: Mapping[str, Any]) -> bool:
+    def _is_rejected(self, pair: Mapping[str, Any]) -> bool:
         """Whether calls are being rejected, or would be rejected if retried."""
         if _is_denied(pair) and (pair["Source"], pair["Destination"]) in self.mesh.allowed:
             return False
@@ -296,12 +296,14 @@ class _Attribution:
             return bool(refusals_per_s(pair) > pair["CallsPerSecond"])
         if refusals_per_s(pair) > 0:
             return True
-        return bool(_is_denied(pair) and pair["LastRefusal"] > pair["LastCall"] and self._recent(pair["LastRefusal"]))
+        return bool(
+            _is_denied(pair) and pair["LastRefusal"] > pair["LastCall"] and self._is_recent(pair["LastRefusal"])
+        )
 
-    def _recent(self, time: str) -> bool:
+    def _is_recent(self, time: str) -> bool:
         return self.mesh.now - datetime.fromisoformat(time).timestamp() < RECENT_S
 
-    def _refused(self, pair: Mapping[str, Any]) -> Key:
+    def _rejection_cause(self, pair: Mapping[str, Any]) -> Key:
         """Return why a pair's calls are rejected."""
         source, destination, reason = pair["Source"], pair["Destination"], pair["RefusedBy"]
         text, why_command = reason["Text"], f"lictor why {shlex.quote(source)} {shlex.quote(destination)}"
@@ -337,11 +339,14 @@ class _Attribution:
         service = pair["Destination"]
         if (key := self._service(service)) is not None and self.known[key].level == STOPPED:
             return key
-        for other in sorted(self._from.get(service, ()), key=failing_per_s, reverse=True):
-            if failing_per_s(other) < CAUSED_MIN * errors_per_s(pair) or other["Destination"] in {*seen, service}:
+        for other in sorted(self._failing_by_source.get(service, ()), key=failing_per_s, reverse=True):
+            if failing_per_s(other) < UPSTREAM_RATIO_MIN * errors_per_s(pair) or other["Destination"] in {
+                *seen,
+                service,
+            }:
                 continue
-            if refusals_per_s(other) and self._is_refused(other):
-                return self._refused(other)
+            if refusals_per_s(other) and self._is_rejected(other):
+                return self._rejection_cause(other)
             return self._cause_of(other, seen | {service})
         key = ("errors", service)
         if key not in self.known:
@@ -377,7 +382,7 @@ class _Attribution:
         else:
             remedy = f"check the application's log, and watch its calls: lictor tap {shlex.quote(service)}"
         text += f"; last error: {last['FailedBy']}" if last["FailedBy"] else ""
-        return Problem("errors", STOPPED if share >= ERRORS_MANY else DEGRADED, text, remedy, service)
+        return Problem("errors", STOPPED if share >= FAILING_ERROR_RATE else DEGRADED, text, remedy, service)
 
     def problems(self) -> Iterator[Problem]:
         """Yield all problems, each with the calls that fail because of it."""
@@ -486,7 +491,7 @@ def _external(mesh: Mesh) -> Iterator[Problem]:
     for sidecar in mesh.traffic["Sidecars"]:
         for item in sidecar.get("Outside", ()):
             text, level, expires = item["Trouble"], DEGRADED, item["CertificateExpires"]
-            if not text and expires and datetime.fromisoformat(expires).timestamp() < mesh.now + SOON_S:
+            if not text and expires and datetime.fromisoformat(expires).timestamp() < mesh.now + EXPIRY_WARNING_S:
                 text, level = f"its certificate expires on {expires[:10]}", INFO
             if text:
                 gateways.setdefault((item["Service"], text, level), set()).add(sidecar["Instance"])
@@ -529,8 +534,8 @@ def _is_audited(pair: Mapping[str, Any], mesh: Mesh) -> bool:
 def named(names: Iterable[str]) -> str:
     """Join names for use in a sentence: the first few, followed by the number of others."""
     rows = list(names)
-    if len(rows) > NAMED_MAX:
-        return f"{', '.join(rows[:NAMED_MAX])} and {len(rows) - NAMED_MAX} more"
+    if len(rows) > LISTED_NAMES_MAX:
+        return f"{', '.join(rows[:LISTED_NAMES_MAX])} and {len(rows) - LISTED_NAMES_MAX} more"
     return " and ".join(filter(None, (", ".join(rows[:-1]), rows[-1])))
 
 

@@ -32,11 +32,11 @@ class Effect(Wire, frozen=True):
     reason: str
 
 
-def changed(held: Iterable[Intention], put: Iterable[Intention], deleted: Iterable[str]) -> list[Intention]:
+def changed(existing: Iterable[Intention], upserts: Iterable[Intention], deleted: Iterable[str]) -> list[Intention]:
     """Return the intentions after a change. ``deleted`` holds intention IDs."""
     deleted_ids = set(deleted)
-    after = {intention_key(item): item for item in held if item.id not in deleted_ids}
-    return list((after | {intention_key(item): item for item in put}).values())
+    after = {intention_key(item): item for item in existing if item.id not in deleted_ids}
+    return list((after | {intention_key(item): item for item in upserts}).values())
 
 
 def simulated(
@@ -74,8 +74,8 @@ def _instance_intentions(intentions: Iterable[Intention]) -> set[tuple[Intention
     }
 
 
-def _covers(one: tuple[IntentionKey, str, str], pair: Mapping[str, Any]) -> bool:
-    (source_service, source, destination_service, destination), _, _ = one
+def _covers(intention: tuple[IntentionKey, str, str], pair: Mapping[str, Any]) -> bool:
+    (source_service, source, destination_service, destination), _, _ = intention
     return (source_service or source) in (pair["Source"], WILDCARD) and (destination_service or destination) in (
         pair["Destination"],
         WILDCARD,

@@ -222,7 +222,7 @@ def _unregistered(service: str, services: Sequence[str]) -> Reason:
 def _caller_problems(facts: Facts) -> Iterator[Reason]:
     """Yield the first caller's problem, if every caller has one."""
     reasons = [next(blockers(caller, facts.source), None) for caller in facts.callers]
-    yield from _counted([reason for reason in reasons if reason is not None] if None not in reasons else [])
+    yield from _first_with_count([reason for reason in reasons if reason is not None] if None not in reasons else [])
 
 
 def _failing_splits(facts: Facts) -> Iterator[Reason]:
@@ -285,10 +285,10 @@ def _callee_problems(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]
         if reason is None:
             return
         reasons.append(reason)
-    yield from _counted(reasons)
+    yield from _first_with_count(reasons)
 
 
-def _counted(found: list[Reason]) -> Iterator[Reason]:
+def _first_with_count(found: list[Reason]) -> Iterator[Reason]:
     if found:
         first = found[0]
         others = f" (and {len(found) - 1} more with a problem)" if len(found) > 1 else ""
@@ -324,7 +324,7 @@ def _cannot_verify_jwts(facts: Facts) -> Iterator[Reason]:
     if all(callee.jwt_error for callee in facts.callees):
         description = f"rejects requests because intention {facts.verdict.intention} requires a JWT"
         remedy = "upgrade Lictor on {}, and restart the sidecar"
-        yield from _counted(
+        yield from _first_with_count(
             [
                 Reason("denied", f"{callee.named} {description}: {callee.jwt_error}", remedy.format(callee.node))
                 for callee in facts.callees
@@ -337,10 +337,12 @@ def _failed_probes(facts: Facts, callees: Sequence[Party]) -> Iterator[Reason]:
     probed = [callee for callee in callees if callee.probe is not None and not (callee.failing or callee.revoked)]
     if not probed or any(item.probe is not None and not item.probe.cause for item in probed):
         return
-    yield from _counted([_probe_reason(facts, item, item.probe) for item in probed if item.probe is not None])
+    yield from _first_with_count(
+        [_probe_reason(facts, item, item.probe) for item in probed if item.probe is not None]
+    )
 
 
-_CERTIFICATE = frozenset(
+_CERTIFICATE_CAUSES = frozenset(
     (
         "certificate",
         "expired-certificate",
@@ -354,14 +356,16 @@ EGRESS_REMEDY = (
     "check the external service, its settings in the terminating-gateway entry, and any -forward-proxy "
     "flags; see docs/tasks/egress.md"
 )
-_PORT = frozenset(("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity"))
+_PORT_CAUSES = frozenset(
+    ("refused", "timeout", "closed", "lost", "plain-text", "tls", "tls-version", "wrong-identity")
+)
 
 
 def _probe_reason(facts: Facts, callee: Party, probe: ProbeResult) -> Reason:
     clocks = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
-    if probe.cause in _CERTIFICATE and clocks:
+    if probe.cause in _CERTIFICATE_CAUSES and clocks:
         return Reason("clock", f"{clocks} ({probe.text})", CLOCK_REMEDY)
-    if probe.cause in _CERTIFICATE:
+    if probe.cause in _CERTIFICATE_CAUSES:
         return Reason(
             "certificate",
             f"certificate verification failed between {facts.source} and {callee.named}: {probe.text}",
@@ -370,7 +374,7 @@ def _probe_reason(facts: Facts, callee: Party, probe: ProbeResult) -> Reason:
         )
     if probe.cause == "revoked":
         return Reason("revoked", f"{callee.named} does not accept the call: {probe.text}", "lictor identity list")
-    if probe.cause in _PORT:
+    if probe.cause in _PORT_CAUSES:
         return Reason(
             "port",
             f"the sidecar of {callee.named} cannot be reached at {probe.address}: {probe.text}",

@@ -51,14 +51,14 @@ def stats_of(ctx: Context, leader: str, raft: RaftStatus | None, servers: int) -
     return stats
 
 
-def raft_stats(found: Mapping[str, Any]) -> dict[str, str]:
+def raft_stats(status: Mapping[str, Any]) -> dict[str, str]:
     """Return the Raft statistics, plus aliases under Consul's names."""
-    stats = {name: value if isinstance(value, str) else to_json(value).decode() for name, value in found.items()}
-    members = found.get("members") or ()
+    stats = {name: value if isinstance(value, str) else to_json(value).decode() for name, value in status.items()}
+    members = status.get("members") or ()
     return stats | {
-        "state": str(found.get("state", "")).capitalize(),
-        "last_log_index": str(found.get("last_index", 0)),
-        "last_snapshot_index": str(found.get("snapshot_index", 0)),
-        "fsm_pending": str(max(found.get("commit_index", 0) - found.get("applied_index", 0), 0)),
-        "num_peers": str(sum(1 for member in members if member["voter"] and member["id"] != found.get("id"))),
+        "state": str(status.get("state", "")).capitalize(),
+        "last_log_index": str(status.get("last_index", 0)),
+        "last_snapshot_index": str(status.get("snapshot_index", 0)),
+        "fsm_pending": str(max(status.get("commit_index", 0) - status.get("applied_index", 0), 0)),
+        "num_peers": str(sum(1 for member in members if member["voter"] and member["id"] != status.get("id"))),
     }
