@@ -19,7 +19,7 @@ def is_compiled() -> bool:
     return spec is not None and (spec.origin or "").endswith(tuple(EXTENSION_SUFFIXES))
 
 
-def stale(root: Path = ROOT) -> list[str]:
+def stale_sources(root: Path = ROOT) -> list[str]:
     """Return the source paths of compiled modules whose source has changed or been deleted.
 
     Python would still import the compiled version. Empty unless ``root`` is a source checkout.
@@ -49,9 +49,9 @@ def _libraries(root: Path) -> Iterator[Path]:
             yield from (Path(folder, name) for name in files if name.endswith(EXTENSION_SUFFIXES[0]))
 
 
-def warning(root: Path = ROOT) -> str | None:
+def stale_warning(root: Path = ROOT) -> str | None:
     """Return a warning that names the stale compiled modules and how to rebuild them, or None."""
-    sources = stale(root)
+    sources = stale_sources(root)
     if not sources:
         return None
     others = f" and {len(sources) - 1} more" if len(sources) > 1 else ""

@@ -12,7 +12,7 @@ import traceback
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from cli.compiled import warning
+from cli.compiled import stale_warning
 from cli.errors import EXIT_CODES, EXIT_FAILED, EXIT_USAGE, CliError, NoAgent, UsageError
 from cli.flags import (
     HELP,
@@ -228,7 +228,7 @@ def run(argv: Sequence[str]) -> int:
 def main(argv: Sequence[str] | None = None) -> int:
     """Entry point: run the command line, report an error, return the exit code."""
     prepare_streams()
-    if (stale := warning()) is not None:
+    if (stale := stale_warning()) is not None:
         note(f"Warning: {stale}")
     argv = sys.argv[1:] if argv is None else argv
     try:
@@ -239,9 +239,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     except CliError as error:
         note(f"Error: {error}")
         if isinstance(error, NoAgent):
-            from cli.cluster.supervisor import advice
+            from cli.cluster.supervisor import running_node_hint
 
-            if text := advice(str(error)):
+            if text := running_node_hint(str(error)):
                 note(text)
         return _consul_exit_code(argv) if called_as_consul() else error.exit_code
     except KeyboardInterrupt:

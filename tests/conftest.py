@@ -13,7 +13,7 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from cli.cluster.processes import reap
-from cli.compiled import warning
+from cli.compiled import stale_warning
 from tests.support.reruns import ProcessLeak, record_failures
 
 # No example of a property test has a deadline, and no slow generation of examples fails one: on a loaded machine both
@@ -73,7 +73,7 @@ def pytest_report_header(config: pytest.Config) -> str | None:
 def pytest_configure(config: pytest.Config) -> None:
     """Reject compiled modules that are older than their sources, and record failures for CI."""
     record_failures(config)
-    if (stale := warning()) is not None:
+    if (stale := stale_warning()) is not None:
         raise pytest.UsageError(stale)
 
 

@@ -102,7 +102,7 @@ def lines(report: Report) -> list[str]:
                 f"{op.mode} {op.kind} {op.expected or ''} -> {op.value} {'' if op.succeeded else '(failed)'}"
                 for op in verdict.stuck
             ]
-    out += [f"VIOLATION  {text}" for text in report.sessions]
+    out += [f"VIOLATION  {text}" for text in report.session_violations]
     out += [f"LOST       {text}" for text in report.lost]
     out.append(
         "Passed: every key is linearizable, nothing acknowledged was lost."

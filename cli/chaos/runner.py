@@ -40,7 +40,7 @@ class Report(msgspec.Struct, frozen=True):
 
     history: History
     verdicts: list[Verdict]
-    sessions: list[str]
+    session_violations: list[str]
     """The violations that `session_violations` found."""
     lost: list[str]
     """Acknowledged registrations and intentions that were missing after the run."""
@@ -50,7 +50,7 @@ class Report(msgspec.Struct, frozen=True):
 
     @property
     def passed(self) -> bool:
-        return not self.lost and not self.sessions and all(v.linearizable for v in self.verdicts)
+        return not self.lost and not self.session_violations and all(v.linearizable for v in self.verdicts)
 
 
 class Faults:
@@ -176,7 +176,7 @@ async def run(cluster: Supervisor, options: Options, log: Callable[[str], None])
     return Report(
         history=history,
         verdicts=check(history.operations),
-        sessions=session_violations(history.operations),
+        session_violations=session_violations(history.operations),
         lost=lost,
         errors=recorder.errors,
         acknowledged=len(recorder.services) + len(recorder.intentions),

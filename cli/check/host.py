@@ -120,14 +120,14 @@ def ports(node: NodeConfig) -> Iterator[Finding]:
                 continue
             problems += 1
             where = host_port(address, port) + ("/udp" if kind == socket.SOCK_DGRAM else "")
-            yield _ports_in_use(where, port, node.name, code)
+            yield _bind_failure(where, port, node.name, code)
     if not problems:
         yield Finding(
             "ports", OK, f"the ports of {node.name} are free: {', '.join(str(port) for _, port, _ in required_ports)}"
         )
 
 
-def _ports_in_use(where: str, port: int, node: str, code: int) -> Finding:
+def _bind_failure(where: str, port: int, node: str, code: int) -> Finding:
     text, hint = f"cannot listen on {where} of {node}: {os.strerror(code)}", "choose another port"
     if code == errno.EADDRNOTAVAIL:
         text = f"{where} of {node} is not an address of this host"

@@ -263,12 +263,12 @@ def start(args: Args) -> None:
             echo(f"{name} is already running.")
 
 
-def _for_each_process(args: Args, do: Callable[[Supervisor, str], None], done: str) -> None:
-    """Call ``do`` for each process named in the arguments, and print ``done`` followed by its name."""
+def _for_each_process(args: Args, action: Callable[[Supervisor, str], None], past_tense: str) -> None:
+    """Call ``action`` for each process named in the arguments, and print ``past_tense`` followed by its name."""
     supervisor = _supervisor(args)
     for name in supervisor.find_all(args.positional):
-        do(supervisor, name)
-        echo(f"{done} {name}")
+        action(supervisor, name)
+        echo(f"{past_tense} {name}")
 
 
 @commands.add("cluster kill", *_ON_NODES, arguments="NAME…", example="leader")
@@ -322,7 +322,7 @@ def logs(args: Args) -> None:
     name = supervisor.find(args.positional[0])
     path = supervisor.layout.log(name)
     position = path.stat().st_size if path.exists() else 0
-    echo(supervisor.log_end(name, args.number("n", 40)))
+    echo(supervisor.log_tail(name, args.number("n", 40)))
     while args.on("f"):
         if path.exists() and path.stat().st_size > position:
             with path.open("rb") as file:

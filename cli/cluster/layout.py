@@ -131,7 +131,7 @@ class Plan:
             'datacenter = "dc1"',
             'data_dir = "data"',
             'tls_dir = "tls"',
-            "# Lets `lictor cluster partition` cut nodes off. For clusters on one machine only.",
+            "# Lets `lictor cluster partition` isolate nodes. For clusters on one machine only.",
             "fault_injection = true",
         ]
         for name, ports in self.ports().items():

@@ -220,7 +220,7 @@ class Mesh:
         running_since = 0.0
         while True:
             if self._cluster.state(name) == DEAD:
-                raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_end(name)}")
+                raise CliError(f"{name} exited during startup. The end of its log:\n{self._cluster.log_tail(name)}")
             with log.open("rb") as file:
                 file.seek(log_offset)
                 problem = "" if ready_lines(file.read(1 << 16).decode(errors="replace")) else "is not ready"
@@ -238,7 +238,7 @@ class Mesh:
             if time.monotonic() - started_at > READY_TIMEOUT_S:
                 raise CliError(
                     f"{name} {problem} after {READY_TIMEOUT_S:.0f} s. It keeps running; to continue, run this "
-                    f"command again. The end of its log:\n{self._cluster.log_end(name)}"
+                    f"command again. The end of its log:\n{self._cluster.log_tail(name)}"
                 )
             time.sleep(_POLL_S)
 

@@ -155,7 +155,7 @@ class Supervisor:
         while True:
             for name in list(pending):
                 if self.state(name) == DEAD:
-                    raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_end(name)}")
+                    raise CliError(f"{name} exited during startup. The end of its log:\n{self.log_tail(name)}")
                 if self._has_leader(name) if leader else self._api(name, 0.0).is_reachable():
                     pending.remove(name)
                     report(f"{name} is ready ({time.monotonic() - started_at:.1f} s)")
@@ -165,7 +165,7 @@ class Supervisor:
                 raise CliError(
                     f"{', '.join(pending)} not ready after {timeout_s:.0f} s. Startup continues in the background; "
                     f"see lictor cluster status. The end of {pending[0]}'s log:\n"
-                    f"{self.log_end(pending[0])}"
+                    f"{self.log_tail(pending[0])}"
                 )
             time.sleep(_POLL_S)
 
@@ -295,9 +295,9 @@ class Supervisor:
         except CliError:
             return False
 
-    def log_end(self, name: str, lines: int = _LOG_LINES_SHOWN) -> str:
+    def log_tail(self, name: str, lines: int = _LOG_LINES_SHOWN) -> str:
         """Return the last lines of a node's log."""
-        return log_end(self.layout.log(name), lines)
+        return log_tail(self.layout.log(name), lines)
 
 
 def _read_token(path: str) -> str:
@@ -308,7 +308,7 @@ def _read_token(path: str) -> str:
         return ""
 
 
-def log_end(path: Path, lines: int) -> str:
+def log_tail(path: Path, lines: int) -> str:
     """Return a file's last lines; only its last 64 KiB are read."""
     try:
         with path.open("rb") as file:
@@ -336,7 +336,7 @@ def remove(layout: Layout) -> None:
             directory.rmdir()
 
 
-def advice(error_text: str) -> str:
+def running_node_hint(error_text: str) -> str:
     """Return a hint about a running node of the cluster in ``./lictor-data``; empty if there is none.
 
     ``error_text`` is the error message; nodes whose address appears in it are skipped.

@@ -17,8 +17,8 @@ from cli.commands.apply_durations import with_units
 from cli.errors import UsageError
 from node.input.given_entries import stored_entry
 from raftstate.chain import INTENTIONS, KINDS, stored_kinds
+from raftstate.chain.coercion import normalized_entry
 from raftstate.chain.form import convert_entry, shape_of
-from raftstate.chain.given import normalized_entry
 from raftstate.chain.key_material import without_secrets
 from raftstate.chain.kinds import unknown_kind
 from raftstate.chain.parts import input_problems_of
@@ -166,14 +166,14 @@ def _sections(document: _Document, written: Mapping[str, Any], is_stored: IsStor
     return desired
 
 
-def _checked_unless_stored(checked: Callable[[], Row], literal: Row | None, is_stored: IsStored) -> Row:
-    """Return the row that ``checked`` validates and normalizes.
+def _checked_unless_stored(validate: Callable[[], Row], literal: Row | None, is_stored: IsStored) -> Row:
+    """Return the row that ``validate`` validates and normalizes.
 
     ``literal`` is the row exactly as written. If the cluster already stores it, it is returned instead, even if it is
     invalid.
     """
     try:
-        row = checked()
+        row = validate()
     except ValueError as error:
         if literal is None or not is_stored(literal):
             raise

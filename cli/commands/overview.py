@@ -10,7 +10,7 @@ from cli.errors import CliError
 from cli.output import one_line
 
 PROBLEMS_MAX = 8
-INFO = 3
+WARNING_LEVEL = 3
 """The severity level of warnings."""
 COLOURS = ("red", "red", "yellow", "yellow")
 """Indexed by a problem's severity level."""
@@ -27,7 +27,9 @@ def mesh_status(api: Api, *, objects: bool = False) -> dict[str, Any]:
 def is_healthy(status: dict[str, Any]) -> bool:
     """Whether nothing is failing or unknown. Older agents omit ``Healthy``, so their list of problems is used."""
     return bool(
-        status["Healthy"] if "Healthy" in status else all(problem["Level"] >= INFO for problem in status["Troubles"])
+        status["Healthy"]
+        if "Healthy" in status
+        else all(problem["Level"] >= WARNING_LEVEL for problem in status["Troubles"])
     )
 
 

@@ -53,7 +53,7 @@ def run(args: Args) -> int:
         walkthrough.run_steps()
         echo()
         echo(Styled("All steps passed", "green"), f"after {time.monotonic() - started:.0f} s. Measured:")
-        for what, value in walkthrough.measured:
+        for what, value in walkthrough.measurements:
             echo(f"   {what:<58} {value}")
         if args.on("keep"):
             walkthrough.keep_calling()
@@ -117,7 +117,7 @@ class Demo:
         self.ports = free_ports(WALKTHROUGH_PORT, 2)
         self.address = ""
         """The client's upstream, as ``connect env`` prints it."""
-        self.measured: list[tuple[str, str]] = []
+        self.measurements: list[tuple[str, str]] = []
 
     def run_steps(self) -> None:
         """Run every step. Raises :class:`cli.demo.stage.StepFailed` at the first that fails."""
@@ -136,7 +136,7 @@ class Demo:
     def _measure(self, what: str, seconds: float) -> str:
         """Record a duration, and return it as text."""
         rendered = _format_duration(seconds)
-        self.measured.append((what, rendered))
+        self.measurements.append((what, rendered))
         return rendered
 
     def _call(self) -> tuple[bool, str]:
@@ -164,7 +164,7 @@ class Demo:
         elapsed = _format_duration(
             results[first_changed].started_s + results[first_changed].duration_ms / 1000 - issued_at
         )
-        self.measured.append(
+        self.measurements.append(
             (f"{what} after", f"{elapsed} (the command itself took {_format_duration(returned_at - issued_at)})")
         )
         return elapsed, results[first_changed].response.removeprefix("!")
@@ -339,10 +339,10 @@ class Demo:
             f"{len(results)} calls meanwhile, {len(results) - len(aborted)} succeeded{in_flight}, "
             f"slowest {slowest:.0f} ms."
         )
-        self.measured.append(
+        self.measurements.append(
             (f"calls during {what}: succeeded / all", f"{len(results) - len(aborted)} / {len(results)}")
         )
-        self.measured.append((f"slowest call during {what}", f"{slowest:.0f} ms"))
+        self.measurements.append((f"slowest call during {what}", f"{slowest:.0f} ms"))
 
     def leader_killed(self) -> None:
         runner = self.runner

@@ -186,7 +186,7 @@ def _metrics_address(text: str) -> tuple[str, int] | None:
 @serving_output()
 def connect(args: Args) -> int:
     """Run the sidecar of one service instance."""
-    api = RetryingApi.waiting(Api.of(args), args)
+    api = RetryingApi.from_args(Api.of(args), args)
     flag_upstreams = parse_upstreams(args.text("upstreams"))
     metrics_address = _metrics_address(args.text("metrics-addr"))
     serving = replace(serving_options(args, "lictor connect"), metrics_address=metrics_address)
@@ -230,7 +230,7 @@ def connect(args: Args) -> int:
         protocol=entry.protocol,
         app_address=entry.app_address,
         config=entry.config,
-        registered=preserved_fields(row) if row is not None and stays_registered else None,
+        preserved_fields=preserved_fields(row) if row is not None and stays_registered else None,
         ports=PortChoice(startup.reserved_ports, registered_ports(row)),
         public=public_address(entry.config, host, public_port, node_address),
         upstreams=upstreams,

@@ -79,9 +79,9 @@ class UpdateStream:
         """
         self._deregistration_delay_s = deregistration_delay_s
         self._replaces = replaces
-        self.owned = asyncio.Event()
+        self.no_takeover_pending = asyncio.Event()
         """Cleared while another process is about to take over the stream. Losing the stream is then not reported."""
-        self.owned.set()
+        self.no_takeover_pending.set()
         self.replaced = False
         """Whether another process has taken over. This one still applies updates while its calls drain."""
         self.token_error = ""
@@ -191,8 +191,8 @@ class UpdateStream:
                 message = last_logged or f"lost the agent: {error}"
             except (msgspec.DecodeError, ValueError) as error:
                 message = f"cannot parse an update from the agent: {error}"
-            if not self.owned.is_set():
-                await self.owned.wait()
+            if not self.no_takeover_pending.is_set():
+                await self.no_takeover_pending.wait()
                 continue
             if message != last_logged and not self._draining and not self.token_error:
                 last_logged = message
@@ -315,7 +315,7 @@ class UpdateStream:
                 self._traffic.next_ack(now, self._version),
                 former_endpoints=former,
                 draining=self._draining,
-                probe_reports=self._prober.outcomes(),
+                probe_reports=self._prober.take_results(),
             )
             body = to_json(ack) if ack != SidecarAck() else None
             try:

@@ -122,7 +122,7 @@ def run_gateway(
     from cli.sidecar.public_address import PublicAddress, public_address
     from cli.sidecar.run import run_sidecar
 
-    api = RetryingApi.waiting(Api.of(args), args)
+    api = RetryingApi.from_args(Api.of(args), args)
     serving = serving_options(args, "lictor gateway")
     registration = fetch_registration(api, instance)
     if registration is not None and registration.get("Kind") not in ALL_GATEWAYS:

@@ -41,7 +41,7 @@ class SidecarPlan:
     """The number of worker processes."""
     config: dict[str, Any] = field(default_factory=dict)
     """``Config`` of the registration, without the protocol."""
-    registered: dict[str, Any] | None = None
+    preserved_fields: dict[str, Any] | None = None
     """The preserved fields of an existing registration, which stays registered when the sidecar exits."""
     wait_s: float = 10.0
     """How long to wait for the agent, and for a leader of its cluster."""
@@ -82,7 +82,7 @@ class SidecarPlan:
     def definition(self, ports: BoundPorts) -> dict[str, Any]:
         """Return the sidecar's registration, a service definition of kind connect-proxy."""
         definition: dict[str, Any] = {
-            **(self.registered or {}),
+            **(self.preserved_fields or {}),
             "ID": self.sidecar_id,
             "Name": f"{self.service}-sidecar-proxy",
             "Kind": "connect-proxy",

@@ -49,7 +49,7 @@ def registered_ports(row: Mapping[str, Any] | None) -> dict[tuple[str, str], int
     return ports
 
 
-class ChosenSockets(SocketStore):
+class AutoPortSockets(SocketStore):
     """Listening sockets whose automatic ports follow a :class:`PortChoice`."""
 
     def __init__(self, inherited_sockets: Mapping[str, socket.socket], choice: PortChoice) -> None:

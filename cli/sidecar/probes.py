@@ -36,7 +36,7 @@ class Prober:
         self._outcomes.append(ProbeReport(request.id, results))
         self.on_outcome()
 
-    def outcomes(self) -> tuple[ProbeReport, ...]:
+    def take_results(self) -> tuple[ProbeReport, ...]:
         """Return and clear the queued results."""
         reports = tuple(self._outcomes)
         self._outcomes.clear()

@@ -62,7 +62,7 @@ def proxy(connect: Callable[[Args], int], args: Args) -> int:
     if not args.given("service"):
         raise UsageError("lictor connect proxy: give -service NAME or -sidecar-for ID")
     api, entry = Api.of(args), entry_from_flags(args)
-    registration = fetch_registration(RetryingApi.waiting(api, args), entry["name"])
+    registration = fetch_registration(RetryingApi.from_args(api, args), entry["name"])
     if registration is not None:
         entry.setdefault("port", registration["Port"])
     with tempfile.NamedTemporaryFile("w", prefix="lictor-proxy-", suffix=".json") as file:

@@ -22,7 +22,7 @@ from cli.ready_line import READY
 from cli.sidecar.config_stream import UpdateStream
 from cli.sidecar.handover import reload_report
 from cli.sidecar.plan import SidecarPlan
-from cli.sidecar.ports import ChosenSockets
+from cli.sidecar.ports import AutoPortSockets
 from cli.sidecar.probes import Prober
 from cli.sidecar.reload import SUCCEEDED, ReloadReport
 from cli.sidecar.successor import Predecessor, get_predecessor, start_successor
@@ -76,7 +76,7 @@ class Runner:
         options = plan.options()
         try:
             inherited = predecessor.sockets if predecessor is not None else inherited_sockets()
-            sockets = ChosenSockets(inherited, plan.ports)
+            sockets = AutoPortSockets(inherited, plan.ports)
             self.sidecar = (
                 Proxy(options, sockets) if plan.workers == 1 else WorkerGroup(options, plan.workers, sockets)
             )
@@ -157,7 +157,9 @@ class Runner:
             if self._keeper is not None:
                 await self._wait_for_replacement(self._keeper)
             elif (
-                proxy_task is not None and self.plan.registered is None and not (self._replaced or self._predecessor)
+                proxy_task is not None
+                and self.plan.preserved_fields is None
+                and not (self._replaced or self._predecessor)
             ):
                 await asyncio.to_thread(self._deregister)
 
@@ -206,7 +208,7 @@ class Runner:
 
         stays_alive = bool(self.plan.command) or not os.environ.get("NOTIFY_SOCKET")
         keeper = Keeper() if stays_alive else None
-        stream.owned.clear()
+        stream.no_takeover_pending.clear()
         try:
             successor = await start_successor(self.sidecar.sockets.all(), keeper.environment if keeper else {})
         except CliError as error:
@@ -218,7 +220,7 @@ class Runner:
         else:
             self._replaced = stream.replaced = True
         finally:
-            stream.owned.set()
+            stream.no_takeover_pending.set()
         if keeper is not None:
             keeper.pid, self._keeper = successor.pid, keeper
         else:

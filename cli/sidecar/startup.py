@@ -36,7 +36,7 @@ class RetryingApi(Api):
     retry_for_s: float = math.inf
 
     @classmethod
-    def waiting(cls, api: Api, args: Args) -> RetryingApi:
+    def from_args(cls, api: Api, args: Args) -> RetryingApi:
         """Return a client like ``api`` that waits for the ``-wait`` time, by default indefinitely."""
         retry_for_s = args.seconds("wait", math.inf)
         settings = {field.name: getattr(api, field.name) for field in fields(Api)}

@@ -76,7 +76,7 @@ class TrafficReports:
             self.on_call()
 
     @property
-    def details(self) -> bool:
+    def accepts_details(self) -> bool:
         """Whether the agent accepts the fields that older releases reject."""
         return self._watch is not None and self._watch.details
 
@@ -99,7 +99,7 @@ class TrafficReports:
             self._due_at = 0.0
         return has_started
 
-    def due(self, now: float) -> SidecarTraffic | None:
+    def report_if_due(self, now: float) -> SidecarTraffic | None:
         """Return the next report if it is due. ``now`` is in seconds, from any clock."""
         if self._watch is None or now < self._due_at:
             return None
@@ -111,7 +111,7 @@ class TrafficReports:
             tuple(counts for counts in changed if not counts.destination),
             self._sidecar.config.mode,
             tuple(counts for counts in changed if counts.destination),
-            ejected=report.ejected if self.details else (),
+            ejected=report.ejected if self.accepts_details else (),
             observations=report.observations if self._watch.reason_codes else None,
             routes=self._changed_routes(report.routes) if self._watch.reason_codes else (),
         )
@@ -140,10 +140,12 @@ class TrafficReports:
         self._is_failing = self._failed > failed_before
 
     def next_ack(self, now: float, version: int) -> SidecarAck:
-        """Return the next acknowledgement. ``now`` is as for `due`; ``version`` is the last applied version."""
+        """Return the next acknowledgement. ``now`` is as for `report_if_due`; ``version`` was applied last."""
         sidecar = self._sidecar
-        ack = SidecarAck(traffic=self.due(now), calls=self.calls(), unknown_keys=sidecar.unknown_keys())
-        if not self.details:
+        ack = SidecarAck(
+            traffic=self.report_if_due(now), calls=self.take_calls(), unknown_keys=sidecar.unknown_keys()
+        )
+        if not self.accepts_details:
             return ack
         report = sidecar.status()
         is_recent_agent = self._accepts_diagnostics  # older agents need all external service names for taps
@@ -157,7 +159,7 @@ class TrafficReports:
             external=_truncate_states(report.external) if is_recent_agent else report.external,
         )
 
-    def calls(self) -> tuple[TappedCall, ...]:
+    def take_calls(self) -> tuple[TappedCall, ...]:
         """Return and clear the queued calls."""
         queued = tuple(self._calls)
         self._calls.clear()

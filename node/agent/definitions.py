@@ -25,7 +25,7 @@ from raftstate.model.catalog import (
 )
 from raftstate.model.clean import Address, Name, TaggedAddress, bare_host
 from raftstate.model.durations import format_duration
-from raftstate.model.input_warnings import tolerated
+from raftstate.model.input_warnings import warn_if_lenient
 from raftstate.model.wire import Wire, from_fields_of
 
 TYPE_SIDECAR = "lictor-sidecar"
@@ -139,7 +139,7 @@ class CheckDefinition(Wire, frozen=True):
 
     def _target_problem(self) -> str:
         failure, malformed = self._unusable_target(), self._malformed_address()
-        if failure and not malformed and tolerated(f"{failure}. The check will always fail"):
+        if failure and not malformed and warn_if_lenient(f"{failure}. The check will always fail"):
             return ""
         return failure or malformed
 

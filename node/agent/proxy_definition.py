@@ -8,7 +8,7 @@ import msgspec
 
 from raftstate.model.catalog import ServiceProxy, Upstream
 from raftstate.model.expose import Expose
-from raftstate.model.input_warnings import tolerated
+from raftstate.model.input_warnings import warn_if_lenient
 from raftstate.model.wire import from_fields_of
 
 
@@ -53,7 +53,7 @@ class ProxyDefinition(ServiceProxy, frozen=True):
                     f"DestinationType {upstream.destination_type[:80]!r} is not "
                     "supported: name a service, and use its service-resolver for redirects and failover"
                 )
-                if not tolerated(f"{problem}. The name is used as a service name"):
+                if not warn_if_lenient(f"{problem}. The name is used as a service name"):
                     return problem
             if not upstream.local_bind_port:
                 continue  # the sidecar chooses the port

@@ -37,7 +37,7 @@ from raftstate.model.clean import (
     is_clean_host,
 )
 from raftstate.model.durations import input_duration_s
-from raftstate.model.input_warnings import tolerated
+from raftstate.model.input_warnings import warn_if_lenient
 from raftstate.model.sidecar import GATEWAY_MODES
 from raftstate.model.similar import most_similar
 
@@ -273,7 +273,7 @@ def _conform_struct(
         earlier = result.get(name, conformed)
         if conformed in _EMPTY:  # clients that know two names of a field may send the unused one empty
             conformed = earlier
-        if earlier not in (conformed, *_EMPTY) and not tolerated(f"{name} is given twice; {LAST_WINS}"):
+        if earlier not in (conformed, *_EMPTY) and not warn_if_lenient(f"{name} is given twice; {LAST_WINS}"):
             raise _BadValue(f".{name}", f"it is given twice, the second time as {str(key)[:80]!r}")
         result[name] = conformed
     return result

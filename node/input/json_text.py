@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from raftstate.model.input_warnings import tolerated, warn
+from raftstate.model.input_warnings import warn, warn_if_lenient
 
 _CHARACTER_HINTS = {
     "“": 'a typographic quote: write "',
@@ -116,7 +116,7 @@ def _without_duplicates(value: Any, at: str) -> Any:
             if fields.get(name, inner) != inner:
                 if _METADATA.search(at):
                     warn(f"{path} is given twice; {LAST_WINS}")
-                elif not tolerated(f"{path} is given twice; {LAST_WINS}"):
+                elif not warn_if_lenient(f"{path} is given twice; {LAST_WINS}"):
                     raise BadText(f"{path} is given twice")
             fields[name] = inner
         return fields

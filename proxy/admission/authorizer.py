@@ -100,7 +100,9 @@ class Authorizer:
     def audit(self, identity: Identity, decision: Decision, request: Request | None = None) -> None:
         """Count and log a call that only audit mode allows. ``request`` is None for TCP."""
         me = self._config.self
-        text = self._callers.audited(identity.service, me.service if me else "", decision, request, time.time())
+        text = self._callers.record_audited(
+            identity.service, me.service if me else "", decision, request, time.time()
+        )
         self._metrics.count("lictor_audited_total", direction="inbound", source=identity.service)
         self._log.warning(f"audit {text}", f"audit mode: allowed a call that would be denied: {text}")
 

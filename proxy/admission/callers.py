@@ -109,7 +109,9 @@ class Callers:
             errors.last_refusal, errors.limited_by = now, Refusal("limited", "", text)
             errors.limit_entry = reply.entry
 
-    def audited(self, source: str, destination: str, decision: Decision, request: Request | None, now: float) -> str:
+    def record_audited(
+        self, source: str, destination: str, decision: Decision, request: Request | None, now: float
+    ) -> str:
         """Count a call that only audit mode allowed, and return why it would be denied."""
         request_line = f"{request.method} {request.path}"[:REQUEST_TEXT_MAX] if request is not None else ""
         refusal = refusal_of(
@@ -250,7 +252,7 @@ def _failure_counts(http: HttpCounters) -> Counter[_Failure]:
     return failures
 
 
-def merged(reports: Iterable[Iterable[CallerCounts]]) -> tuple[CallerCounts, ...]:
+def merge_counts(reports: Iterable[Iterable[CallerCounts]]) -> tuple[CallerCounts, ...]:
     """Merge the counts of several processes or upstreams."""
     totals: dict[tuple[str, str], CallerCounts] = {}
     for report in reports:
@@ -289,6 +291,6 @@ def _sum(first: CallerCounts, second: CallerCounts) -> CallerCounts:
     )
 
 
-def ended(counts: Iterable[CallerCounts]) -> tuple[CallerCounts, ...]:
+def without_active_calls(counts: Iterable[CallerCounts]) -> tuple[CallerCounts, ...]:
     """Return the counts of a process that has exited, with its active calls set to 0."""
     return tuple(msgspec.structs.replace(count, active=0) for count in counts)

@@ -44,9 +44,9 @@ def as_header(value: Any) -> bytes:
     return b"" if any(character < " " or character == "\x7f" for character in text) else text.strip().encode()
 
 
-def claims_error(use: ProviderRef, claims: dict[str, Any]) -> str:
+def claims_error(reference: ProviderRef, claims: dict[str, Any]) -> str:
     """Return why the claims do not meet the conditions; empty if they do."""
-    for condition in use.verify_claims:
+    for condition in reference.verify_claims:
         if not _is_satisfied(condition, claims):
             name = ".".join(condition.path)
             claim = claim_at(claims, condition.path)

@@ -96,7 +96,7 @@ class _Rule:
         requirements = self._requirements_up_to(permission, request, ())
         if not self.by_method or request.method != "HEAD" or permission.methods:
             return requirements
-        as_get = request.read_as("GET")
+        as_get = request.interpreted_as("GET")
         return self._requirements_up_to(self.first_match(as_get), as_get, requirements)
 
     def _requirements_up_to(
@@ -184,9 +184,9 @@ class Policy:
         """Authorize the other ways in which an app may interpret a request that is allowed as sent."""
         if len(overrides) > OVERRIDES_MAX:
             return rule.denied
-        interpretations = [request.read_as(method) for method in overrides]
+        interpretations = [request.interpreted_as(method) for method in overrides]
         interpretations += [
-            request.read_as(method, path) for method in [request.method, *overrides] for path in paths
+            request.interpreted_as(method, path) for method in [request.method, *overrides] for path in paths
         ]
         for position, interpretation in enumerate(interpretations):
             permission = rule.first_match(interpretation)

@@ -87,14 +87,14 @@ def _signing_key(member: Any) -> SigningKey | None:
     return SigningKey(jwk.key_id or "", algorithms, jwk.key, public_fields) if algorithms else None
 
 
-def _algorithms(found: Any) -> tuple[str, ...]:
-    if found.key_type == "RSA":
+def _algorithms(jwk: Any) -> tuple[str, ...]:
+    if jwk.key_type == "RSA":
         supported: tuple[str, ...] = RSA_ALGORITHMS
-    elif found.key_type == "EC":
-        supported = (EC_ALGORITHMS.get(found.key.curve.name, ""),)
+    elif jwk.key_type == "EC":
+        supported = (EC_ALGORITHMS.get(jwk.key.curve.name, ""),)
     else:
-        supported = (OKP_ALGORITHMS,) if found.key_type == "OKP" else ()
-    declared = getattr(found, "_jwk_data", {}).get("alg")
+        supported = (OKP_ALGORITHMS,) if jwk.key_type == "OKP" else ()
+    declared = getattr(jwk, "_jwk_data", {}).get("alg")
     return tuple(item for item in supported if item and declared in (None, item))
 
 

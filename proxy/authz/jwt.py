@@ -74,11 +74,11 @@ class JwtRejected(Exception):
 class _Verified:
     """A token with a verified signature and valid claims."""
 
-    def __init__(self, claims: dict[str, Any], not_before: float, expires_at: float, added: Headers) -> None:
+    def __init__(self, claims: dict[str, Any], not_before: float, expires_at: float, added_headers: Headers) -> None:
         self.claims = claims
         self.not_before = not_before
         self.expires_at = expires_at
-        self.added = added
+        self.added_headers = added_headers
         """The claim headers for the app."""
 
 
@@ -125,7 +125,7 @@ class _Provider:
         try:
             token = previous.find(request, [])
             if token:
-                previous.verified(token, in_flight=False)
+                previous.verify_cached(token, in_flight=False)
         except JwtRejected:
             return False
         return len(token) > 0
@@ -144,7 +144,7 @@ class _Provider:
                 locations.append(location)
         return result
 
-    def verified(self, token: bytes, *, in_flight: bool) -> _Verified:
+    def verify_cached(self, token: bytes, *, in_flight: bool) -> _Verified:
         """Verify a token. Raises JwtRejected.
 
         With ``in_flight``, the validity period is not checked, because the token was valid when its request began.
@@ -347,20 +347,20 @@ class JwtVerifier:
             if self.on_unknown_key is not None:
                 self.on_unknown_key()
 
-    def _verify_with(self, request: Request, use: ProviderRef, edit: HeadEdit) -> _Verified:
-        provider = self._providers.get(use.name)
+    def _verify_with(self, request: Request, reference: ProviderRef, edit: HeadEdit) -> _Verified:
+        provider = self._providers.get(reference.name)
         if provider is None:
-            raise JwtRejected(f"the JWT provider {use.name!r} is not known yet", _UNVERIFIED, UNAVAILABLE)
+            raise JwtRejected(f"the JWT provider {reference.name!r} is not known yet", _UNVERIFIED, UNAVAILABLE)
         locations: list[TokenLocation] = []
         token = provider.find(request, locations)
         if not token:
             raise JwtRejected(f"this request needs a token: send {provider.locations[0].describe()}", _MISSING)
-        verified = provider.verified(token, in_flight=request.in_flight)
-        if use.verify_claims and (error := claims_error(use, verified.claims)):
+        verified = provider.verify_cached(token, in_flight=request.in_flight)
+        if reference.verify_claims and (error := claims_error(reference, verified.claims)):
             raise JwtRejected(error, _CLAIMS, FORBIDDEN)
         for location in locations:
             if not location.forward:
                 location.remove(request, edit)
-        if (provider.claim_headers, verified.added) not in edit.claims:
-            edit.claims.append((provider.claim_headers, verified.added))
+        if (provider.claim_headers, verified.added_headers) not in edit.claims:
+            edit.claims.append((provider.claim_headers, verified.added_headers))
         return verified

@@ -203,7 +203,7 @@ class Request:
         else:
             self._matched = _literal(path)
 
-    def read_as(self, method: str, path: str | None = None) -> Request:
+    def interpreted_as(self, method: str, path: str | None = None) -> Request:
         """Return a copy of the request with another method. ``path``, if given, is used as the decoded path."""
         other = Request(method, self.target, self.headers)
         other.normalization, other._matched = self.normalization, path

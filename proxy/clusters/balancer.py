@@ -173,10 +173,10 @@ class Balancer:
         """Whether health is ignored."""
         return len(self._healthy) <= self.options.panic_threshold * len(self.instances)
 
-    def pick(self, now: float, exclude: Collection[Key] = (), hashed: int | None = None) -> Instance | None:
+    def pick(self, now: float, exclude: Collection[Key] = (), call_hash: int | None = None) -> Instance | None:
         """Return the instance for the next call; None when there is none outside ``exclude``.
 
-        ``hashed`` is the call's hash for the hashing policies; without one they choose at random.
+        ``call_hash`` is the call's hash for the hashing policies; without one they choose at random.
         """
         usable = list(self.instances.values()) if self.panicking else self._healthy
         if exclude:
@@ -184,8 +184,8 @@ class Balancer:
         if now < self._degraded_until:
             usable = self._available_instances(usable, now)
         options = self.options
-        if hashed is not None and options.policy in (RING_HASH, MAGLEV):
-            return self._pick_by_hash(usable, hashed)
+        if call_hash is not None and options.policy in (RING_HASH, MAGLEV):
+            return self._pick_by_hash(usable, call_hash)
         if options.prefer_node or options.prefer_zone:
             usable = self._nearest(usable)
         if len(usable) <= 1:
@@ -313,7 +313,7 @@ class Balancer:
         instance.avoid_until = now + AVOID_S
         self._degraded_until = max(self._degraded_until, instance.avoid_until)
 
-    def _pick_by_hash(self, usable: list[Instance], hashed: int) -> Instance | None:
+    def _pick_by_hash(self, usable: list[Instance], call_hash: int) -> Instance | None:
         """Return the usable instance for a hash.
 
         The table holds all instances, so only keys of unusable ones are remapped.
@@ -329,9 +329,9 @@ class Balancer:
             else:
                 self._table = Maglev(members)
         if len(usable) == len(self.instances):
-            return self._table.find(hashed, _any)
+            return self._table.find(call_hash, _any)
         usable_ids = set(map(id, usable))
-        return self._table.find(hashed, lambda instance: id(instance) in usable_ids)
+        return self._table.find(call_hash, lambda instance: id(instance) in usable_ids)
 
     def _nearest(self, usable: list[Instance]) -> list[Instance]:
         """Return the nearest usable instances. The fewer nearby ones are usable, the more calls spill over."""

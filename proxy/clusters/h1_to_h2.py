@@ -31,7 +31,7 @@ from proxy.net.channel import NO_PEER, Channel, Data
 _NOT_FORWARDED: Final = frozenset((b"host", b"connection", b"transfer-encoding", b"keep-alive", b"upgrade", b"te"))
 
 
-class StreamedRequest(ExchangeOwner):
+class TranslatedRequest(ExchangeOwner):
     """One request. It acts as the channel of an HTTP/1.1 upstream connection, and owns an HTTP/2 exchange."""
 
     def __init__(self, server: UpstreamConnection, connection: Http2UpstreamConnection, pool: Http2Pool) -> None:
@@ -220,5 +220,5 @@ class Http1OverHttp2(Http1Source):
 
     def _connection_on(self, connection: Http2UpstreamConnection, handler: ResponseHandler) -> UpstreamConnection:
         server = UpstreamConnection(handler, self._cluster.options.http, self._cluster.memory)
-        server.channel = StreamedRequest(server, connection, self._pool)
+        server.channel = TranslatedRequest(server, connection, self._pool)
         return server

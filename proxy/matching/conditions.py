@@ -39,7 +39,7 @@ class DecodedRequest:
         self._query: dict[str, str] | None = None
         self._choice = EVERY_VALUE
 
-    def read_as(self, path: str, choice: int, query: dict[str, str] | None) -> DecodedRequest:
+    def interpreted_as(self, path: str, choice: int, query: dict[str, str] | None) -> DecodedRequest:
         """Return a copy with another path, header value selection and, unless None, query parameters."""
         other = DecodedRequest(RequestView(self.method.encode("latin-1"), b"?" + self.query, self.headers))
         other.path, other._choice, other._query = path, choice, query

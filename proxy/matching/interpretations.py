@@ -35,7 +35,7 @@ def other_interpretations(request: DecodedRequest, *, by_values: bool) -> list[I
         pairs = parse_qsl(request.query.decode("latin-1"), keep_blank_values=True) if request.query else []
         choices += [(FIRST_VALUE, dict(pairs[::-1])), (LAST_VALUE, dict(pairs))]
     return [
-        [request.read_as(spelling, choice, query) for spelling in spellings]
+        [request.interpreted_as(spelling, choice, query) for spelling in spellings]
         for spellings in ([{path}] if plain else path_interpretations(path))
         for choice, query in choices
     ]
@@ -43,6 +43,6 @@ def other_interpretations(request: DecodedRequest, *, by_values: bool) -> list[I
 
 def interpretations_as(method: str, sent: DecodedRequest, *, by_values: bool) -> list[Interpretation]:
     """Return all interpretations of a request, with its method replaced by ``method``."""
-    request = sent.read_as(sent.path, EVERY_VALUE, None)
+    request = sent.interpreted_as(sent.path, EVERY_VALUE, None)
     request.method = method
     return [[request], *other_interpretations(request, by_values=by_values)]

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from raftstate.model.intention import HeaderMatch
-from raftstate.model.regex import compiled
+from raftstate.model.regex import compile_regex
 
 
 def full_match(pattern: str, *, fold: bool = False) -> Callable[[str | bytes], bool]:
     """Return a test of whether a regex matches a whole string. Raises ValueError if it does not compile."""
     try:
-        fullmatch = compiled(pattern, fold=fold).fullmatch
+        fullmatch = compile_regex(pattern, ignore_case=fold).fullmatch
     except ValueError as error:
         raise ValueError(f"regular expression {pattern!r}: {error}") from error
     return lambda text: fullmatch(text) is not None

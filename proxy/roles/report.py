@@ -40,7 +40,7 @@ class ProxyReport(msgspec.Struct, frozen=True, kw_only=True):
 def merged(reports: Sequence[ProxyReport]) -> ProxyReport:
     """Merge several reports into one: counts are summed, and duplicates are removed."""
     return ProxyReport(
-        traffic=callers.merged([report.traffic for report in reports]),
+        traffic=callers.merge_counts([report.traffic for report in reports]),
         ejected=tuple(
             {(item.service, item.instance): item for report in reports for item in report.ejected}.values()
         ),

@@ -141,7 +141,7 @@ class Upstreams:
         now, unix_now = asyncio.get_running_loop().time(), time.time()
         upstreams = self.by_name.values()
         return ProxyReport(
-            traffic=callers.merged([upstream.router.telemetry.refusals.report() for upstream in upstreams]),
+            traffic=callers.merge_counts([upstream.router.telemetry.refusals.report() for upstream in upstreams]),
             ejected=tuple(
                 ejection for upstream in upstreams for ejection in upstream.cluster.ejections(now, unix_now)
             ),

@@ -37,7 +37,7 @@ _GRPC_STATUSES: Final = {
 class InstancePicker(Protocol):
     """A balancer, or a destination with failover."""
 
-    def pick(self, now: float, exclude: Collection[Key] = (), hashed: int | None = None) -> Instance | None:
+    def pick(self, now: float, exclude: Collection[Key] = (), call_hash: int | None = None) -> Instance | None:
         """Return the instance for the next call; None when there is none outside ``exclude``."""
         ...
 
@@ -66,13 +66,13 @@ class Destination:
         self.request_timeout_s = node.request_timeout_s
         self.hash_policies = node.balancing.hash_policies
 
-    def pick(self, now: float, exclude: Collection[Key] = (), hashed: int | None = None) -> Instance | None:
+    def pick(self, now: float, exclude: Collection[Key] = (), call_hash: int | None = None) -> Instance | None:
         """Return an instance of the first target that has a healthy one. If no target does, return any instance."""
         for balancer in self.balancers:
             if balancer.has_usable_instance(now, exclude):
-                return balancer.pick(now, exclude, hashed)
+                return balancer.pick(now, exclude, call_hash)
         for balancer in self.balancers:
-            if (instance := balancer.pick(now, exclude, hashed)) is not None:
+            if (instance := balancer.pick(now, exclude, call_hash)) is not None:
                 return instance
         return None
 

@@ -48,7 +48,9 @@ class WorkerReports:
     def retain(self, worker: WorkerProcess) -> None:
         """Keep the counters of a worker that has exited."""
         self._exited_metrics = merged([self._exited_metrics, worker.report.metrics.monotonic_only()])
-        counters = ProxyReport(traffic=callers.ended(worker.report.traffic), routes=worker.report.routes)
+        counters = ProxyReport(
+            traffic=callers.without_active_calls(worker.report.traffic), routes=worker.report.routes
+        )
         self._exited_report = report.merged([self._exited_report, counters])
 
     def merged(self) -> ProxyReport:

@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from raftstate.chain.coercion import normalized_entry
 from raftstate.chain.entry_limits import too_costly_to_compile
 from raftstate.chain.form import BadEntry, Problems, convert_entry, shape_of
-from raftstate.chain.given import normalized_entry
 from raftstate.chain.key_material import private_key_problems, with_normalized_certificates
 from raftstate.chain.kinds import KINDS
 from raftstate.chain.kinds.api_gateway import API_GATEWAY, with_certificate_kinds

@@ -16,7 +16,7 @@ import msgspec
 from raftstate.chain.kinds import KINDS
 from raftstate.model.filter import patterns_in
 from raftstate.model.intention import Intention
-from raftstate.model.regex import compiled
+from raftstate.model.regex import compile_regex
 from raftstate.model.wire import to_msgpack
 
 Entry = Mapping[str, Any]
@@ -132,7 +132,7 @@ def _regex_instructions(entry: Entry) -> int:
     total = 0
     for pattern in _patterns(entry):
         try:
-            size = compiled(pattern).programsize if total <= REGEX_INSTRUCTIONS_MAX else len(pattern)
+            size = compile_regex(pattern).programsize if total <= REGEX_INSTRUCTIONS_MAX else len(pattern)
         except (
             ValueError
         ) as error:  # validation reports it; compiling it may have cost as much as the largest valid one

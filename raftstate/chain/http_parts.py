@@ -11,7 +11,7 @@ from raftstate.model.header_names import folded_name
 from raftstate.model.input_warnings import warn
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import HeaderChange, Match, QueryCondition, Redirect
-from raftstate.model.regex import compiled
+from raftstate.model.regex import compile_regex
 
 RETRY_ON = frozenset(
     (
@@ -159,7 +159,7 @@ def redirect_problems(redirect: Redirect) -> Problems:
 def regex_problem(pattern: str) -> str:
     """Return why RE2 rejects a pattern, or ``""``."""
     try:
-        compiled(pattern)
+        compile_regex(pattern)
     except ValueError as error:
         return f"{pattern[:80]!r}: {error}"
     return ""

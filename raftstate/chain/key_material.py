@@ -151,7 +151,7 @@ def _normalized_pem(text: str) -> str:
         return text  # validation rejects it
     lines = "\n" + text.replace("\r\n", "\n") + "\n"
     is_strict = all(f"\n{item.text}" in lines for item in certificates)
-    return text if is_strict and text.isascii() and not has_private_key(text) else pem.joined(certificates)
+    return text if is_strict and text.isascii() and not has_private_key(text) else pem.join_blocks(certificates)
 
 
 def _normalized_base64(encoded: str) -> str:

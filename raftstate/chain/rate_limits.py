@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from raftstate.chain.coercion import normalized_entry
 from raftstate.chain.form import BadEntry, Problems, convert_entry, count_problems, shape_of
-from raftstate.chain.given import normalized_entry
 from raftstate.chain.http_parts import regex_problem
 from raftstate.model.plan import Match
 from raftstate.model.request_limits import RequestLimit, RequestLimits

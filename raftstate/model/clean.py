@@ -10,7 +10,7 @@ import re
 from typing import Annotated, Any
 
 from raftstate.model.address import is_ip
-from raftstate.model.input_warnings import tolerated, warn
+from raftstate.model.input_warnings import warn, warn_if_lenient
 
 NAME, HOST, ADDRESS, TAGGED_ADDRESS = "a name", "a host", "an address", "a tagged address"
 Name = Annotated[str, NAME]
@@ -45,7 +45,7 @@ def clean_host(value: Any) -> Any:
         return value
     if (host := bare_host(value)) is not None:
         return host
-    if not tolerated(_invalid_host_message(value)):
+    if not warn_if_lenient(_invalid_host_message(value)):
         raise ValueError(_invalid_host_message(value))
     return value
 

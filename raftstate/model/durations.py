@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 
-from raftstate.model.input_warnings import tolerated, warn
+from raftstate.model.input_warnings import warn, warn_if_lenient
 
 _UNIT_S = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "μs": 1e-6, "ms": 1e-3, "s": 1.0, "m": 60.0, "h": 3600.0}
 _DURATION = re.compile(r"[+-]?(?:(?:\d+\.?\d*|\.\d+)(?:ns|us|µs|μs|ms|s|m|h))+", re.ASCII)
@@ -62,7 +62,7 @@ def input_duration_s(value: str | int | float) -> float:
         warning = f"the duration {value} has no unit and is read as nanoseconds ({format_duration(seconds)})"
         if value % _NANOSECONDS_PER_MS == 0:
             warn(warning)
-        elif not tolerated(warning):
+        elif not warn_if_lenient(warning):
             raise ValueError(f'{value} has no unit: write "{value}s" or "{value}ms"')
     return seconds
 

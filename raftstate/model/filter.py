@@ -14,7 +14,7 @@ from collections.abc import Callable
 from functools import cache, lru_cache
 from typing import Any, NamedTuple
 
-from raftstate.model.regex import compiled
+from raftstate.model.regex import compile_regex
 
 MAX_EXPRESSION = 4096
 MAX_DEPTH = 64
@@ -165,7 +165,7 @@ def _comparison(kind: str, operands: list[Any], omitted: dict[tuple[str, ...], s
         return lambda row: any(_equals(zero if value is None else value, text) for value in _select(row, path))
     if kind == "matches":
         try:
-            pattern = compiled(text)
+            pattern = compile_regex(text)
         except ValueError as error:
             raise BadFilter(f"filter has an invalid regular expression {text[:80]!r}: {error}") from error
         return lambda row: any(

@@ -43,7 +43,7 @@ class WarningsTo:
 
 @contextmanager
 def lenient() -> Iterator[None]:
-    """Turn the errors that are passed to `tolerated` into warnings.
+    """Turn the errors that are passed to `warn_if_lenient` into warnings.
 
     An agent reads its configuration files this way: a mistake that affects one service must not take down the other
     services, DNS and sidecars of the host.
@@ -55,7 +55,7 @@ def lenient() -> Iterator[None]:
         _lenient.reset(token)
 
 
-def tolerated(warning: str) -> bool:
+def warn_if_lenient(warning: str) -> bool:
     """Within `lenient`, warn and return True. Otherwise return False, and the caller rejects the input."""
     if _lenient.get():
         warn(warning)

@@ -138,7 +138,7 @@ def merged_observations(parts: Iterable[ProxyObservations]) -> ProxyObservations
         for failure in part.failures:
             key = failure.key
             streaks[key] = failure.merge(streaks[key]) if key in streaks else failure
-    top = sorted(streaks.values(), key=_noise_last)[:STREAKS_MAX]
+    top = sorted(streaks.values(), key=_streak_sort_key)[:STREAKS_MAX]
     by_urgency = sorted(files.values(), key=lambda file: file.expires)
     return ProxyObservations(tuple(top), unbound, tuple(by_urgency[:FILES_MAX]), merged_closed_ports(closed))
 
@@ -156,6 +156,6 @@ def merged_closed_ports(reported: Iterable[ClosedPort]) -> tuple[ClosedPort, ...
     return tuple(sorted(found.values(), key=lambda item: not item.had_traffic)[:CLOSED_PORTS_MAX])
 
 
-def _noise_last(failure: FailureStreak) -> tuple[bool, int]:
+def _streak_sort_key(failure: FailureStreak) -> tuple[bool, int]:
     """Return a sort key that puts the most frequent failures first, and those that clients cause last."""
     return 0 < failure.status < 500 and not failure.entry, -failure.count

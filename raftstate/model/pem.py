@@ -53,19 +53,19 @@ def blocks(pem: str | bytes) -> Iterator[Block]:
     return (Block(*match.groups()) for match in _BLOCK.finditer(text.replace("\r\n", "\n").replace("\r", "\n")))
 
 
-def joined(found: Iterable[Block]) -> str:
+def join_blocks(pem_blocks: Iterable[Block]) -> str:
     """Return blocks as one text."""
-    return "".join(block.text for block in found)
+    return "".join(block.text for block in pem_blocks)
 
 
 def certificates(pem: str | bytes) -> str:
     """Return only the certificates of a PEM text, in strict form."""
-    return joined(block for block in blocks(pem) if block.is_certificate)
+    return join_blocks(block for block in blocks(pem) if block.is_certificate)
 
 
 def private_keys(pem: str | bytes) -> str:
     """Return only the private keys of a PEM text, in strict form."""
-    return joined(block for block in blocks(pem) if block.is_private_key)
+    return join_blocks(block for block in blocks(pem) if block.is_private_key)
 
 
 def is_truncated(pem: str) -> bool:
@@ -81,4 +81,4 @@ def normalized(pem: bytes) -> bytes:
     error.
     """
     text = pem.decode(errors="replace")
-    return pem if is_truncated(text) else joined(blocks(text)).encode() or pem
+    return pem if is_truncated(text) else join_blocks(blocks(text)).encode() or pem

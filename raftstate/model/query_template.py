@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from raftstate.model.placeholders import BadPlaceholder, fill
 from raftstate.model.prepared_query import NAME_PREFIX_MATCH, PreparedQuery
-from raftstate.model.regex import compiled
+from raftstate.model.regex import compile_regex
 
 REGEXP_CHARS_MAX = 1024
 _MATCH = re.compile(r"match\(\s*(-?[0-9]{1,6})\s*\)")
@@ -50,24 +50,24 @@ def render(query: PreparedQuery, name: str) -> PreparedQuery:
             return groups[number] if 0 <= number < len(groups) else ""
         return values.get(expression)
 
-    def text(provided: str) -> str:
+    def interpolate(text: str) -> str:
         try:
-            return fill(provided, value_of, _KNOWN)
+            return fill(text, value_of, _KNOWN)
         except BadPlaceholder as error:
             raise BadTemplate(f"Service: {error}") from None
 
     service = query.service
-    tags = tuple(map(text, service.tags))
+    tags = tuple(map(interpolate, service.tags))
     return replace(
         query,
         service=replace(
             service,
-            service=text(service.service),
-            near=text(service.near),
-            ignore_check_ids=tuple(map(text, service.ignore_check_ids)),
+            service=interpolate(service.service),
+            near=interpolate(service.near),
+            ignore_check_ids=tuple(map(interpolate, service.ignore_check_ids)),
             tags=tuple(filter(None, tags)) if template.remove_empty_tags else tags,
-            node_meta={key: text(value) for key, value in service.node_meta.items()},
-            service_meta={key: text(value) for key, value in service.service_meta.items()},
+            node_meta={key: interpolate(value) for key, value in service.node_meta.items()},
+            service_meta={key: interpolate(value) for key, value in service.service_meta.items()},
         ),
     )
 
@@ -85,6 +85,6 @@ def _pattern(regexp: str) -> Any:
     if len(regexp) > REGEXP_CHARS_MAX:
         raise BadTemplate(f"Regexp is longer than {REGEXP_CHARS_MAX} characters")
     try:
-        return compiled(regexp)
+        return compile_regex(regexp)
     except ValueError as error:
         raise BadTemplate(f"Bad Regexp {regexp[:80]!r}: {error}") from None

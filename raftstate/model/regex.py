@@ -7,14 +7,14 @@ from typing import Any
 MEMORY_BYTES = 1 << 20
 
 
-def compiled(pattern: str, *, fold: bool = False) -> Any:
-    """Compile a pattern, case-insensitively if ``fold``. Raises ValueError with RE2's reason if it is invalid."""
+def compile_regex(pattern: str, *, ignore_case: bool = False) -> Any:
+    """Compile a pattern. Raises ValueError with RE2's reason if it is invalid."""
     import re2  # 3 MiB with libstdc++, and few configurations use patterns
 
     options = re2.Options()
     options.max_mem = MEMORY_BYTES
     options.log_errors = False
-    options.case_sensitive = not fold
+    options.case_sensitive = not ignore_case
     try:
         return re2.compile(pattern, options)
     except re2.error as error:

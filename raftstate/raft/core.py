@@ -166,7 +166,7 @@ class RaftCore(SnapshotTransfer):
                 self._on_heartbeat_reply(peer, message, now)
             case SnapshotReply():
                 self._on_snapshot_reply(peer, message, now)
-        self._finish_transfer()
+        self._send_timeout_now_if_caught_up()
 
     def peer_lost(self, peer: str) -> None:
         """Record that the connection to a peer broke, so messages in flight to it may be lost."""
@@ -256,7 +256,7 @@ class RaftCore(SnapshotTransfer):
             if not self._is_voter and self.membership_index <= self.commit:
                 self._step_down(self.term, self._clock())  # our own removal is committed
                 return
-            self._finish_transfer()
+            self._send_timeout_now_if_caught_up()
 
     # -- leadership transfer ---------------------------------------------------------------------------------------
 
@@ -279,7 +279,7 @@ class RaftCore(SnapshotTransfer):
             raise TransferFailed(f"no other voter {target or 'is reachable'}: see `lictor operator raft list-peers`")
         self._transfer = (target, now + self.config.election_timeout_min_s * 2, done)
         self._timeout_now_sent = False
-        self._finish_transfer()
+        self._send_timeout_now_if_caught_up()
 
     @property
     def transferring(self) -> bool:
@@ -292,7 +292,7 @@ class RaftCore(SnapshotTransfer):
             raise TooBusy("leadership is being transferred: try again after a short wait")
         return super().propose(command, done)
 
-    def _finish_transfer(self) -> None:
+    def _send_timeout_now_if_caught_up(self) -> None:
         if self._transfer is None or not self.is_leader or self._timeout_now_sent:
             return
         target = self._transfer[0]

@@ -46,7 +46,7 @@ class _Receiving:
     snapshot_term: int
     writer: Any
     next_chunk: int = 0
-    ahead: dict[int, tuple[bytes, bool]] = field(default_factory=dict)
+    early_chunks: dict[int, tuple[bytes, bool]] = field(default_factory=dict)
     """Chunks that arrived out of order, as (data, is last) by number. Bounded by the chunks allowed in flight."""
 
 
@@ -183,8 +183,8 @@ class SnapshotTransfer(Replication):
             self._receiving = receiving
         # Buffer a chunk that arrives early: if dropped, it would be resent only after several heartbeats.
         if 0 <= message.chunk - receiving.next_chunk < self.config.snapshot_chunks_inflight:
-            receiving.ahead[message.chunk] = message.data, message.last
-        while (next_chunk := receiving.ahead.pop(receiving.next_chunk, None)) is not None:
+            receiving.early_chunks[message.chunk] = message.data, message.last
+        while (next_chunk := receiving.early_chunks.pop(receiving.next_chunk, None)) is not None:
             data, last = next_chunk
             receiving.writer.write(data)
             receiving.next_chunk += 1

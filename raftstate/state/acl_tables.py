@@ -29,12 +29,12 @@ class Tokens(Table[str, Token]):
         if new is not None and new.secret_hash:
             self.by_secret_hash[new.secret_hash] = new
 
-    def cache(self, secret_hash: str, index: int, found: ReadResult) -> None:
+    def cache(self, secret_hash: str, index: int, result: ReadResult) -> None:
         """Cache the result for a secret, evicting the oldest if the cache is full."""
         self.resolved.pop(secret_hash, None)
         if len(self.resolved) >= RESOLVED_MAX:
             del self.resolved[next(iter(self.resolved))]
-        self.resolved[secret_hash] = index, found
+        self.resolved[secret_hash] = index, result
 
 
 class NamedRows(Table[str, Named]):

@@ -168,10 +168,10 @@ def _visible_keys(store: Store, prefix: str) -> list[str]:
     return [key for key in matches if not key.startswith(INTERNAL_PREFIX)]
 
 
-def _tree_index(store: Store, prefix: str, found: list[KVEntry]) -> int:
-    """Return the index of the last write or deletion under a prefix. ``found`` holds the entries under it."""
+def _tree_index(store: Store, prefix: str, entries: list[KVEntry]) -> int:
+    """Return the index of the last write or deletion under a prefix. ``entries`` holds the entries under it."""
     index = max(1, store.floors.rows.get("kv", 0))
-    for row in found:
+    for row in entries:
         if row.modify_index > index:
             index = row.modify_index
     tombstones = store.kv_tombstones

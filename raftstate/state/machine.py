@@ -127,7 +127,7 @@ class StateMachine:
         if count > REQUESTS_MAX:
             surplus = REQUESTS_MAX // 32
         elif requests.weight > REQUEST_WEIGHT_MAX:
-            surplus = requests.surplus_weight(REQUEST_WEIGHT_MAX)
+            surplus = requests.rows_over_size(REQUEST_WEIGHT_MAX)
         elif index % _SWEEP_INTERVAL == 0 and count > REQUESTS_MIN:
             cutoff_us = store.clock_us - REQUEST_AGE_US_MAX
             for request in islice(requests.rows.values(), count - REQUESTS_MIN):

@@ -30,8 +30,8 @@ class RecentInstances:
 
     def since(self, mark: Mark) -> set[InstanceKey] | None:
         """Return what has changed since a mark; None if that is no longer known."""
-        change_count = self._count - mark.at
-        if mark.of is not self or change_count > len(self._keys):
+        change_count = self._count - mark.position
+        if mark.history is not self or change_count > len(self._keys):
             return None
         return set(islice(reversed(self._keys), change_count))
 
@@ -39,5 +39,5 @@ class RecentInstances:
 class Mark(NamedTuple):
     """A position in one store's sequence of changes."""
 
-    of: RecentInstances
-    at: int
+    history: RecentInstances
+    position: int

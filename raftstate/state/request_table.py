@@ -38,7 +38,7 @@ class Requests(Table[str, Request]):
         if new is not None:
             self.weight += _weight(new)
 
-    def surplus_weight(self, weight_max: int) -> int:
+    def rows_over_size(self, weight_max: int) -> int:
         """Return how many of the oldest rows must be dropped to get down to ``weight_max``."""
         weight, count = self.weight, 0
         for row in self.rows.values():

@@ -243,13 +243,13 @@ class _Records:
     def __init__(self, damaged: Any) -> None:
         self._damaged = damaged
         self._values = msgpack.Unpacker(raw=True, strict_map_key=False, max_buffer_size=64 << 20)
-        self._header, self._has_type = False, False
+        self._has_header, self._has_type = False, False
 
     def feed(self, data: bytes) -> Iterator[bytes]:
         try:
             self._values.feed(data)
             while True:
-                if self._header and not self._has_type:
+                if self._has_header and not self._has_type:
                     if not (type_ := self._values.read_bytes(1)):
                         return
                     if type_[0] != LICTOR_RECORD:
@@ -259,12 +259,12 @@ class _Records:
                         )
                     self._has_type = True
                 value = self._values.unpack()
-                if self._header:
+                if self._has_header:
                     if not isinstance(value, bytes):
                         raise self._damaged("a record of the state is not bytes")
                     self._has_type = False
                     yield value
-                self._header = True
+                self._has_header = True
         except msgpack.OutOfData:
             return
         except (ValueError, msgpack.UnpackException) as error:

@@ -195,7 +195,7 @@ class Journal:
         records, self._buffer = self._buffer, []
         vote = (self._state.term, self._state.voted_for)
         commit_index = min(self._commit_index, self.last_index)
-        pending = Pending(self, records, self.last_index, vote, commit_index, self._known_index())
+        pending = Pending(self, records, self.last_index, vote, commit_index, self._durable_commit_index())
         with self._lock:
             self._outstanding.append(pending)
         return pending
@@ -206,7 +206,7 @@ class Journal:
         Does nothing while a group is outstanding. Raises JournalFailed.
         """
         if not self._outstanding:
-            self._writer.on_idle(self._known_index())
+            self._writer.on_idle(self._durable_commit_index())
 
     def close(self) -> None:
         """Sync the remaining changes and close the files. A failed journal is only closed."""
@@ -216,7 +216,7 @@ class Journal:
                 if pending is not None and len(self._outstanding) == 1:
                     pending.sync()
         finally:
-            self._writer.close(0 if self._outstanding else self._known_index())
+            self._writer.close(0 if self._outstanding else self._durable_commit_index())
 
     def _destroy(self) -> None:
         self.close()
@@ -225,7 +225,7 @@ class Journal:
         self._state.apply(record)
         self._buffer.append(record)
 
-    def _known_index(self) -> int:
+    def _durable_commit_index(self) -> int:
         """Return the highest index that is both committed and durable here."""
         return min(self._commit_index, self._durable_index)
 
@@ -237,10 +237,12 @@ class Journal:
                 pending.covers_index = min(pending.covers_index, max(0, index - 1))
 
     def _sync(self, pending: Pending) -> None:
-        self._writer.commit(pending.records, pending.commit_index, pending.known_index, lambda: self._synced(pending))
+        self._writer.commit(
+            pending.records, pending.commit_index, pending.durable_commit_index, lambda: self._synced(pending)
+        )
 
     def _write(self, pending: Pending) -> int:
-        return self._writer.begin(pending.records, pending.known_index)
+        return self._writer.begin(pending.records, pending.durable_commit_index)
 
     def _finish(self, pending: Pending, error: OSError | None) -> None:
         self._writer.finish(error, lambda: self._synced(pending))
@@ -262,7 +264,7 @@ class Pending:
         covers_index: int,
         vote: tuple[int, str | None],
         commit_index: int,
-        known_index: int,
+        durable_commit_index: int,
     ) -> None:
         self._journal = journal
         self.records = records
@@ -270,7 +272,7 @@ class Pending:
         self.vote = vote
         self.commit_index = commit_index
         """The index that is committed once this group is durable, as known when the group was taken."""
-        self.known_index = known_index
+        self.durable_commit_index = durable_commit_index
         """The index that was already committed and durable before this group."""
 
     def sync(self) -> None:

@@ -135,7 +135,7 @@ def recover(disk: Disk, directory: str) -> Recovered:
     return recovery
 
 
-def _newest_run(disk: Disk, directory: str, numbers: list[int], found: Recovered) -> list[int]:
+def _newest_run(disk: Disk, directory: str, numbers: list[int], recovery: Recovered) -> list[int]:
     """Return the consecutive segments that end with the newest, omitting a segment torn during creation."""
     if not numbers:
         return []
@@ -145,8 +145,8 @@ def _newest_run(disk: Disk, directory: str, numbers: list[int], found: Recovered
         _reject_unknown_version(newest, data)
         if any(find_sync_markers(data, 0, numbers[-1], None)):
             raise JournalDamaged(newest, 0, "the header fails its checksum")
-        found.leftovers.append(segment_name(numbers[-1]))
-        found.torn_bytes += len(data.rstrip(b"\0"))
+        recovery.leftovers.append(segment_name(numbers[-1]))
+        recovery.torn_bytes += len(data.rstrip(b"\0"))
         numbers = numbers[:-1]
     start = len(numbers) - 1
     while start > 0 and numbers[start - 1] == numbers[start] - 1:
@@ -159,8 +159,8 @@ def _reject_unknown_version(path: str, data: bytes) -> None:
         raise JournalDamaged(path, 0, f"format version {version} is not supported by this release")
 
 
-def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> None:
-    """Replay the consecutive segments in `run` into `found`. Obsolete segments are removed from `run`."""
+def _replay(disk: Disk, directory: str, run: list[int], recovery: Recovered) -> None:
+    """Replay the consecutive segments in `run` into `recovery`. Obsolete segments are removed from `run`."""
 
     def load(number: int) -> tuple[bytes, Header, int]:
         path = os.path.join(directory, segment_name(number))
@@ -175,55 +175,57 @@ def _replay(disk: Disk, directory: str, run: list[int], found: Recovered) -> Non
     first_needed = load(run[-1])[1].first_segment
     run[:] = [number for number in run if number >= first_needed] or run[-1:]
     data, header, offset = load(run[0])
-    found.chain = header.chain
-    found.state.term, found.state.voted_for = header.term, header.voted_for
+    recovery.chain = header.chain
+    recovery.state.term, recovery.state.voted_for = header.term, header.voted_for
     for number, next_number in zip(run, [*run[1:], None], strict=True):
         path = os.path.join(directory, segment_name(number))
-        found.segments.first_segment = max(found.segments.first_segment, header.first_segment)
-        found.segments.begin(number)
-        found.commit_index = max(found.commit_index, header.commit_index)
+        recovery.segments.first_segment = max(recovery.segments.first_segment, header.first_segment)
+        recovery.segments.begin(number)
+        recovery.commit_index = max(recovery.commit_index, header.commit_index)
         if next_number is None:
-            end, found.marked_bytes = _replay_segment(path, data, header, offset, None, found)
+            end, recovery.marked_bytes = _replay_segment(path, data, header, offset, None, recovery)
             if any(find_sync_markers(data, end, number, header.nonce)):
                 raise JournalDamaged(path, end, "a record fails its checksum")
             if is_closed(data, end, header):
                 lost_segment = segment_name(number + 1)
                 what = (
-                    "the header fails its checksum" if lost_segment in found.leftovers else "the segment is missing"
+                    "the header fails its checksum"
+                    if lost_segment in recovery.leftovers
+                    else "the segment is missing"
                 )
                 raise JournalDamaged(os.path.join(directory, lost_segment), 0, what)
-            found.header, found.valid = header, data[:end]
-            found.torn_bytes += len(data[end:].rstrip(b"\0"))  # zeros are unused preallocated space
+            recovery.header, recovery.valid = header, data[:end]
+            recovery.torn_bytes += len(data[end:].rstrip(b"\0"))  # zeros are unused preallocated space
             return
         next_data, next_header, next_offset = load(next_number)
-        end, _ = _replay_segment(path, data, header, offset, next_header.previous_bytes, found)
-        if end != next_header.previous_bytes or found.chain != next_header.chain:
+        end, _ = _replay_segment(path, data, header, offset, next_header.previous_bytes, recovery)
+        if end != next_header.previous_bytes or recovery.chain != next_header.chain:
             raise JournalDamaged(path, end, "a record fails its checksum")
         data, header, offset = next_data, next_header, next_offset
 
 
 def _replay_segment(
-    path: str, data: bytes, header: Header, offset: int, limit: int | None, found: Recovered
+    path: str, data: bytes, header: Header, offset: int, limit: int | None, recovery: Recovered
 ) -> tuple[int, int]:
     """Apply the records up to `limit` or the first damaged one. Return (end, end of the last sync marker)."""
     marker_end = 0
     while limit is None or offset < limit:
-        if (decoded := decode_record(data, offset, found.chain)) is not None:
-            record, offset, found.chain = decoded
+        if (decoded := decode_record(data, offset, recovery.chain)) is not None:
+            record, offset, recovery.chain = decoded
             try:
-                found.state.apply(record)
+                recovery.state.apply(record)
             except ValueError as error:
                 raise JournalDamaged(path, offset, str(error)) from error
-            found.segments.apply(record)
+            recovery.segments.apply(record)
             continue
         sync_marker = decode_sync_marker(data, offset)
         if (
             sync_marker is None
             or (sync_marker.segment, sync_marker.nonce) != (header.segment, header.nonce)
-            or sync_marker.chain != found.chain
+            or sync_marker.chain != recovery.chain
         ):
             break
         offset += SYNC_MARKER_BYTES
         marker_end = offset
-        found.commit_index = max(found.commit_index, sync_marker.commit_index)
+        recovery.commit_index = max(recovery.commit_index, sync_marker.commit_index)
     return offset, marker_end

@@ -148,7 +148,7 @@ class GroupSync:
             log.info("raft: the journal is synced by a thread: %s", error)
             self._aio = None
             aio.close()
-            self._in_thread(lambda: disk.sync_data(fd), lambda failed: self._synced(group, failed, done))
+            self._in_thread(lambda: disk.sync_data(fd), lambda sync_error: self._synced(group, sync_error, done))
 
     async def idle(self) -> None:
         """Return once no sync is in flight."""
@@ -173,12 +173,13 @@ class GroupSync:
 
         self._thread.submit(work).add_done_callback(finished)
 
-    def _synced(self, group: Group, failed: BaseException | None, done: SyncDone) -> None:
+    def _synced(self, group: Group, sync_error: BaseException | None, done: SyncDone) -> None:
         error: BaseException | None = None
-        if failed is not None and not isinstance(failed, OSError):
-            failed = OSError(errno.EIO, f"the sync failed with {failed!r}")  # any error means the data is not durable
+        if sync_error is not None and not isinstance(sync_error, OSError):
+            # Any error means the data is not durable.
+            sync_error = OSError(errno.EIO, f"the sync failed with {sync_error!r}")
         try:
-            group.synced(failed)
+            group.synced(sync_error)
         except RaftError as failure:
             error = failure
         self._finish(done, error)

@@ -35,57 +35,57 @@ class Writer:
     """The journal's files. After opening, only the thread that is syncing may use it."""
 
     def __init__(
-        self, disk: Disk, directory: str, found: Recovered, segment_bytes: int, entropy: Callable[[int], bytes]
+        self, disk: Disk, directory: str, recovery: Recovered, segment_bytes: int, entropy: Callable[[int], bytes]
     ) -> None:
         self._disk, self._directory = disk, directory
         self._segment_bytes, self._entropy = segment_bytes, entropy
         self._preallocate_bytes = min(PREALLOCATE_BYTES, segment_bytes)
-        self._segments, self._chain = found.segments, found.chain
-        self._term, self._voted_for = found.state.term, found.state.voted_for
+        self._segments, self._chain = recovery.segments, recovery.chain
+        self._term, self._voted_for = recovery.state.term, recovery.state.voted_for
         self._lock = threading.Lock()
         self.failed: JournalFailed | None = None
         self._file: DiskFile | None = None
-        self._header = found.header
-        self._bytes = len(found.valid)
+        self._header = recovery.header
+        self._bytes = len(recovery.valid)
         # This excludes a sync marker at the end of the segment, because markers are not synced.
         self._durable_bytes = self._bytes - (
-            SYNC_MARKER_BYTES if self._bytes and found.marked_bytes == self._bytes else 0
+            SYNC_MARKER_BYTES if self._bytes and recovery.marked_bytes == self._bytes else 0
         )
         self._unmarked = False
         """Whether there is durable data that no sync marker covers yet."""
         self._to_close: tuple[str, bytes] | None = None
         """The previous segment's path and its closing mark, until the mark has been written."""
-        self._oldest = found.segments.first_segment
+        self._oldest = recovery.segments.first_segment
         try:
-            self._open(found)
+            self._open(recovery)
         except OSError as error:
             raise self._fail(error) from error
 
-    def _open(self, found: Recovered) -> None:
-        for name in found.leftovers:
+    def _open(self, recovery: Recovered) -> None:
+        for name in recovery.leftovers:
             self._disk.remove(self._path(name))
-        header = found.header
-        if found.torn_bytes:
+        header = recovery.header
+        if recovery.torn_bytes:
             log.warning(
-                "raft journal %s: truncated %d bytes of an incomplete write", self._directory, found.torn_bytes
+                "raft journal %s: truncated %d bytes of an incomplete write", self._directory, recovery.torn_bytes
             )
         if header is not None:
             name = segment_name(header.segment)
-            if found.marked_bytes < len(found.valid) or self._disk.size(self._path(name)) > len(found.valid):
-                self._rewrite(name, found)
+            if recovery.marked_bytes < len(recovery.valid) or self._disk.size(self._path(name)) > len(recovery.valid):
+                self._rewrite(name, recovery)
             self._file = self._disk.open_append(self._path(name), self._preallocate_bytes)
         self._disk.sync_dir(self._directory)
 
-    def _rewrite(self, name: str, found: Recovered) -> None:
+    def _rewrite(self, name: str, recovery: Recovered) -> None:
         """Replace the newest segment with a clean copy.
 
         Records that no sync marker covers may exist only in the page cache, and after a failed sync the kernel may
         even consider those pages clean. Syncing the old file would prove nothing, but writing a copy does.
         """
-        sync_marker = self._sync_marker(found.commit_index).encode()
+        sync_marker = self._sync_marker(recovery.commit_index).encode()
         copy = self._disk.create(self._path(name + TEMPORARY_SUFFIX))
         try:
-            copy.append(found.valid + sync_marker)
+            copy.append(recovery.valid + sync_marker)
             copy.sync()
         finally:
             copy.close()
@@ -94,18 +94,21 @@ class Writer:
         self._bytes += len(sync_marker)
 
     def commit(
-        self, records: list[Record], commit_index: int, known_index: int, on_durable: Callable[[], None]
+        self, records: list[Record], commit_index: int, durable_commit_index: int, on_durable: Callable[[], None]
     ) -> None:
         """Append, sync, and call `on_durable`. Blocks. Raises JournalFailed.
 
-        Entries up to `known_index` are already committed and durable; those up to `commit_index` will be afterwards.
+        Entries up to `durable_commit_index` are already committed and durable; those up to `commit_index` will be
+        afterwards.
         """
         with self._lock:
             if self.failed is not None:
                 raise self.failed
             try:
                 new_segment = self._file is None or self._bytes >= self._segment_bytes
-                data = self._begin_segment(commit_index) if new_segment else self._due_sync_marker(known_index)
+                data = (
+                    self._begin_segment(commit_index) if new_segment else self._due_sync_marker(durable_commit_index)
+                )
                 data += self._encode(records)
                 assert self._file is not None
                 self._file.append(data)
@@ -120,7 +123,7 @@ class Writer:
             except OSError as error:
                 raise self._fail(error) from error
 
-    def begin(self, records: list[Record], known_index: int) -> int:
+    def begin(self, records: list[Record], durable_commit_index: int) -> int:
         """Append without blocking and return the descriptor to sync before `finish`, or -1 if `commit` is needed."""
         if self.failed is not None:
             raise self.failed
@@ -135,7 +138,7 @@ class Writer:
         if size > INLINE_BYTES_MAX or (fd := file.descriptor(size)) < 0:
             return -1
         try:
-            data = self._due_sync_marker(known_index) + self._encode(records)
+            data = self._due_sync_marker(durable_commit_index) + self._encode(records)
             file.append(data)
         except OSError as error:
             raise self._fail(error) from error
@@ -150,12 +153,12 @@ class Writer:
             raise self._fail(error) from error
         self._mark_durable(on_durable)
 
-    def on_idle(self, known_index: int) -> None:
+    def on_idle(self, durable_commit_index: int) -> None:
         """Write a sync marker with the commit index. Must not be called while a group is in flight."""
         if self.failed is not None or self._file is None:
             return
         try:
-            self._mark_synced(known_index)
+            self._mark_synced(durable_commit_index)
         except OSError as error:
             raise self._fail(error) from error
 
@@ -164,15 +167,15 @@ class Writer:
         self._unmarked = True
         on_durable()
 
-    def _mark_synced(self, known_index: int) -> None:
+    def _mark_synced(self, durable_commit_index: int) -> None:
         # The marker is not synced: it reaches the disk with the next group or when the kernel writes back.
-        sync_marker = self._due_sync_marker(known_index)
+        sync_marker = self._due_sync_marker(durable_commit_index)
         if sync_marker:
             assert self._file is not None
             self._file.append(sync_marker)
             self._bytes += len(sync_marker)
 
-    def _due_sync_marker(self, known_index: int) -> bytes:
+    def _due_sync_marker(self, durable_commit_index: int) -> bytes:
         """Return the sync marker of the previous group, to be written after its records; b"" if already written.
 
         There is at most one marker per sync: a second marker after a torn one would make a torn tail look like
@@ -181,14 +184,14 @@ class Writer:
         if not self._unmarked:
             return b""
         self._unmarked = False
-        return self._sync_marker(known_index).encode()
+        return self._sync_marker(durable_commit_index).encode()
 
-    def close(self, known_index: int = 0) -> None:
+    def close(self, durable_commit_index: int = 0) -> None:
         """Write the last sync marker, as `on_idle` does, and close the files. Nothing is written afterwards."""
         with self._lock:
             if self._file is not None:
                 try:
-                    self.on_idle(known_index)
+                    self.on_idle(durable_commit_index)
                 except JournalFailed as error:
                     log.warning("raft journal %s: closed without its last sync marker: %s", self._directory, error)
                 self._file.close()

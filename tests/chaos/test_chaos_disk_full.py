@@ -105,13 +105,13 @@ def test_a_server_with_a_full_disk_stops_and_recovers(means: str, role: str, tmp
             disks.fill(victim)
             until(lambda: cluster.state(victim) == DEAD, f"{victim}, whose disk is full, stops")
             writer.value = "small"  # the other disks are no larger
-            said = cluster.log_end(victim, 4)
+            said = cluster.log_tail(victim, 4)
             assert f"raft has stopped: {JOURNAL}" in said, said
             assert "stopped: node=" in said, said  # in good order
             if means == "tmpfs":
                 cluster.start([victim])
                 until(lambda: cluster.state(victim) == DEAD, f"{victim} does not start on a full disk")
-                assert f"Error: {JOURNAL}" in cluster.log_end(victim, 1)
+                assert f"Error: {JOURNAL}" in cluster.log_tail(victim, 1)
             before = len(writer.acknowledged)
             until(lambda: len(writer.acknowledged) > before + 20, "the others go on to take writes")
             disks.free(victim)

@@ -151,7 +151,7 @@ def mesh(directory: Path, servers: int = 3) -> Iterator[Mesh]:
         yield stage
     except BaseException:
         for name in stage.supervisor.names if stage.layout.config.exists() else ():
-            print(f"--- the end of {name}'s log\n{stage.supervisor.log_end(name, 40)}")
+            print(f"--- the end of {name}'s log\n{stage.supervisor.log_tail(name, 40)}")
         for one in stage.backgrounds:
             print(f"--- {one.name} said\n{one.text()[-3000:]}")
         raise

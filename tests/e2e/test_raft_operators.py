@@ -40,7 +40,7 @@ def five(directory: Path) -> Iterator[Supervisor]:
         yield supervisor
     except BaseException:
         for name in supervisor.names:
-            print(f"--- {name}\n{supervisor.log_end(name, 40)}")
+            print(f"--- {name}\n{supervisor.log_tail(name, 40)}")
         raise
     finally:
         supervisor.stop(supervisor.names)

@@ -138,7 +138,7 @@ def test_a_damaged_server_recovers_with_the_suggested_command(tmp_path: Path) ->
         config = str(lictor.layout.config)
         supervisor.start([victim])
         assert wait_until(lambda: supervisor.state(victim) == "dead", PATIENCE_S)
-        assert "lictor operator raft recover" in supervisor.log_end(victim, 40)
+        assert "lictor operator raft recover" in supervisor.log_tail(victim, 40)
         said = lictor.lictor("operator", "raft", "recover", "-config", config, "-node", victim).stdout
         assert "raft.damaged-1" in said
         lictor.api().put("/v1/kv/kept/20", b"written meanwhile")

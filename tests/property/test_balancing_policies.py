@@ -30,7 +30,7 @@ def balancer(given_: list[Endpoint], **options: object) -> Balancer:
 def places(made: Balancer, now: float = 0.0) -> dict[int, str]:
     found = {}
     for key in KEYS:
-        instance = made.pick(now, hashed=key)
+        instance = made.pick(now, call_hash=key)
         assert instance is not None
         found[key] = instance.key.instance
     return found

@@ -84,7 +84,7 @@ class SmallMesh:
         specs = parse_upstreams(upstreams)
         config = {"bind_address": "127.0.0.1"} if kind else {}
         plan = SidecarPlan(
-            name, f"{name}-1", port, upstreams=specs, drain_s=0, registered={}, gateway=kind, config=config
+            name, f"{name}-1", port, upstreams=specs, drain_s=0, preserved_fields={}, gateway=kind, config=config
         )
         runner = Runner(plan, Api(self.node.url))
         self.proxies[name] = runner, asyncio.ensure_future(runner.run())

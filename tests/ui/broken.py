@@ -111,7 +111,7 @@ class Stage:
         at = self.nodes[node]
         id = f"{name}-{number}"
         await at.put("/v1/agent/service/register", {"Name": name, "ID": id, "Port": port, **more})
-        plan = SidecarPlan(name, id, port, upstreams=parse_upstreams(upstreams), drain_s=0, registered={})
+        plan = SidecarPlan(name, id, port, upstreams=parse_upstreams(upstreams), drain_s=0, preserved_fields={})
         runner = Runner(plan, Api(at.url))
         running = asyncio.ensure_future(runner.run())
         try:

@@ -20,7 +20,7 @@ from node.http.respond import filtered_by_acls, json_response
 from node.http.writing import read_body, write
 from raftstate.chain.http_parts import regex_problem
 from raftstate.model.kv import KVEntry
-from raftstate.model.regex import compiled
+from raftstate.model.regex import compile_regex
 from raftstate.model.wire import Wire
 from raftstate.state import commands
 
@@ -77,7 +77,7 @@ def _pattern(text: str) -> str:
 
 
 def _matches(pattern: str, text: str) -> bool:
-    return compiled(pattern).search(text) is not None
+    return compile_regex(pattern).search(text) is not None
 
 
 def targets_this_node(ctx: Context, event: Event) -> bool:

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Container, Coroutine, Iterator
 from typing import Any
 
-from proxy.clusters.external.host import Connected
+from proxy.clusters.external.host import ConnectedSocket
 from proxy.logs.limited_log import LimitedLog
 from proxy.net.happy_eyeballs import ATTEMPT_DELAY_S, dial, interleave, race
 from proxy.net.reachable import probe_port
@@ -81,7 +81,7 @@ class HostAddresses:
         attempts = (probe_port(str(address[0]), self.port) for _, address in interleave(self.cached))
         await race(attempts, ATTEMPT_DELAY_S, lambda _: None)
 
-    def staleness_check(self, connected: Connected) -> Callable[[], bool]:
+    def staleness_check(self, connected: ConnectedSocket) -> Callable[[], bool]:
         """Return a function that tells whether DNS no longer lists the address of a new connection.
 
         Only a later answer counts, because some names resolve differently on every query.
@@ -111,23 +111,23 @@ class HostAddresses:
             self._expires_at = asyncio.get_running_loop().time() + min(max(ttl_s, TTL_MIN_S), TTL_MAX_S)
         return None
 
-    def _external_only(self, found: list[Address]) -> list[Address]:
+    def _external_only(self, addresses: list[Address]) -> list[Address]:
         """Return the addresses that are not internal. Raises :class:`InternalAddress` if there is none."""
         if self._mesh_addresses is None or self.host.lower().rstrip(".") in LOCAL_NAMES:
-            return found
+            return addresses
         mesh = self._mesh_addresses()
-        kinds = [internal_address_kind(str(address[0]), mesh) for _, address in found]
+        kinds = [internal_address_kind(str(address[0]), mesh) for _, address in addresses]
         if kinds and all(kinds):
             advice = "if that is intended, register the address instead of the name"
-            raise InternalAddress(errno.EACCES, f"{self.host} resolves to {found[0][1][0]}, {kinds[0]}: {advice}")
-        return [address for address, kind in zip(found, kinds, strict=True) if not kind]
+            raise InternalAddress(errno.EACCES, f"{self.host} resolves to {addresses[0][1][0]}, {kinds[0]}: {advice}")
+        return [address for address, kind in zip(addresses, kinds, strict=True) if not kind]
 
-    async def connect(self) -> Connected:
+    async def connect(self) -> ConnectedSocket:
         """Connect to the first address that accepts. Raises OSError; has no timeout."""
         if self.is_literal:
             return await _connect(self.cached[0])
         addresses = self._ordered(await self.resolve())
-        connected = await race(self._attempts(addresses), ATTEMPT_DELAY_S, Connected.close)
+        connected = await race(self._attempts(addresses), ATTEMPT_DELAY_S, ConnectedSocket.close)
         if connected.address in addresses:
             until = asyncio.get_running_loop().time() + AVOID_S
             self._avoid_until.update(dict.fromkeys(addresses[: addresses.index(connected.address)], until))
@@ -141,15 +141,15 @@ class HostAddresses:
         rotated = interleave(addresses[self._rotation :] + addresses[: self._rotation])
         return sorted(rotated, key=self._avoid_until.__contains__)
 
-    def _attempts(self, addresses: list[Address]) -> Iterator[Coroutine[Any, Any, Connected]]:
+    def _attempts(self, addresses: list[Address]) -> Iterator[Coroutine[Any, Any, ConnectedSocket]]:
         yield from map(_connect, addresses)
         yield self._connect_to_new(addresses)
 
-    async def _connect_to_new(self, tried: list[Address]) -> Connected:
+    async def _connect_to_new(self, tried_addresses: list[Address]) -> ConnectedSocket:
         """Resolve the name again and try its new addresses: the server may have failed over within the TTL."""
-        new_addresses = [address for address in await self.resolve(refresh=True) if address not in tried]
-        return await race(map(_connect, interleave(new_addresses)), ATTEMPT_DELAY_S, Connected.close)
+        new_addresses = [address for address in await self.resolve(refresh=True) if address not in tried_addresses]
+        return await race(map(_connect, interleave(new_addresses)), ATTEMPT_DELAY_S, ConnectedSocket.close)
 
 
-async def _connect(address: Address) -> Connected:
-    return Connected(await dial(address), address)
+async def _connect(address: Address) -> ConnectedSocket:
+    return ConnectedSocket(await dial(address), address)

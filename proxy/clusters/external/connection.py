@@ -7,7 +7,7 @@ import ssl
 from typing import Any, cast
 
 from proxy.channels.socket_channel import SocketChannel
-from proxy.clusters.external.host import Connected
+from proxy.clusters.external.host import ConnectedSocket
 from proxy.clusters.external.tls import sni_of
 from proxy.net.channel import READ_LIMIT_BYTES
 from proxy.net.poller import Poller
@@ -48,13 +48,13 @@ class PendingConnection(TransportProtocol):
             return ""
         return name or ""
 
-    def use_plain(self, connected: Connected) -> None:
+    def use_plain(self, connected: ConnectedSocket) -> None:
         """Give the channel a plaintext connection. Raises OSError."""
         TcpTransport(self._poller, self).accepted(connected.sock.detach(), connected.address[1])
 
     async def use_tls(
         self,
-        connected: Connected,
+        connected: ConnectedSocket,
         context: ssl.SSLContext,
         server_name: str,
         session: ssl.SSLSession | None,

@@ -13,7 +13,7 @@ from proxy.clusters.app_channel import AppChannel
 from proxy.clusters.balancer import Instance
 from proxy.clusters.external.connection import PendingConnection
 from proxy.clusters.external.endpoints import NO_ENDPOINTS, ExternalEndpoints, authority
-from proxy.clusters.external.host import Connected, Host, HostFactory
+from proxy.clusters.external.host import ConnectedSocket, Host, HostFactory
 from proxy.clusters.external.origination import TlsOrigination
 from proxy.clusters.external.probe import diagnose_responses, probe_host
 from proxy.clusters.external.resumption import TlsSessions
@@ -100,7 +100,7 @@ class ExternalConnector:
             pending.fail(ConnectionAbortedError("the call has ended"))
             raise
 
-    async def open(self, channel: SocketChannel, first: Instance | None) -> tuple[Instance, Origin]:
+    async def open(self, channel: SocketChannel, first: Instance | None) -> tuple[Instance, ConnectionSettings]:
         """Connect ``channel`` to any endpoint, trying ``first`` before the others. Raises OSError; has no timeout."""
         pending = PendingConnection(channel, self.poller)
         try:
@@ -116,10 +116,12 @@ class ExternalConnector:
         finally:
             pending.release()
         assert dialed.instance is not None
-        origin = Origin(dialed.instance.key, dialed.host, dialed.host.staleness_check(dialed.connected), sessions)
+        origin = ConnectionSettings(
+            dialed.instance.key, dialed.host, dialed.host.staleness_check(dialed.connected), sessions
+        )
         return dialed.instance, origin
 
-    def is_stale(self, origin: Origin) -> bool:
+    def is_stale(self, origin: ConnectionSettings) -> bool:
         """Whether a connection's endpoint, address or TLS settings are no longer in use."""
         if self.endpoints.hosts.get(origin.key) is not origin.host or origin.sessions is not self._sessions:
             return True
@@ -131,7 +133,7 @@ class ExternalConnector:
 
     async def _connect_to(
         self, pending: PendingConnection, selected: Host | None, first: Instance | None = None
-    ) -> _Dialed:
+    ) -> _EndpointConnection:
         """Connect to the host that the caller selected, or else to any endpoint. Raises OSError."""
         try:
             if selected is not None:
@@ -144,12 +146,14 @@ class ExternalConnector:
         self.status.succeeded()
         return dialed
 
-    async def _connect_to_any(self, pending: PendingConnection, first: Instance | None) -> _Dialed:
+    async def _connect_to_any(self, pending: PendingConnection, first: Instance | None) -> _EndpointConnection:
         """Race TCP connections to the endpoints. If the winner's TLS handshake fails, race the others again."""
         excluded: set[Key] = set()
         while True:
             started: list[Instance] = []
-            dialed = await race(self._attempts(first, excluded, started), NEXT_ENDPOINT_DELAY_S, _Dialed.close)
+            dialed = await race(
+                self._attempts(first, excluded, started), NEXT_ENDPOINT_DELAY_S, _EndpointConnection.close
+            )
             instance = dialed.instance
             assert instance is not None
             for slower in started[: started.index(instance)]:
@@ -169,7 +173,7 @@ class ExternalConnector:
 
     def _attempts(
         self, first: Instance | None, excluded: set[Key], started: list[Instance]
-    ) -> Iterator[Coroutine[Any, Any, _Dialed]]:
+    ) -> Iterator[Coroutine[Any, Any, _EndpointConnection]]:
         """Yield an attempt for ``first``, then for each other endpoint in the balancer's order.
 
         The instance of each attempt is appended to ``started``.
@@ -182,15 +186,17 @@ class ExternalConnector:
             started.append(instance)
             yield self._dial(self.endpoints.hosts[instance.key], instance)
 
-    async def _dial(self, host: Host, instance: Instance | None) -> _Dialed:
+    async def _dial(self, host: Host, instance: Instance | None) -> _EndpointConnection:
         try:
-            return _Dialed(host, instance, await host.connect())
+            return _EndpointConnection(host, instance, await host.connect())
         except OSError as error:
             if instance is not None:
                 self.endpoints.balancer.failed(instance, self.poller.now())
             raise self._explain(error, host) from None
 
-    async def _establish(self, pending: PendingConnection, dialed: _Dialed, timeout_s: float | None) -> _Dialed:
+    async def _establish(
+        self, pending: PendingConnection, dialed: _EndpointConnection, timeout_s: float | None
+    ) -> _EndpointConnection:
         """Give the call its connection, after a TLS handshake if the service has TLS. Raises OSError."""
         try:
             async with asyncio.timeout(timeout_s):
@@ -203,7 +209,9 @@ class ExternalConnector:
         finally:
             dialed.close()  # does nothing once a transport owns the socket
 
-    async def _handshake(self, pending: PendingConnection, dialed: _Dialed, tls: TlsOrigination) -> _Dialed:
+    async def _handshake(
+        self, pending: PendingConnection, dialed: _EndpointConnection, tls: TlsOrigination
+    ) -> _EndpointConnection:
         context, sessions, host = await tls.context(), tls.sessions, dialed.host
         name, server = tls.server_name(host.host), host_port(host.host, host.port)
         session = sessions.session(server)
@@ -254,18 +262,18 @@ class ExternalConnector:
         return diagnose_responses(responses, sorted(hosts - {""}), tls=self.tls is not None)
 
 
-class _Dialed(NamedTuple):
+class _EndpointConnection(NamedTuple):
     """A TCP connection to an endpoint. ``instance`` is None for a host that the caller selected by SNI."""
 
     host: Host
     instance: Instance | None
-    connected: Connected
+    connected: ConnectedSocket
 
     def close(self) -> None:
         self.connected.close()
 
 
-class Origin(NamedTuple):
+class ConnectionSettings(NamedTuple):
     """The settings under which a pooled connection was made."""
 
     key: Key

@@ -9,7 +9,7 @@ from typing import NamedTuple, Protocol
 from proxy.net.tcp import Address
 
 
-class Connected(NamedTuple):
+class ConnectedSocket(NamedTuple):
     """A connected socket, and the address that accepted it."""
 
     sock: socket.socket
@@ -33,7 +33,7 @@ class Host(Protocol):
     def tick(self, now: float) -> None:
         """Refresh expired cached data. Called every second."""
 
-    async def connect(self) -> Connected:
+    async def connect(self) -> ConnectedSocket:
         """Return a connection to the host. Raises OSError; has no timeout."""
 
     async def probe(self) -> None:
@@ -42,7 +42,7 @@ class Host(Protocol):
     async def refresh(self) -> None:
         """Resolve the host again. Raises OSError."""
 
-    def staleness_check(self, connected: Connected) -> Callable[[], bool]:
+    def staleness_check(self, connected: ConnectedSocket) -> Callable[[], bool]:
         """Return a function that tells whether the host may have moved since this new connection was made."""
 
 

@@ -11,7 +11,7 @@ from time import monotonic
 
 from proxy.clusters.external.addresses import HostAddresses, MeshAddresses
 from proxy.clusters.external.forward_proxy import ForwardProxy
-from proxy.clusters.external.host import Connected, Host
+from proxy.clusters.external.host import ConnectedSocket, Host
 from proxy.net.tasks import Tasks
 from raftstate.model.address import host_port, is_ip
 
@@ -52,7 +52,7 @@ class Tunnels:
         self.proxy = proxy
         self.addresses = HostAddresses(proxy.host, proxy.port, tasks, None)
 
-    async def open(self, host: str, port: int) -> Connected:
+    async def open(self, host: str, port: int) -> ConnectedSocket:
         """Open a tunnel, and return the connection with the proxy's response consumed.
 
         Raises OSError; has no timeout.
@@ -94,7 +94,7 @@ class TunneledHost:
     async def refresh(self) -> None:
         """Do nothing: nothing is cached."""
 
-    async def connect(self) -> Connected:
+    async def connect(self) -> ConnectedSocket:
         """Return a new tunnel to the host. Raises OSError; has no timeout."""
         return await self._tunnels.open(self.host, self.port)
 
@@ -102,7 +102,7 @@ class TunneledHost:
         """Check that the proxy opens a tunnel to the host. Raises OSError; has no timeout."""
         (await self.connect()).close()
 
-    def staleness_check(self, connected: Connected) -> Callable[[], bool]:
+    def staleness_check(self, connected: ConnectedSocket) -> Callable[[], bool]:
         """Return a function that tells whether a tunnel is too old for new requests."""
         until = monotonic() + TUNNEL_REUSE_S
         return lambda: monotonic() >= until

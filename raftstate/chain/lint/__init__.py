@@ -23,7 +23,7 @@ WARNINGS_MAX = 50
 
 def warnings_about(before: ClusterView, changes: EntryChanges, intentions: Iterable[Intention] = ()) -> list[str]:
     """Return the warnings for a write. They cover the written entries and intentions, and routes that it breaks."""
-    after = before.changed(changes)
+    after = before.with_changes(changes)
     written_keys = [key for key, entry in changes.items() if entry is not None and key[0] in KINDS]
     all_warnings = chain(
         _about_entries(after, written_keys),

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from raftstate.model.intention import HeaderMatch
 from raftstate.model.plan import Match, QueryCondition
-from raftstate.model.regex import compiled
+from raftstate.model.regex import compile_regex
 
 CONDITIONS_MAX = 16
 """The maximum number of a match's header and query conditions that are compared with each other."""
@@ -75,7 +75,7 @@ def _whole_prefix(match: Match) -> str | None:
 
 def _matches_regex(pattern: str, text: str, *, fold: bool = False) -> bool:
     try:
-        return compiled(pattern, fold=fold).fullmatch(text) is not None
+        return compile_regex(pattern, ignore_case=fold).fullmatch(text) is not None
     except ValueError:
         return False
 

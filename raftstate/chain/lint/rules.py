@@ -52,10 +52,10 @@ def unreachable_permissions(permissions: Sequence[Permission | PermissionPart]) 
 
 
 def _unreachable(
-    field: str, written: Sequence[Match], is_final: Callable[[int, int], bool] = lambda earlier, later: True
+    field: str, rules: Sequence[Match], is_final: Callable[[int, int], bool] = lambda earlier, later: True
 ) -> Problems:
     """Yield the unreachable rules. ``is_final`` confirms that an earlier, broader rule really shadows a later one."""
-    matches = [with_lower_case_headers(match) for match in written]
+    matches = [with_lower_case_headers(match) for match in rules]
     for later, match in enumerate(matches):
         if reason := contradiction(match):
             yield f"{field}[{later}]", f"can never match: {reason}"

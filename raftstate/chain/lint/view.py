@@ -28,7 +28,7 @@ class ClusterView:
     """Whether the token may read an entry with this kind and name. If not, a missing entry may still exist."""
     _forms: dict[EntryKey, Any] = field(default_factory=dict, init=False, repr=False)
 
-    def changed(self, changes: EntryChanges) -> ClusterView:
+    def with_changes(self, changes: EntryChanges) -> ClusterView:
         """Return the view after a write."""
         merged = {**self.entries, **changes}
         return replace(self, entries={key: entry for key, entry in merged.items() if entry is not None})

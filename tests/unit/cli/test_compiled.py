@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import proxy.mux.core
-from cli.compiled import REBUILD, ROOT, is_compiled, stale, warning
+from cli.compiled import REBUILD, ROOT, is_compiled, stale_sources, stale_warning
 
 SUFFIX = EXTENSION_SUFFIXES[0]
 
@@ -30,7 +30,7 @@ def _file(path: Path, at_s: float) -> None:
 
 def test_a_checkout_without_compiled_modules_gives_no_warning(checkout: Path) -> None:
     _file(checkout / "proxy" / "poller.py", 200)
-    assert warning(checkout) is None
+    assert stale_warning(checkout) is None
 
 
 def test_modules_as_new_as_their_sources_are_not_stale(checkout: Path) -> None:
@@ -38,15 +38,15 @@ def test_modules_as_new_as_their_sources_are_not_stale(checkout: Path) -> None:
         _file(checkout / "proxy" / f"{module}.py", at_s)
         _file(checkout / "proxy" / f"{module}{SUFFIX}", 200)
     _file(checkout / "proxy" / f"_compiled__mypyc{SUFFIX}", 50)
-    assert stale(checkout) == []
+    assert stale_sources(checkout) == []
 
 
 def test_an_edited_source_is_reported_with_the_rebuild_command(checkout: Path) -> None:
     for module in ("poller", "mux/core"):
         _file(checkout / "proxy" / f"{module}.py", 200)
         _file(checkout / "proxy" / f"{module}{SUFFIX}", 100)
-    assert stale(checkout) == ["proxy/mux/core.py", "proxy/poller.py"]
-    said = warning(checkout)
+    assert stale_sources(checkout) == ["proxy/mux/core.py", "proxy/poller.py"]
+    said = stale_warning(checkout)
     assert said is not None
     assert "proxy/mux/core.py and 1 more" in said
     assert REBUILD in said
@@ -54,13 +54,13 @@ def test_an_edited_source_is_reported_with_the_rebuild_command(checkout: Path) -
 
 def test_a_module_whose_source_is_gone_is_stale(checkout: Path) -> None:
     _file(checkout / "proxy" / f"gone{SUFFIX}", 100)
-    assert stale(checkout) == ["proxy/gone.py"]
+    assert stale_sources(checkout) == ["proxy/gone.py"]
 
 
 def test_an_installed_package_is_not_checked(checkout: Path) -> None:
     (checkout / "setup.py").unlink()
     _file(checkout / "proxy" / f"gone{SUFFIX}", 100)
-    assert warning(checkout) is None
+    assert stale_warning(checkout) is None
 
 
 def test_version_says_how_the_data_plane_runs() -> None:

@@ -20,7 +20,7 @@ import pytest
 from cli.cluster.layout import HOST, Layout, Plan, write_plan
 from cli.cluster.ports import free_offset, is_free, require_free_ports
 from cli.cluster.processes import DEAD, PAUSED, RUNNING, Process, _children, _stat, reap, spawn
-from cli.cluster.supervisor import Supervisor, log_end, remove
+from cli.cluster.supervisor import Supervisor, log_tail, remove
 from cli.errors import CliError, UsageError
 from cli.main import main
 from node.config_file import load_config
@@ -303,9 +303,9 @@ def test_a_broken_file_is_one_error(tmp_path: Path, capsys: pytest.CaptureFixtur
 
 def test_log_tail(tmp_path: Path) -> None:
     path = tmp_path / "n.log"
-    assert log_end(path, 3) == "(no log yet)"
+    assert log_tail(path, 3) == "(no log yet)"
     path.write_text("".join(f"line {n}\n" for n in range(20000)))
-    assert log_end(path, 2) == "line 19998\nline 19999"
+    assert log_tail(path, 2) == "line 19998\nline 19999"
 
 
 def test_remove_keeps_unrelated_files(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from cli.errors import CliError, Rejected
 from cli.main import main
 from cli.sidecar import run
 from cli.sidecar.plan import SidecarPlan
-from cli.sidecar.ports import PUBLIC, UPSTREAM, ChosenSockets, PortChoice
+from cli.sidecar.ports import PUBLIC, UPSTREAM, AutoPortSockets, PortChoice
 from cli.sidecar.startup import RetryingApi, Startup, fetch_startup
 from cli.sidecar.successor import Predecessor
 from raftstate.model.sidecar import GatewayListener, ListenerCertificate, ListenerTls, SidecarUpdate, SidecarUpstream
@@ -60,7 +60,7 @@ def test_automatic_ports_avoid_other_sidecars_and_are_reused() -> None:
     first, own = free_ports(2)
 
     def port(choice: PortChoice, kind: str = UPSTREAM) -> int:
-        with ChosenSockets({}, choice).bind(kind, "db", "127.0.0.1", 0, first) as sock:
+        with AutoPortSockets({}, choice).bind(kind, "db", "127.0.0.1", 0, first) as sock:
             return int(sock.getsockname()[1])
 
     assert port(PortChoice()) == first
@@ -98,8 +98,8 @@ async def test_a_registration_by_somebody_else_is_kept(
         plan = await plan_of(node, monkeypatch, "connect", "-register", "-name", "web", "-service-id", "web")
         assert [(one.name, one.bind_port) for one in plan.upstreams] == [("api", 21960)]
         assert (plan.public.port, plan.protocol) == (20100, "http")
-        assert plan.registered is not None
-        assert plan.registered["Tags"] == ["blue"]
+        assert plan.preserved_fields is not None
+        assert plan.preserved_fields["Tags"] == ["blue"]
         plan = await plan_of(node, monkeypatch, "connect", "-service-id", "web", "-upstreams", "db")
         assert [one.name for one in plan.upstreams] == ["db"]
         assert "removed from the sidecar's registration: api" in capfd.readouterr().err

@@ -39,11 +39,11 @@ class Counted:
 
 def test_nothing_is_reported_to_an_agent_that_has_not_asked() -> None:
     reports = TrafficReports(Counted(web=1), 5.0)
-    assert reports.due(100.0) is None
+    assert reports.report_if_due(100.0) is None
     reports.watch(Watch(10.0))
-    assert reports.due(100.0) is not None
+    assert reports.report_if_due(100.0) is not None
     reports.reset()
-    assert reports.due(200.0) is None, "the next agent may be an older one"
+    assert reports.report_if_due(200.0) is None, "the next agent may be an older one"
     assert to_json(SidecarAck(draining=True)) == b'{"Draining":true}', "which refuses fields that it does not know"
 
 
@@ -55,15 +55,15 @@ def test_fields_that_older_agents_reject_are_sent_only_on_request() -> None:
 
     reports = TrafficReports(Failing(), 5.0)
     reports.watch(Watch(10.0))
-    (counts,) = (plain := reports.due(10.0) or SidecarTraffic(0.0)).callers
+    (counts,) = (plain := reports.report_if_due(10.0) or SidecarTraffic(0.0)).callers
     assert (counts.errors, counts.failed_by, plain.ejected) == (1, "", ())
     assert not [name for name in (b"LastError", b"FailedBy", b"LeftOut") if name in to_json(plain)]
     reports.watch(Watch(10.0, details=True))
-    told = reports.due(20.0) or SidecarTraffic(0.0)
+    told = reports.report_if_due(20.0) or SidecarTraffic(0.0)
     assert (told.callers[0].failed_by, told.ejected) == ("api-1 answered 500", (EjectedInstance("db", "db-2"),))
     assert b"FailureReason" not in to_json(plain) + to_json(told)
     reports.watch(Watch(10.0, details=True, reason_codes=True))
-    assert (reports.due(30.0) or plain).callers[0].failure_reason == "server-error"
+    assert (reports.report_if_due(30.0) or plain).callers[0].failure_reason == "server-error"
 
 
 def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
@@ -78,7 +78,7 @@ def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
     def report() -> None:
         nonlocal now
         now += 2.0
-        reports.mark_reported(reports.due(now) or SidecarTraffic(5.0), now)
+        reports.mark_reported(reports.report_if_due(now) or SidecarTraffic(5.0), now)
 
     reports.watch(Watch(2.0))
     report()
@@ -86,7 +86,7 @@ def test_a_report_is_due_at_once_when_calls_begin_to_fail() -> None:
     assert not reports.failures_started()
     errors = 1
     assert reports.failures_started()
-    assert reports.due(now) is not None
+    assert reports.report_if_due(now) is not None
     report()
     errors = 2
     assert not reports.failures_started(), "they failed before"
@@ -102,15 +102,15 @@ def test_only_changes_are_sent_and_are_resent_until_accepted() -> None:
     sidecar = Counted(web=1, cart=1)
     reports = TrafficReports(sidecar, 5.0)
     reports.watch(Watch(10.0))
-    first = reports.due(0.0)
+    first = reports.report_if_due(0.0)
     assert first == SidecarTraffic(5.0, (CallerCounts("web", calls=1), CallerCounts("cart", calls=1)))
-    assert reports.due(1.0) == first
+    assert reports.report_if_due(1.0) == first
     reports.mark_reported(first, 1.0)
-    assert reports.due(5.0) is None
+    assert reports.report_if_due(5.0) is None
     sidecar.calls["web"] = 2
-    assert reports.due(11.0) == SidecarTraffic(5.0, (CallerCounts("web", calls=2),))
+    assert reports.report_if_due(11.0) == SidecarTraffic(5.0, (CallerCounts("web", calls=2),))
     reports.watch(Watch(2.0))
-    assert reports.due(2.0) is not None, "somebody begins to look"
+    assert reports.report_if_due(2.0) is not None, "somebody begins to look"
 
 
 def test_calls_are_observed_only_while_there_is_a_viewer() -> None:
@@ -125,8 +125,8 @@ def test_calls_are_observed_only_while_there_is_a_viewer() -> None:
     sidecar.take(call)
     sidecar.take(call)
     assert told == [1], "one answer takes both"
-    assert reports.calls() == (call, call)
-    assert reports.calls() == ()
+    assert reports.take_calls() == (call, call)
+    assert reports.take_calls() == ()
     reports.reset()
     assert sidecar.taps == [1, 0]
 
@@ -140,10 +140,10 @@ def test_rejected_calls_from_the_local_app_are_reported_separately() -> None:
 
     reports = TrafficReports(Caller(web=1), 5.0)
     reports.watch(Watch(10.0))
-    first = reports.due(0.0)
+    first = reports.report_if_due(0.0)
     assert first == SidecarTraffic(5.0, (CallerCounts("web", calls=1),), refused=(own,))
     reports.mark_reported(first, 0.0)
-    assert reports.due(10.0) == SidecarTraffic(5.0)
+    assert reports.report_if_due(10.0) == SidecarTraffic(5.0)
 
 
 def test_an_acknowledgement_has_a_bounded_number_of_states_with_failures_first() -> None:
@@ -171,11 +171,11 @@ def test_route_counts_are_sent_once_and_in_reports_of_bounded_size() -> None:
 
     reports = TrafficReports(Gateway(), 5.0)
     reports.watch(Watch(10.0, details=True))
-    assert b"Routes" not in to_json(reports.due(0.0)), "older agents reject the field"
+    assert b"Routes" not in to_json(reports.report_if_due(0.0)), "older agents reject the field"
     reports.watch(Watch(10.0, details=True, reason_codes=True))
     sent: list[RouteCounts] = []
     for now in (10.0, 20.0, 30.0):
-        report = reports.due(now) or SidecarTraffic(0.0)
+        report = reports.report_if_due(now) or SidecarTraffic(0.0)
         assert len(to_json(report)) < 200 * 1024
         reports.mark_reported(report, now)
         sent += report.routes

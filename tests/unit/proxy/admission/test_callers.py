@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from proxy.admission.callers import Callers, merged
+from proxy.admission.callers import Callers, merge_counts
 from proxy.authz import Decision, Request, compile_policy
 from proxy.http.counters import HttpCounters
 from proxy.telemetry.metrics import PairStats
@@ -72,7 +72,7 @@ def test_the_reason_names_the_intention_that_refused() -> None:
 def test_counts_of_several_processes_are_added() -> None:
     one = CallerCounts("web", "http", 2, 1, 0, 1, (1, 1), 10.0)
     other = CallerCounts("web", "http", 3, 0, 1, 0, (3, 0), 20.0, 15.0)
-    assert merged([[one], [other], [CallerCounts("cart", calls=1)]]) == (
+    assert merge_counts([[one], [other], [CallerCounts("cart", calls=1)]]) == (
         CallerCounts("web", "http", 5, 1, 1, 1, (4, 1), 20.0, 15.0),
         CallerCounts("cart", calls=1),
     )
