@@ -152,7 +152,7 @@ class TokenResolver:
         self._management_principal = Principal("", ALLOW_ALL)
         self._cache: OrderedDict[str, tuple[Any, Principal | None]] = OrderedDict()
         """By hash: the query result, and the principal compiled from it."""
-        self.saved_grants: Callable[[str], Grants | None] = lambda hashed: None
+        self.saved_grants: Callable[[str], Grants | None] = lambda secret_hash: None
         """Returns what is cached on disk for a hash; used only while no server responds."""
         self._failed_at = -math.inf
 
@@ -163,40 +163,40 @@ class TokenResolver:
         with _RESOLVE.labels().measure():
             return await self.resolve_hash(lookup_key(secret))
 
-    async def resolve_hash(self, hashed: str) -> Principal:
+    async def resolve_hash(self, secret_hash: str) -> Principal:
         """Like `resolve`, by the secret's hash; an empty hash is the anonymous principal."""
-        if hashed and self._management_hash and hmac.compare_digest(hashed, self._management_hash):
+        if secret_hash and self._management_hash and hmac.compare_digest(secret_hash, self._management_hash):
             return self._management_principal
-        principal = await self._look_up(hashed)
+        principal = await self._look_up(secret_hash)
         if principal is None or self._has_expired(principal):
             raise Refused(NOT_FOUND, http_status=403)
         return principal
 
-    def resolve_nowait(self, hashed: str) -> Principal | None:
+    def resolve_nowait(self, secret_hash: str) -> Principal | None:
         """Return the principal if it is available without waiting.
 
         The object is reused until its permissions change.
         """
-        if hashed and hashed == self._management_hash:
+        if secret_hash and secret_hash == self._management_hash:
             return self._management_principal
-        result = self._backend.query_now("acl.resolve", self._params(hashed))
-        principal = None if result is None else self._principal(hashed, result)
+        result = self._backend.query_now("acl.resolve", self._params(secret_hash))
+        principal = None if result is None else self._principal(secret_hash, result)
         return None if principal is None or self._has_expired(principal) else principal
 
-    def _params(self, hashed: str) -> dict[str, str]:
-        return {"secret_hash": hashed, "datacenter": self._datacenter}
+    def _params(self, secret_hash: str) -> dict[str, str]:
+        return {"secret_hash": secret_hash, "datacenter": self._datacenter}
 
     def _has_expired(self, principal: Principal) -> bool:
         return principal.expires_at is not None and principal.expires_at <= self._clock()
 
-    async def _look_up(self, hashed: str) -> Principal | None:
-        params = self._params(hashed)
+    async def _look_up(self, secret_hash: str) -> Principal | None:
+        params = self._params(secret_hash)
         result = self._backend.query_now("acl.resolve", params)
         if result is not None and result.raw is not None:
-            return self._principal(hashed, result)
-        cached = self._cache.get(hashed)
+            return self._principal(secret_hash, result)
+        cached = self._cache.get(secret_hash)
         in_outage = time.monotonic() < self._failed_at + OUTAGE_S and not self._backend.contact().known_leader
-        if in_outage and (last_known := self._last_known(hashed)) is not None:
+        if in_outage and (last_known := self._last_known(secret_hash)) is not None:
             return last_known
         try:
             async with asyncio.timeout(CACHED_TIMEOUT_S if cached is not None else UNCACHED_TIMEOUT_S):
@@ -206,36 +206,36 @@ class TokenResolver:
                     result = await self._backend.query("acl.resolve", params)
         except (NodeError, TimeoutError) as error:
             self._failed_at = time.monotonic()
-            if (last_known := self._last_known(hashed)) is not None:
+            if (last_known := self._last_known(secret_hash)) is not None:
                 return last_known
             log.warning("cannot look up an ACL token: %s", error or "the servers do not respond")
             text = "Permission denied: the token cannot be checked now because no server responds; try again"
             raise Refused(text, reason=TOKEN_UNVERIFIED, http_status=403) from None
-        return self._principal(hashed, result)
+        return self._principal(secret_hash, result)
 
-    def _last_known(self, hashed: str) -> Principal | None:
-        if (cached := self._cache.get(hashed)) is not None:
+    def _last_known(self, secret_hash: str) -> Principal | None:
+        if (cached := self._cache.get(secret_hash)) is not None:
             return cached[1]
-        grants = self.saved_grants(hashed)
+        grants = self.saved_grants(secret_hash)
         return principal_of(grants, self.default) if grants is not None else None
 
-    def _principal(self, hashed: str, found: QueryResult) -> Principal | None:
-        cached = self._cache.get(hashed)
-        if cached is not None and (cached[0] is found.raw or cached[0] == found.raw):
-            self._cache.move_to_end(hashed)
+    def _principal(self, secret_hash: str, result: QueryResult) -> Principal | None:
+        cached = self._cache.get(secret_hash)
+        if cached is not None and (cached[0] is result.raw or cached[0] == result.raw):
+            self._cache.move_to_end(secret_hash)
             return cached[1]
-        if found.raw is None:
-            self._cache.pop(hashed, None)
+        if result.raw is None:
+            self._cache.pop(secret_hash, None)
             return None
-        principal = principal_of(found.decode(Grants), self.default)
-        self._cache[hashed] = found.raw, principal
+        principal = principal_of(result.decode(Grants), self.default)
+        self._cache[secret_hash] = result.raw, principal
         if len(self._cache) > CACHE_SIZE:
             self._cache.popitem(last=False)
         return principal
 
     async def until_revoked(
         self,
-        hashed: str,
+        secret_hash: str,
         is_authorized: Callable[[Principal], bool],
         on_grants: Callable[[Grants], None] | None = None,
     ) -> str:
@@ -244,9 +244,9 @@ class TokenResolver:
         Return the reason as a phrase such as "has expired". Until then, ``on_grants`` is called with each version of
         the token's permissions.
         """
-        if hashed and hashed == self._management_hash:
+        if secret_hash and secret_hash == self._management_hash:
             await asyncio.get_running_loop().create_future()  # it is never revoked: wait until cancelled
-        params = self._params(hashed)
+        params = self._params(secret_hash)
         index, wait_s = 0, 0.0
         while True:
             try:
@@ -260,7 +260,7 @@ class TokenResolver:
                 await asyncio.sleep(RETRY_S)
                 continue
             index, wait_s = result.index, WATCH_WAIT_S
-            principal = self._principal(hashed, result)
+            principal = self._principal(secret_hash, result)
             if principal is None:
                 return "was deleted"
             if principal.expires_at is not None:
@@ -412,14 +412,14 @@ class AccessControl:
         """Return the secret that a request's calls to the servers carry: its own, or the agent's default one."""
         return secret or self.agent_tokens.secret_for("default")
 
-    def has_same_principal(self, principal: Principal, secret: str, hashed: str) -> bool:
+    def has_same_principal(self, principal: Principal, secret: str, secret_hash: str) -> bool:
         """Whether a request with this secret still has the same principal.
 
-        ``hashed`` is the hash with which ``principal`` was resolved.
+        ``secret_hash`` is the hash with which ``principal`` was resolved.
         """
-        if not secret and self.agent_tokens.hash_for("default") != hashed:
+        if not secret and self.agent_tokens.hash_for("default") != secret_hash:
             return False
-        return self.tokens.resolve_nowait(hashed) is principal
+        return self.tokens.resolve_nowait(secret_hash) is principal
 
     async def principal(self, secret: str, kind: str = "default") -> Principal:
         """Return the principal of a request's secret, or of the agent's own token if it has none.
@@ -436,13 +436,13 @@ class AccessControl:
         Raises NodeError while the tokens cannot be checked.
         """
         problems = []
-        for kind, hashed in self.agent_tokens.in_use().items():
+        for kind, secret_hash in self.agent_tokens.in_use().items():
             try:
-                self._accessors[hashed] = (await self.tokens.resolve_hash(hashed)).accessor_id
+                self._accessors[secret_hash] = (await self.tokens.resolve_hash(secret_hash)).accessor_id
             except Refused as error:
                 if error.reason == TOKEN_UNVERIFIED:
                     raise
-                accessor = f" (accessor ID {self._accessors[hashed]})" if hashed in self._accessors else ""
+                accessor = f" (accessor ID {self._accessors[secret_hash]})" if secret_hash in self._accessors else ""
                 problems.append(
                     f"the agent's {kind} ACL token{accessor} was deleted, has expired or never existed, so requests"
                     f" that rely on it are denied; set a valid one: lictor acl set-agent-token {kind} SECRET"

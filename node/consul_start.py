@@ -196,7 +196,7 @@ class ConsulStart:
         seed, key = secret.derive("node authority"), secret.cluster_key
         install_shared_ca(self._tls.directory, seed, key, self._agent.node, config.datacenter)
 
-    async def _join(self, found: DiscoveredCluster) -> None:
+    async def _join(self, cluster: DiscoveredCluster) -> None:
         """Get a certificate and the cluster's settings from a server. The servers may still be bootstrapping."""
         from node.rpc.join import join
         from node.tls.certificates import install
@@ -205,7 +205,7 @@ class ConsulStart:
         key = SharedSecret(self._agent.joining.secret).join_key
         role = SERVER if self._agent.server else CLIENT
         while True:
-            for server in found.servers:
+            for server in cluster.servers:
                 token = create_token(key, role, int(time.time()) + TOKEN_TTL_S, shared=True)
                 try:
                     result = await join((server.address, server.rpc_port), token, self._agent.node)

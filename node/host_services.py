@@ -89,7 +89,7 @@ class HostServices:
                 configured_scripts=configured_scripts,
             ),
         )
-        self.agent.renaming.certificate = certificate
+        self.agent.renamer.certificate = certificate
         self._https: ssl.SSLContext | None = None
         self._grpc_tls: ssl.SSLContext | None = None
         self._cleanups: list[Callable[[], Any]] = []
@@ -106,7 +106,7 @@ class HostServices:
             agent_tokens = await asyncio.to_thread(AgentTokens, node.data_dir / "agent" / "acl-tokens.json")
             self.access = AccessControl(create_token_resolver(config, backend), agent_tokens)
             agent.sync.default_token = partial(agent_tokens.secret_for, "config_file_service_registration")
-            agent.renaming.token = agent.sync.default_token
+            agent.renamer.token = agent.sync.default_token
             await agent.sidecar_tokens.start(self.access, agent.cache)
         self._cleanups.append(self._tasks.close)
         if self.access is not None:

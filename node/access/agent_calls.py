@@ -159,18 +159,18 @@ async def _required_permissions(command: Any, run_query: RunQuery) -> list[Permi
         case c.KVSet() if command.key.startswith(EVENTS):
             return [
                 Permission(
-                    "event", WRITE, _event_name(command.value), otherwise=Permission("key", WRITE, command.key)
+                    "event", WRITE, _event_name(command.value), alternative=Permission("key", WRITE, command.key)
                 )
             ]
         case c.KVDelete() if command.key.startswith(EVENTS):
-            return [Permission("event", WRITE, "", ANY, otherwise=Permission("key", WRITE, command.key))]
+            return [Permission("event", WRITE, "", ANY, alternative=Permission("key", WRITE, command.key))]
         case c.KVSet() if command.key.startswith(COORDINATES):
             node = command.key.removeprefix(COORDINATES)
-            return [Permission("node", WRITE, node, otherwise=Permission("key", WRITE, command.key))]
+            return [Permission("node", WRITE, node, alternative=Permission("key", WRITE, command.key))]
         case c.RenameNode():  # the new name is unused
             return [Permission("node", WRITE, command.node)]
         case c.DeregisterNode():  # `force-leave`
-            return [Permission("node", WRITE, command.node, otherwise=Permission("operator", WRITE))]
+            return [Permission("node", WRITE, command.node, alternative=Permission("operator", WRITE))]
         case _:
             return list(await required_permissions(command, run_query))
 

@@ -156,14 +156,14 @@ async def _deregister_service(command: c.DeregisterService, run_query: RunQuery)
     names = _stored_name(await _stored_node(run_query, command.node), command.service_id)
     # The permission for the node suffices: its agent removes services that are no longer registered with it.
     node = node_write(command.node)
-    return [Permission("service", WRITE, name, otherwise=node, hidden_as=node) for name in names] or [node]
+    return [Permission("service", WRITE, name, alternative=node, hidden_as=node) for name in names] or [node]
 
 
 async def _deregister_check(command: c.DeregisterCheck, run_query: RunQuery) -> list[Permission]:
     node = node_write(command.node)
     permissions = await check_permissions(command.node, command.check_id, run_query)
     return [
-        Permission(permission.resource, permission.access, permission.name, otherwise=node, hidden_as=node)
+        Permission(permission.resource, permission.access, permission.name, alternative=node, hidden_as=node)
         for permission in permissions
     ]
 

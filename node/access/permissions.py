@@ -25,7 +25,7 @@ class Permission(msgspec.Struct, frozen=True):
     access: int
     name: str = ""
     scope: str = ONE
-    otherwise: Permission | None = None
+    alternative: Permission | None = None
     """An alternative permission."""
     hidden_as: Permission | None = None
     """The permission to report instead if the token may not read the resource, so that the error does not reveal a
@@ -38,7 +38,7 @@ class Permission(msgspec.Struct, frozen=True):
 
     def is_granted(self, authorizer: Authorizer) -> bool:
         """Whether the authorizer grants the permission or its alternative."""
-        return self._allows(authorizer) or (self.otherwise is not None and self.otherwise.is_granted(authorizer))
+        return self._allows(authorizer) or (self.alternative is not None and self.alternative.is_granted(authorizer))
 
     def _allows(self, authorizer: Authorizer) -> bool:
         if self.scope == ONE:

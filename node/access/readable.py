@@ -38,7 +38,7 @@ class Rule:
     unlisted: Callable[[Authorizer], IsVisible] | None = None
     """Returns a predicate for rows that are omitted from lists without reporting the result as filtered."""
 
-    def passes(self, token: Authorizer, params: Mapping[str, Any]) -> bool:
+    def allows_all_results(self, token: Authorizer, params: Mapping[str, Any]) -> bool:
         """Whether the token may read every possible result."""
         if self.rows is None and self.value is None:
             return True

@@ -72,7 +72,7 @@ class Reader:
             )
         if rule.permission is not None:
             self.require(rule.permission)
-        return rule.passes(self.principal.authorizer, params)
+        return rule.allows_all_results(self.principal.authorizer, params)
 
     async def filter_result(self, name: str, params: Mapping[str, Any], value: Any) -> tuple[Any, bool]:
         """Return the part of a query's value that the token may read, and whether anything was removed.

@@ -87,7 +87,7 @@ class Directory:
 
     def __init__(self, spec: AcmeEntry, account_key: str, external_key: str, proxy: str) -> None:
         """``external_key`` is the external account binding key and ``proxy`` an HTTP proxy URL. Both may be empty."""
-        self._form, self._account_key, self._external_key, self._proxy = spec, account_key, external_key, proxy
+        self._spec, self._account_key, self._external_key, self._proxy = spec, account_key, external_key, proxy
         self._urls: dict[str, Any] = {}
         self._transport: Transport
 
@@ -138,17 +138,17 @@ class Directory:
 
     async def _connect(self) -> None:
         if not self._urls:
-            tls = await asyncio.to_thread(tls_context_for, self._form.directory_ca_cert, "DirectoryCACert")
+            tls = await asyncio.to_thread(tls_context_for, self._spec.directory_ca_cert, "DirectoryCACert")
             self._transport = Transport(self._account_key, tls, self._proxy)
-            self._urls = (await self._transport.get(self._form.url)).document
+            self._urls = (await self._transport.get(self._spec.url)).document
             self._transport.nonce_url = self._urls.get("newNonce", "")
 
     async def _register_account(self) -> None:
         """Create the account or, if its key is known to the CA, find it and update its contact."""
         transport, url = self._transport, self._urls["newAccount"]
-        contact = [f"mailto:{self._form.email}"] if self._form.email else []
+        contact = [f"mailto:{self._spec.email}"] if self._spec.email else []
         payload: dict[str, Any] = {"termsOfServiceAgreed": True, **({"contact": contact} if contact else {})}
-        if (external := self._form.external_account) is not None:
+        if (external := self._spec.external_account) is not None:
             key = base64.urlsafe_b64decode(self._external_key + "==")
             header = {"kid": external.key_id, "url": url}
             payload["externalAccountBinding"] = sign_jws(transport.jwk, key, "HS256", header)
@@ -166,10 +166,10 @@ class Directory:
             try:
                 await transport.post(transport.account_url, {"contact": contact})
             except OrderError as error:
-                log.warning("acme: cannot update the account's contact at %s: %s", self._form.url, error)
+                log.warning("acme: cannot update the account's contact at %s: %s", self._spec.url, error)
 
     async def _new_order(self, replaces: str) -> Response:
-        payload = {"identifiers": [{"type": "dns", "value": name} for name in self._form.names]}
+        payload = {"identifiers": [{"type": "dns", "value": name} for name in self._spec.names]}
         if replaces and "renewalInfo" in self._urls:
             try:
                 return await self._transport.post(self._urls["newOrder"], {**payload, "replaces": replaces})
@@ -185,7 +185,7 @@ class Directory:
             return None
         host = ("*." if authorization.get("wildcard") else "") + authorization["identifier"]["value"]
         challenges_by_type = {challenge["type"]: challenge for challenge in authorization["challenges"]}
-        if (selected_challenge := challenges_by_type.get(self._form.challenge)) is None:
+        if (selected_challenge := challenges_by_type.get(self._spec.challenge)) is None:
             raise hosts_failed({host: f"can only be validated by {', '.join(challenges_by_type)}"})
         token = selected_challenge["token"]
         return PendingChallenge(
@@ -228,12 +228,12 @@ class Directory:
                 requested_s = error.retry_after_s
             await asyncio.sleep(min(max(delay_s, requested_s), RETRY_AFTER_MAX_S))
             delay_s = min(delay_s * 1.5, POLL_MAX_S)
-        raise OrderError(f"timed out waiting for {self._form.url} to complete the order", rejected=True)
+        raise OrderError(f"timed out waiting for {self._spec.url} to complete the order", rejected=True)
 
     @contextmanager
     def _malformed_responses(self) -> Iterator[None]:
         try:
             yield
         except (LookupError, TypeError, ValueError, AttributeError) as error:
-            text = f"{self._form.url} sent a response that is not valid ACME: {error!r:.200}"
+            text = f"{self._spec.url} sent a response that is not valid ACME: {error!r:.200}"
             raise OrderError(text, rejected=False) from None

@@ -64,18 +64,20 @@ def retry_after_s(header: str, now: float) -> float:
     return min(max(wait_s, 0.0), 30 * 86_400.0)
 
 
-def fallback_hosts(spec: AcmeEntry, row: AcmeCertificate, failed: Mapping[str, str], now: float) -> tuple[str, ...]:
+def fallback_hosts(
+    spec: AcmeEntry, row: AcmeCertificate, errors_by_host: Mapping[str, str], now: float
+) -> tuple[str, ...]:
     """After some hosts have failed, return the hosts for a new order; empty to keep the current certificate.
 
     A certificate that covers a failed host is kept until halfway between its renewal time and its expiry.
     """
-    remaining_hosts = tuple(host for host in spec.names if host not in failed)
+    remaining_hosts = tuple(host for host in spec.names if host not in errors_by_host)
     if len(remaining_hosts) == len(spec.names):
         return ()
     if not row.certificate:
         return remaining_hosts
     renew_s, covered_hosts = parse_timestamp(row.renew_at), set(row.hosts)
-    if covered_hosts & failed.keys():
+    if covered_hosts & errors_by_host.keys():
         return remaining_hosts if now >= (renew_s + parse_timestamp(row.expires_at)) / 2 else ()
     return remaining_hosts if now >= renew_s or not covered_hosts.issuperset(remaining_hosts) else ()
 

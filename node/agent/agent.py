@@ -53,13 +53,13 @@ class LocalAgent:
         self.local = LocalState(options.node)
         self.views = Views(backend)
         self.leaves = LeafManager(backend, self.views, directory / "leaves", datacenter=options.datacenter)
-        self.renaming = NodeRenamer(backend, options.node, lambda: self.node_id)
+        self.renamer = NodeRenamer(backend, options.node, lambda: self.node_id)
         self.sync = AntiEntropy(
             backend,
             self.views,
             self.local,
             self.node_row,
-            self.renaming,
+            self.renamer,
             interval_s=options.sync_interval_s,
         )
         self.ttl_states = TtlStates(directory / "ttl-checks.json")

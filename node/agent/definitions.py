@@ -151,7 +151,7 @@ class CheckDefinition(Wire, frozen=True):
         if len(kinds) > 1:
             return f"a check can have only one type, but {' and '.join(kinds)} are set"
         if not kinds and not self.sidecar:
-            return "TTL must be > 0 for TTL checks, or give one of HTTP, TCP, UDP, GRPC, H2PING, Alias, Args"
+            return "TTL must be > 0 for TTL checks, or set one of HTTP, TCP, UDP, GRPC, H2PING, Alias, Args"
         if self.ttl < 0 or self.interval < 0 or self.timeout < 0:
             return "TTL, Interval and Timeout must not be negative"
         if kinds and kinds[0] not in ("TTL", "Alias") and self.interval <= 0:

@@ -42,7 +42,7 @@ class Departures:
         """Instances that were removed from routing and then deregistered, oldest first."""
         return tuple(self._deregistered.values())
 
-    def remember(self, endpoints: Iterable[Endpoint]) -> None:
+    def add_former_endpoints(self, endpoints: Iterable[Endpoint]) -> None:
         """Add instances that a sidecar stopped routing to before this agent process started, up to the limits."""
         services = self.services
         for endpoint in endpoints:

@@ -58,7 +58,7 @@ class ExternalServices:
         if not (self._agents.known and self._nodes.known):
             return None
         if not self._hosts_are_current():
-            same_agents, same_nodes = self._agents.unchanged(), self._nodes.unchanged()
+            same_agents, same_nodes = self._agents.unchanged_test(), self._nodes.unchanged_test()
             self._hosts_are_current = lambda: same_agents() and same_nodes()
             agent_nodes = {check.node for check in self._agents.typed(Check)}
             rows = [node for node in self._nodes.typed(Node) if node.node in agent_nodes]

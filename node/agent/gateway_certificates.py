@@ -154,12 +154,12 @@ class GatewayCertificates:
         cached_key = self._cache.private_key(view, certificate) if self._cache is not None else ""
         return self._fetched.get(certificate) or cached_key
 
-    def _cache_key(self, view: View, found: ListenerCertificate) -> bool:
+    def _cache_key(self, view: View, certificate: ListenerCertificate) -> bool:
         """Cache a key for the gateway's next start; return False if that must be tried again."""
         if self._cache is None:
             return True
-        self._cache.save_private_key(view, found.certificate, found.private_key)
-        return bool(self._cache.private_key(view, found.certificate))
+        self._cache.save_private_key(view, certificate.certificate, certificate.private_key)
+        return bool(self._cache.private_key(view, certificate.certificate))
 
     def _view(self, ref: CertificateRef) -> View:
         """Return the view of a certificate's entry or, for ACME, of the issued certificate."""

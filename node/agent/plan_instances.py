@@ -88,9 +88,9 @@ class PlanInstances:
         )
         return True
 
-    def remember(self, endpoints: Iterable[Endpoint]) -> None:
+    def add_former_endpoints(self, endpoints: Iterable[Endpoint]) -> None:
         """Record the instances that the sidecar used before its stream opened."""
-        self._departures.remember(endpoints)
+        self._departures.add_former_endpoints(endpoints)
         for service in self._departures.services:
             self._acquire(service)
         self._last_routed = None

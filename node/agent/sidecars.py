@@ -110,7 +110,7 @@ class SidecarFeed:
         """What the sidecar is asked to report; None if the sidecar sends no reports."""
         self.supports_gateways = False
         """Whether the sidecar supports terminating gateways. Older releases do not."""
-        self.is_older = False
+        self.is_older_release = False
         """Whether the sidecar runs an older release."""
         self.accepts = Accepts.NONE
         """Which incremental updates the sidecar accepts instead of whole sections."""
@@ -177,7 +177,7 @@ class SidecarFeed:
         return (*own_tests, *_collect_field(self._sent.get("external"), "tests"))
 
     @property
-    def rules(self) -> str:
+    def active_rule_names(self) -> str:
         """The names of the entries that currently limit, delay, abort or mirror requests; empty if none do."""
         tests = [test.display_name for test in self.tests if time.time() < test.until]
         return " and ".join([*(limit.display_name for limit in self.limits), *tests])
@@ -191,7 +191,7 @@ class SidecarFeed:
             for intention in intentions
         )
         problems = (
-            self.rules and f"{self.rules}: not applied",
+            self.active_rule_names and f"{self.active_rule_names}: not applied",
             "requests that require a JWT are rejected" if requires_jwt else "",
         )
         return "; ".join(filter(None, problems))
@@ -276,11 +276,11 @@ class SidecarFeed:
         """
         self._views.is_starting, self._takes_over = True, takes_over
 
-    def remember(self, departed: Mapping[str, Iterable[Endpoint]]) -> None:
+    def add_former_endpoints(self, departed: Mapping[str, Iterable[Endpoint]]) -> None:
         """Record the instances that the sidecar used before this stream opened, by upstream."""
         for upstream in self._upstreams:
             if endpoints := departed.get(upstream.name):
-                upstream.remember(endpoints)
+                upstream.add_former_endpoints(endpoints)
                 self._wake.set()
 
     def refetch_keys(self, providers: Iterable[str]) -> None:

@@ -301,9 +301,9 @@ class AntiEntropy:
         """Compare in a later event loop iteration, after all events of the current iteration have been applied."""
         if not self._compare_due:
             self._compare_due = True
-            asyncio.get_running_loop().call_at(self._next_compare_at, self._compare_due_now)
+            asyncio.get_running_loop().call_at(self._next_compare_at, self._run_scheduled_compare)
 
-    def _compare_due_now(self) -> None:
+    def _run_scheduled_compare(self) -> None:
         started_at = time.perf_counter()
         self._compare()
         self._next_compare_at = asyncio.get_running_loop().time() + PAUSE_FACTOR * (time.perf_counter() - started_at)

@@ -151,13 +151,15 @@ def exposed_paths(
         return ()
 
 
-def upstream_protocol(config: Mapping[str, Any], instances: str, plan: Plan) -> str:
-    """Return an upstream's protocol. ``instances``: the protocol that all its instances have registered, or ``""``.
+def upstream_protocol(config: Mapping[str, Any], registered_protocol: str, plan: Plan) -> str:
+    """Return an upstream's protocol. ``registered_protocol``: the one that all its instances share, or ``""``.
 
     A plan that routes by request determines the protocol itself.
     """
     has_router = isinstance(plan.nodes.get(plan.start), RouterNode)
-    return (plan.protocol if has_router else "") or protocol_of(config) or instances or plan.protocol or "tcp"
+    return (
+        (plan.protocol if has_router else "") or protocol_of(config) or registered_protocol or plan.protocol or "tcp"
+    )
 
 
 def endpoint_of(row: InstanceHealth, target: Target | None = None, destination: str = "") -> Endpoint:

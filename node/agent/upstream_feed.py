@@ -69,9 +69,9 @@ class UpstreamFeed:
         """Update what can change while the destination stays the same: the listener, settings and app port."""
         self._upstream, self._app_port = upstream, app_port
 
-    def remember(self, endpoints: Iterable[Endpoint]) -> None:
+    def add_former_endpoints(self, endpoints: Iterable[Endpoint]) -> None:
         """Record the instances that the sidecar used before its stream opened."""
-        self._instances.remember(endpoints)
+        self._instances.add_former_endpoints(endpoints)
 
     def resolve(self, sources: View | None) -> bool:
         """Resolve the upstream to a service. Return False until the necessary views are known.

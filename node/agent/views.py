@@ -53,7 +53,7 @@ class View(Observable):
         self.is_live = True
         """False once the view has expired because it was unused. Its rows are then no longer updated."""
 
-    def unchanged(self) -> Callable[[], bool]:
+    def unchanged_test(self) -> Callable[[], bool]:
         """Return a function that tests whether the view is still live and unchanged since this call."""
         revision = self._revision
         return lambda: self._revision == revision and self.is_live

@@ -63,7 +63,7 @@ class ClientNode:
         return node_tls.client_context(self._files, self.certificate.name, node_tls.ALPN_RPC)
 
     def _use_renewed_certificate(self) -> None:
-        self.link.use(self._context())
+        self.link.set_tls_context(self._context())
 
     def _on_renamed(self) -> None:
         self.renewal.use(self.certificate.name)

@@ -133,7 +133,7 @@ class ServerLink:
             reason = f"no server can be reached: {self._failures[0]}" if self._failures else ""
             raise Unreachable(reason) from None
 
-    def use(self, context: ssl.SSLContext) -> None:
+    def set_tls_context(self, context: ssl.SSLContext) -> None:
         """Use this TLS context for new connections."""
         self._context = context
         self._set_cluster_id(self._cluster_id)

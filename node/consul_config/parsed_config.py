@@ -23,7 +23,7 @@ class ParsedConfig:
     problems: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
-    def given(self, key: str) -> bool:
+    def is_set(self, key: str) -> bool:
         """Whether the key has a value that is not empty."""
         return self.values.get(key) not in (None, "", [], {})
 

@@ -88,19 +88,19 @@ class _Translation:
         parsed = self._parsed
         self._copy()
         self._set("cluster.dns_domain", "domain", parsed.text("domain", "consul").rstrip("."))
-        if parsed.given("connect.ca_config.cluster_id"):
+        if parsed.is_set("connect.ca_config.cluster_id"):
             domain = f"{parsed.text('connect.ca_config.cluster_id')}.consul"
             self._set("cluster.trust_domain", "connect.ca_config.cluster_id", domain)
         self._set("cluster.log_level", "log_level", self._log_level())
         self._set("node.role", "server", SERVER if self._server else "client")
-        if parsed.given("recursors"):
+        if parsed.is_set("recursors"):
             self._set("dns.recursors", "recursors", read_addresses(parsed, "recursors", self._host.interfaces))
         self._addresses()
         issued_by_node_ca = self._https()
         self._grpc_tls()
         self._acls()
         self._size_limits()
-        if not parsed.given("data_dir") and not self._dev:
+        if not parsed.is_set("data_dir") and not self._dev:
             parsed.add_error("data_dir", "is missing: set it to the directory for this agent's data")
         if parsed.text("primary_datacenter", self._datacenter) != self._datacenter:
             parsed.add_error("primary_datacenter", "there is one datacenter: run a cluster for each")
@@ -120,7 +120,7 @@ class _Translation:
             log=self._log_file(),
             initial_token=self._initial_token(),
             tokens={
-                kind: parsed.text(f"acl.tokens.{kind}") for kind in _TOKENS if parsed.given(f"acl.tokens.{kind}")
+                kind: parsed.text(f"acl.tokens.{kind}") for kind in _TOKENS if parsed.is_set(f"acl.tokens.{kind}")
             },
             services=services,
             checks=checks,
@@ -177,7 +177,7 @@ class _Translation:
         bind = self._address("bind_addr", "0.0.0.0")
         self._set("node.bind_address", "bind_addr", bind)
         advertise_key = next((key for key in ("advertise_addr", "advertise_addr_ipv4", "advertise_addr_ipv6")
-                          if parsed.given(key)), "")  # fmt: skip
+                          if parsed.is_set(key)), "")  # fmt: skip
         if advertise_key:
             self._set("node.advertise_address", advertise_key, self._address(advertise_key, ""))
         elif bind in ("0.0.0.0", "::"):
@@ -190,10 +190,10 @@ class _Translation:
         if self._server:
             self._set("node.rpc_port", "ports.server", self._port("server", 8300))
         self._set("node.dns_port", "ports.dns", self._port("dns", 8600))
-        self._set_listen_addresses("dns", "addresses.dns" if parsed.given("addresses.dns") else "client_addr")
+        self._set_listen_addresses("dns", "addresses.dns" if parsed.is_set("addresses.dns") else "client_addr")
         self._http()
         self._set("node.grpc_port", "ports.grpc", self._port("grpc", 0))
-        if parsed.given("addresses.grpc") and not is_loopback(self._address("addresses.grpc", "127.0.0.1")):
+        if parsed.is_set("addresses.grpc") and not is_loopback(self._address("addresses.grpc", "127.0.0.1")):
             parsed.add_error("addresses.grpc", "private keys are sent unencrypted on this address: keep 127.0.0.1")
 
     def _http(self) -> None:
@@ -247,7 +247,7 @@ class _Translation:
             return []
 
     def _address(self, key: str, default: str) -> str:
-        if not self._parsed.given(key):
+        if not self._parsed.is_set(key):
             return default
         try:
             resolved = resolve(self._parsed.text(key), self._host.interfaces)
@@ -275,7 +275,7 @@ class _Translation:
                 reason = "nodes always use mutual TLS, with certificates that they get when they join"
                 self._parsed.notes.setdefault(reason, []).extend(unused_keys)
             return False
-        has_address = self._parsed.given("addresses.https")
+        has_address = self._parsed.is_set("addresses.https")
         if not has_address and len(self._client_addresses()) > 1:
             self._parsed.add_error("addresses.https", "is missing: HTTPS needs a single address")
             return False

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any
 
 from node.diagnosis.evidence import Evidence
-from node.diagnosis.objects import Declared, Finding, failing, unknown
+from node.diagnosis.objects import DeclaredObject, Finding, failing, unknown
 from node.mesh.merge import time_text
 from node.mesh.problems import INFO, STOPPED
 from raftstate.chain.kinds.api_gateway import CERTIFICATE_KINDS
@@ -20,7 +20,7 @@ from raftstate.model.observations import FILES_MAX, CertificateFile
 UNUSED = "no listener uses it"
 
 
-def certificates(evidence: Evidence) -> Iterator[Declared]:
+def certificates(evidence: Evidence) -> Iterator[DeclaredObject]:
     """Yield each certificate entry. Its details omit ``Hosts`` if the hosts are not known."""
     used_entries = {key for (kind, _), entry in evidence.entries.items() for key in references_of_entry(kind, entry)}
     files: dict[str, tuple[str, CertificateFile]] = {}
@@ -37,25 +37,31 @@ def certificates(evidence: Evidence) -> Iterator[Declared]:
             continue
         is_used, now = (kind, name) in used_entries, evidence.mesh.now
         if kind == INLINE_CERTIFICATE.name:
-            yield _loaded(kind, name, _parsed(entry.get("Certificate", "")), "", now, is_used=is_used)
+            yield _loaded_state(
+                kind, name, _parse_certificate(entry.get("Certificate", "")), "", now, is_used=is_used
+            )
         elif kind == FILE_SYSTEM_CERTIFICATE.name and entry.get("Certificate") in files:
             node, file = files[entry["Certificate"]]
-            yield _loaded(kind, name, file, node, now, is_used=is_used)
+            yield _loaded_state(kind, name, file, node, now, is_used=is_used)
         elif not is_used:
-            yield Declared(kind, name, Finding(text=UNUSED))
+            yield DeclaredObject(kind, name, Finding(text=UNUSED))
         elif name in acme_statuses and kind != FILE_SYSTEM_CERTIFICATE.name:
             status = acme_statuses[name]  # `find_problems` already reports its problem
             finding = Finding(text=status.text)
             if not status.is_served or status.missing_hosts:
                 finding = failing("certificate", f"the certificate {name}: {status.text}", status.remedy, None)
-            yield Declared(kind, name, finding, details=_details(entry.get("Hosts", ()), status.expires))
+            yield DeclaredObject(kind, name, finding, details=_details(entry.get("Hosts", ()), status.expires))
         elif is_complete:
-            yield Declared(kind, name, unknown(f"no running gateway has loaded the certificate {name}", "", None))
+            yield DeclaredObject(
+                kind, name, unknown(f"no running gateway has loaded the certificate {name}", "", None)
+            )
         else:
-            yield Declared(kind, name, Finding(text="its gateway does not report on it"))
+            yield DeclaredObject(kind, name, Finding(text="its gateway does not report on it"))
 
 
-def _loaded(kind: str, name: str, file: CertificateFile, node: str, now: float, *, is_used: bool) -> Declared:
+def _loaded_state(
+    kind: str, name: str, file: CertificateFile, node: str, now: float, *, is_used: bool
+) -> DeclaredObject:
     """Return the state of a certificate that was loaded. ``node`` is empty for an inline certificate."""
     subject = f"the certificate {name}{f' on {node}' if node else ''}"
     remedy = (
@@ -63,12 +69,14 @@ def _loaded(kind: str, name: str, file: CertificateFile, node: str, now: float, 
     )
     level = STOPPED if is_used else INFO
     if file.error:
-        return Declared(kind, name, failing("certificate", f"{subject} is unusable: {file.error}", remedy, level))
+        return DeclaredObject(
+            kind, name, failing("certificate", f"{subject} is unusable: {file.error}", remedy, level)
+        )
     date = f"{datetime.fromtimestamp(file.expires, UTC):%Y-%m-%d %H:%M} UTC"
     finding = Finding(text=f"it expires on {date}" if is_used else UNUSED)
     if file.expires <= now and is_used:
         finding = failing("certificate", f"{subject} expired on {date}", remedy, node=node)
-    return Declared(kind, name, finding, details=_details(file.names, file.expires))
+    return DeclaredObject(kind, name, finding, details=_details(file.names, file.expires))
 
 
 def _details(hosts: Iterable[str], expires: float) -> dict[str, Any]:
@@ -76,7 +84,7 @@ def _details(hosts: Iterable[str], expires: float) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=4096)
-def _parsed(text: str) -> CertificateFile:
+def _parse_certificate(text: str) -> CertificateFile:
     # Imported late: client agents do not otherwise need `cryptography`.
     from cryptography import x509
 
@@ -89,7 +97,7 @@ def _parsed(text: str) -> CertificateFile:
         return CertificateFile("", error=str(error))
 
 
-def covered_hosts(ids: Sequence[str], known: Mapping[str, Declared]) -> frozenset[str] | None:
+def covered_hosts(ids: Sequence[str], known: Mapping[str, DeclaredObject]) -> frozenset[str] | None:
     """Return the names in a listener's certificates; None if it has no certificates, or if any is unknown."""
     if not ids or any(id not in known or "Hosts" not in known[id].details for id in ids):
         return None

@@ -6,12 +6,12 @@ from collections.abc import Iterator, Mapping
 
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import IF_INTENDED
-from node.diagnosis.objects import LISTENER, Declared, object_id
+from node.diagnosis.objects import LISTENER, DeclaredObject, object_id
 from node.mesh.problems import STOPPED, Problem
 from raftstate.model.observations import ClosedPort, merged_closed_ports
 
 
-def closed_ports(evidence: Evidence, declared: Mapping[str, Declared]) -> Iterator[Problem]:
+def closed_ports(evidence: Evidence, declared: Mapping[str, DeclaredObject]) -> Iterator[Problem]:
     """Yield a problem for each such port, until any instance of the gateway has a client on the new port."""
     by_gateway: dict[str, list[ClosedPort]] = {}
     for proxy in evidence.proxies:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 
 from node.diagnosis.evidence import Evidence
-from node.diagnosis.objects import SERVICE, Declared, Finding, failing, object_id
+from node.diagnosis.objects import SERVICE, DeclaredObject, Finding, failing, object_id
 from node.diagnosis.references import needs_of, read_command, suggestion
 from node.mesh.problems import DEGRADED, named
 from raftstate.chain.kinds.jwt_provider import JWT_PROVIDER
@@ -13,7 +13,7 @@ from raftstate.chain.references import references_of_entry, references_of_intent
 from raftstate.state.intentions import describe
 
 
-def jwt_providers(evidence: Evidence) -> Iterator[Declared]:
+def jwt_providers(evidence: Evidence) -> Iterator[DeclaredObject]:
     """Yield each JWT provider, with the state of its keys on the hosts that use it."""
     load_errors: dict[str, dict[str, str]] = {}
     refresh_errors: dict[str, dict[str, str]] = {}
@@ -37,18 +37,18 @@ def jwt_providers(evidence: Evidence) -> Iterator[Declared]:
                 f"signed by a cached key are accepted: {errors[0][1]}"
             )
             finding = Finding(text=text, cause="token", remedy=remedy, level=DEGRADED, node=errors[0][0])
-        yield Declared(JWT_PROVIDER.name, name, finding)
+        yield DeclaredObject(JWT_PROVIDER.name, name, finding)
 
 
-def other_entries(evidence: Evidence, examined: Container[str]) -> Iterator[Declared]:
+def other_entries(evidence: Evidence, examined: Container[str]) -> Iterator[DeclaredObject]:
     """Yield the entries that no other module examines. Such an entry works if all its references work."""
     for (kind, name), entry in evidence.entries.items():
         if object_id(kind, name) not in examined:
             own_service = object_id(SERVICE, name)
-            yield Declared(kind, name, needs=tuple(id for id in needs_of(kind, entry) if id != own_service))
+            yield DeclaredObject(kind, name, needs=tuple(id for id in needs_of(kind, entry) if id != own_service))
 
 
-def missing_entries(evidence: Evidence) -> Iterator[Declared]:
+def missing_entries(evidence: Evidence) -> Iterator[DeclaredObject]:
     """Yield the entries that an entry or an intention refers to, and that do not exist."""
     references: dict[tuple[str, str], dict[str, None]] = {}
     for (kind, name), entry in sorted(evidence.entries.items()):
@@ -65,4 +65,4 @@ def missing_entries(evidence: Evidence) -> Iterator[Declared]:
         )
         hint = suggestion(name, evidence.names_of([kind]))
         remedy = f"{hint}create it with lictor config write, or remove the reference"
-        yield Declared(kind, name, failing("missing-entry", text, remedy), details={"Missing": True})
+        yield DeclaredObject(kind, name, failing("missing-entry", text, remedy), details={"Missing": True})

@@ -34,7 +34,7 @@ class ProxyState(Wire, frozen=True):
     dependencies: Dependencies | None = None
 
     @property
-    def named(self) -> str:
+    def display_name(self) -> str:
         """The proxy's display name: its instance and node."""
         return f"{self.instance} on {self.node}"
 

@@ -58,7 +58,7 @@ class Failure:
     """Whether the traffic counters for its source and destination include it."""
 
 
-def sustained(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
+def sustained_streaks(proxies: Iterable[ProxyState]) -> list[FailureStreak]:
     """Return the sustained streaks, each summed over the instances of its proxy, largest first."""
     merged: dict[tuple[object, ...], FailureStreak] = {}
     for proxy in proxies:

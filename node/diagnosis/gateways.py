@@ -12,7 +12,7 @@ import msgspec
 from node.diagnosis.access import Access
 from node.diagnosis.certificates import covered_hosts, covers
 from node.diagnosis.evidence import Evidence, ProxyState
-from node.diagnosis.objects import LISTENER, SERVICE, WORKING, Declared, Finding, failing, object_id, unknown
+from node.diagnosis.objects import LISTENER, SERVICE, WORKING, DeclaredObject, Finding, failing, object_id, unknown
 from node.diagnosis.references import needs_of, read_command, services_of, suggestion
 from node.mesh.older import Entries
 from node.mesh.parties import Party, blockers, health_problem, party_of, proxied_id
@@ -48,11 +48,11 @@ class _Attachments:
 class Gateways:
     """Walks from each gateway through its listeners to the routes."""
 
-    def __init__(self, evidence: Evidence, access: Access, certificates: Mapping[str, Declared]) -> None:
+    def __init__(self, evidence: Evidence, access: Access, certificates: Mapping[str, DeclaredObject]) -> None:
         self._evidence, self._access, self._certificates = evidence, access, certificates
         self._attached: dict[tuple[str, str], _Attachments] = {}
 
-    def objects(self) -> Iterator[Declared]:
+    def objects(self) -> Iterator[DeclaredObject]:
         """Yield all gateways, listeners and routes. Any entry with ``Parents`` is a route."""
         evidence = self._evidence
         for name in gateway_names(evidence.entries, evidence.proxies):
@@ -70,13 +70,13 @@ class Gateways:
 
     # Gateways
 
-    def _without_entry(self, name: str) -> Declared:
+    def _without_entry(self, name: str) -> DeclaredObject:
         kind = next(proxy.kind for proxy in self._evidence.proxies_of(name) if proxy.kind)
         text = f"the gateway {name} is registered, but there is no {kind} {name!r}, so it serves nothing"
         remedy = f"write the entry with lictor config write, or stop the gateway {name}"
-        return Declared(kind, name, failing("missing-entry", text, remedy, service=name))
+        return DeclaredObject(kind, name, failing("missing-entry", text, remedy, service=name))
 
-    def _gateway(self, kind: str, name: str) -> Declared:
+    def _gateway(self, kind: str, name: str) -> DeclaredObject:
         evidence = self._evidence
         endpoints = evidence.mesh_endpoints.get(name, ())
         parties = []
@@ -87,11 +87,11 @@ class Gateways:
             )
             parties.append(party if has_proxy else msgspec.structs.replace(party, sidecar=""))  # it is its own proxy
         instances = [{"ID": item.id, "Node": item.node, "Healthy": not _is_down(item)} for item in parties]
-        return Declared(kind, name, _running(name, parties), details={"Instances": instances})
+        return DeclaredObject(kind, name, _instances_finding(name, parties), details={"Instances": instances})
 
     # Listeners
 
-    def _listeners(self, gateway: Declared) -> Iterator[Declared]:
+    def _listeners(self, gateway: DeclaredObject) -> Iterator[DeclaredObject]:
         entries: Entries = self._evidence.entries
         if gateway.kind == INGRESS:
             services = self._evidence.mesh_services
@@ -133,13 +133,13 @@ class Gateways:
                 item = replace(item, finding=finding)
             yield item
 
-    def _level_without_route(self, listener: Declared) -> int:
+    def _level_without_route(self, listener: DeclaredObject) -> int:
         """Return the severity of a listener without routes, which depends on whether it has clients."""
         reports = filter(None, (proxy.observations for proxy in self._evidence.proxies_of(listener.owner)))
         failures = (failure for report in reports for failure in report.failures if failure.origin != HANDSHAKE)
         return STOPPED if any(failure.listener == listener.name for failure in failures) else INFO
 
-    def _listener(self, gateway: Declared, listener: Listener) -> Declared:
+    def _listener(self, gateway: DeclaredObject, listener: Listener) -> DeclaredObject:
         name = listener_label(listener)
         refs = listener.tls.certificates if listener.tls is not None else ()
         certificates = [object_id(ref.kind, ref.name) for ref in refs if ref.kind != INGRESS]
@@ -156,14 +156,14 @@ class Gateways:
             finding = replace(gateway.finding, level=None, because=gateway.id)
         else:
             finding = next(self._listener_errors(gateway, name, listener.port), Finding())
-        return Declared(LISTENER, name, finding, (gateway.id,), needs, details, gateway.name)
+        return DeclaredObject(LISTENER, name, finding, (gateway.id,), needs, details, gateway.name)
 
-    def _listener_errors(self, gateway: Declared, name: str, port: int) -> Iterator[Finding]:
+    def _listener_errors(self, gateway: DeclaredObject, name: str, port: int) -> Iterator[Finding]:
         evidence = self._evidence
         ready_proxies = [item for item in evidence.proxies_of(gateway.name) if item.ready]
         for proxy in ready_proxies:
             subject, location = (
-                f"listener {name} of the gateway {proxy.named}",
+                f"listener {name} of the gateway {proxy.display_name}",
                 {"service": gateway.name, "node": proxy.node},
             )
             if proxy.observations is not None and (error := proxy.observations.unbound.get(name)):
@@ -188,7 +188,9 @@ class Gateways:
                 text = f"listener {name} of the gateway {gateway.name} cannot be verified: {node} is not reporting"
                 yield unknown(text, f"check the agent's log on {node}", node=node)
 
-    def _attach(self, gateway: str, listener: Declared, attached: Mapping[tuple[str, str], Sequence[str]]) -> None:
+    def _attach(
+        self, gateway: str, listener: DeclaredObject, attached: Mapping[tuple[str, str], Sequence[str]]
+    ) -> None:
         ids = listener.details["Certificates"]
         names = covered_hosts(ids, self._certificates)
         for key, hosts in attached.items():
@@ -207,7 +209,7 @@ class Gateways:
 
     # Routes
 
-    def _route(self, kind: str, name: str, entry: Mapping[str, Any]) -> Declared:
+    def _route(self, kind: str, name: str, entry: Mapping[str, Any]) -> DeclaredObject:
         attachments = self._attached.get((kind, name), _Attachments())
         denials = (
             self._access.denial(gateway, service, f"{kind} {name}")
@@ -218,7 +220,7 @@ class Gateways:
             self._unbound(kind, name, attachments) or attachments.uncovered or next(filter(None, denials), Finding())
         )
         details = {"Hostnames": list(entry.get("Hostnames") or ())}
-        return Declared(kind, name, finding, tuple(attachments.listeners), needs_of(kind, entry), details)
+        return DeclaredObject(kind, name, finding, tuple(attachments.listeners), needs_of(kind, entry), details)
 
     def _unbound(self, kind: str, name: str, attached: _Attachments) -> Finding | None:
         """Return a finding if a route is not attached to one of its parents, or to any listener."""
@@ -246,7 +248,7 @@ def _is_down(party: Party) -> bool:
     return bool(party.agent or party.sidecar or party.failing)
 
 
-def _running(name: str, parties: Sequence[Party]) -> Finding:
+def _instances_finding(name: str, parties: Sequence[Party]) -> Finding:
     """Return a finding that reports how many of a gateway's instances are running."""
     if not parties:
         text = f"the gateway {name} is not running: no instance of it is registered"

@@ -70,7 +70,7 @@ def unknown(text: str, remedy: str, level: int | None = DEGRADED, **about: str) 
 
 
 @dataclass(frozen=True)
-class Declared:
+class DeclaredObject:
     """A declared object, before failures are propagated from other objects."""
 
     kind: str
@@ -88,7 +88,7 @@ class Declared:
         return object_id(self.kind, *((self.owner,) if self.owner else ()), self.name)
 
 
-def states_of(objects: Iterable[Declared]) -> list[ObjectState]:
+def states_of(objects: Iterable[DeclaredObject]) -> list[ObjectState]:
     """Return the states, sorted by ID.
 
     An object inherits the worst state of its dependencies. If all its parents have stopped, it inherits the first
@@ -115,11 +115,11 @@ def states_of(objects: Iterable[Declared]) -> list[ObjectState]:
     return [states[id] for id in sorted(states)]
 
 
-def _has_stopped(parent: Declared) -> bool:
+def _has_stopped(parent: DeclaredObject) -> bool:
     return parent.kind == LISTENER and parent.finding.state != WORKING
 
 
-def _own_state(item: Declared) -> ObjectState:
+def _own_state(item: DeclaredObject) -> ObjectState:
     finding = item.finding
     finding_fields = (finding.state, finding.cause, finding.text, finding.remedy, finding.because)
     return ObjectState(item.id, item.kind, item.name, *finding_fields, item.parents, item.needs, item.details)

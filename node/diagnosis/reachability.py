@@ -60,7 +60,7 @@ def unreachable(evidence: Evidence, known: Sequence[Problem]) -> Iterator[Proble
         if not probes:
             continue
         first, callers = probes[0], sorted({probe.caller.service for probe in probes})
-        callees = sorted({probe.callee.named for probe in probes})
+        callees = sorted({probe.callee.display_name for probe in probes})
         text = (
             f"calls from {named(callers)} cannot reach the sidecar of {named(callees)}: {first.result.text} from "
             f"{first.result.address}"

@@ -16,7 +16,7 @@ def services_of(kind: str, entry: Mapping[str, Any]) -> list[str]:
     """Return the services that an entry sends calls to."""
     if kind not in KINDS or not KINDS[kind].destination_fields:
         return []
-    return list(dict.fromkeys(KINDS[kind].references(_without_unweighted(entry))))
+    return list(dict.fromkeys(KINDS[kind].references(_drop_zero_weights(entry))))
 
 
 def needs_of(kind: str, entry: Mapping[str, Any]) -> tuple[str, ...]:
@@ -25,14 +25,14 @@ def needs_of(kind: str, entry: Mapping[str, Any]) -> tuple[str, ...]:
     return (*services, *dict.fromkeys(object_id(*key) for key in references_of_entry(kind, entry)))
 
 
-def _without_unweighted(value: Any) -> Any:
+def _drop_zero_weights(value: Any) -> Any:
     """Return a part of an entry without the destinations that get no traffic in a weighted split."""
     if isinstance(value, Mapping):
-        return {key: _without_unweighted(item) for key, item in value.items()}
+        return {key: _drop_zero_weights(item) for key, item in value.items()}
     if not isinstance(value, list | tuple):
         return value
     weighted = [item for item in value if isinstance(item, Mapping) and item.get("Weight")]
-    return [_without_unweighted(item) for item in weighted or value]
+    return [_drop_zero_weights(item) for item in weighted or value]
 
 
 def suggestion(name: str, known: Iterable[str]) -> str:

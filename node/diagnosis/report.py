@@ -15,7 +15,7 @@ from node.diagnosis.entries import jwt_providers, missing_entries, other_entries
 from node.diagnosis.evidence import Evidence
 from node.diagnosis.failures import Failure
 from node.diagnosis.gateways import Gateways
-from node.diagnosis.objects import FAILING, WORKING, Declared, ObjectState, failing, states_of
+from node.diagnosis.objects import FAILING, WORKING, DeclaredObject, ObjectState, failing, states_of
 from node.diagnosis.reachability import unreachable
 from node.diagnosis.services import services, upstreams
 from node.mesh.problems import INFO, STOPPED, Problem, find_problems, named, worst_first
@@ -51,7 +51,7 @@ def diagnose(evidence: Evidence) -> Report:
     access = Access(evidence)
     declared = _declared(evidence, access, known_problems)
     states = {state.id: state for state in states_of(declared.values())}
-    streaks = failures.sustained(evidence.proxies)
+    streaks = failures.sustained_streaks(evidence.proxies)
     sustained_failures = failures.failures(
         streaks, evidence.mesh.traffic["Pairs"], evidence.entries, evidence.mesh.now
     )
@@ -64,7 +64,7 @@ def diagnose(evidence: Evidence) -> Report:
     return Report(worst_first(problems), states_of(declared.values()), notes[:NOTES_MAX])
 
 
-def _declared(evidence: Evidence, access: Access, known: Sequence[Problem]) -> dict[str, Declared]:
+def _declared(evidence: Evidence, access: Access, known: Sequence[Problem]) -> dict[str, DeclaredObject]:
     by_id = {certificate.id: certificate for certificate in certificates(evidence)}
     for objects in (
         Gateways(evidence, access, dict(by_id)).objects(),
@@ -77,7 +77,7 @@ def _declared(evidence: Evidence, access: Access, known: Sequence[Problem]) -> d
     return by_id | {entry.id: entry for entry in other_entries(evidence, by_id)}
 
 
-def _merged(known: Sequence[Problem], declared: Iterable[Declared], access: Access) -> list[Problem]:
+def _merged(known: Sequence[Problem], declared: Iterable[DeclaredObject], access: Access) -> list[Problem]:
     """Merge the known problems with the findings of declared objects, so that each cause is listed once."""
     by_key: dict[tuple[str, ...], Problem] = {}
     denied_pairs = {(caller, item.service) for item in known if item.cause == "denied" for caller in item.callers}
@@ -151,7 +151,7 @@ def _add_failure(problems: list[Problem], failure: Failure, states: dict[str, Ob
     return True
 
 
-def _mark(declared: dict[str, Declared], failure: Failure) -> None:
+def _mark(declared: dict[str, DeclaredObject], failure: Failure) -> None:
     """Mark the subject of a failure as failing, if it is currently considered working."""
     item, problem = declared.get(failure.subject), failure.problem
     if item is not None and item.finding.state == WORKING:

@@ -100,13 +100,13 @@ def forwarded_target(url: Url, rule: GatewayRule, match: Match, backend: Backend
     """Return the path and query that a backend receives; None if the path would escape a rewrite's new prefix."""
     # Imported late: agents do not route requests.
     from proxy.http.errors import BadRequest
-    from proxy.http.rewrite import rewritten
+    from proxy.http.rewrite import rewrite_target
     from proxy.router.route import Destination, HeaderEdits, PlanRoute
 
     route = PlanRoute(Destination((), ResolverNode(""), "", backend.service, ""), HeaderEdits())
     route.add_gateway_rule(replace(rule.action, match=match), rule.filters, backend)
     try:
-        return rewritten(url.target.encode(), route.rewrites).decode(errors="replace")
+        return rewrite_target(url.target.encode(), route.rewrites).decode(errors="replace")
     except BadRequest:
         return None
 

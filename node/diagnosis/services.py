@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from node.diagnosis.access import Access
 from node.diagnosis.evidence import Evidence, ListenerKey, ProxyState
-from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, Declared, Finding, failing, object_id
+from node.diagnosis.objects import SERVICE, UPSTREAM, WORKING, DeclaredObject, Finding, failing, object_id
 from node.diagnosis.references import services_of, suggestion
 from node.mesh.older import Entries
 from node.mesh.parties import Reason, gateways_among
@@ -41,7 +41,7 @@ def _upstreams(proxies: Sequence[ProxyState]) -> Iterator[tuple[ProxyState, Upst
             )
 
 
-def upstreams(evidence: Evidence, access: Access) -> Iterator[Declared]:
+def upstreams(evidence: Evidence, access: Access) -> Iterator[DeclaredObject]:
     """Yield one object for each upstream of each service, however many instances have it."""
     grouped: dict[tuple[str, str], list[tuple[ProxyState, UpstreamState]]] = {}
     for proxy, upstream in _upstreams(evidence.proxies):
@@ -51,7 +51,7 @@ def upstreams(evidence: Evidence, access: Access) -> Iterator[Declared]:
         denials = (access.denial(source, service, f"the upstream {name} of {source}") for service in services)
         finding = next(filter(None, (*(_unusable(evidence, *row) for row in rows), *denials)), Finding())
         needs = tuple(object_id(SERVICE, service) for service in services)
-        yield Declared(UPSTREAM, name, finding, (object_id(SERVICE, source),), needs, owner=source)
+        yield DeclaredObject(UPSTREAM, name, finding, (object_id(SERVICE, source),), needs, owner=source)
 
 
 def blocked_upstream(key: ListenerKey, probe: ProbeResult) -> Reason:
@@ -62,7 +62,7 @@ def blocked_upstream(key: ListenerKey, probe: ProbeResult) -> Reason:
 
 
 def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
-    subject = f"the upstream {upstream.name} of {proxy.named}"
+    subject = f"the upstream {upstream.name} of {proxy.display_name}"
     if proxy.observations is not None and (error := proxy.observations.unbound.get(upstream.name)):
         remedy = "free the port, or give the upstream another one"
         return failing("port", f"{subject} is not listening: {error}", remedy, service=proxy.service, node=proxy.node)
@@ -79,7 +79,7 @@ def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) ->
     return None
 
 
-def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) -> Iterator[Declared]:
+def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) -> Iterator[DeclaredObject]:
     """Yield the services that have a sidecar or a dependent. ``problems``: the problems observed in traffic."""
     dependents = needed_services(evidence.entries, evidence.proxies)
     problem_by_service = {
@@ -103,20 +103,20 @@ def services(evidence: Evidence, access: Access, problems: Sequence[Problem]) ->
 
 def _service(
     evidence: Evidence, access: Access, name: str, users: Sequence[str], linked: Mapping[str, str]
-) -> Declared:
+) -> DeclaredObject:
     """Return a service's state. ``users`` describes its dependents; ``linked`` maps services to their gateways."""
     if evidence.proxies_of(name):
-        return Declared(SERVICE, name)
+        return DeclaredObject(SERVICE, name)
     endpoints = evidence.mesh_endpoints.get(name, ())
     exists = name in evidence.services or stored_destination(evidence.entries.get(("service-defaults", name)))
     gateways = gateways_among(endpoints, name) or ([linked[name]] if name in linked else [])
     if exists and gateways:
         ids = tuple(object_id(TERMINATING_GATEWAY.name, gateway) for gateway in gateways)
-        return Declared(SERVICE, name, needs=ids, details={"External": True})
+        return DeclaredObject(SERVICE, name, needs=ids, details={"External": True})
     if exists and endpoints:
-        return Declared(SERVICE, name)
+        return DeclaredObject(SERVICE, name)
     if chain_kinds := access.chain_entries(name):
-        return Declared(SERVICE, name, needs=tuple(object_id(kind, name) for kind in chain_kinds))
+        return DeclaredObject(SERVICE, name, needs=tuple(object_id(kind, name) for kind in chain_kinds))
     needed_by = f"it is needed by {named(users)}"
     # Calls are known to fail only if a route or upstream has no other destination. A failover target may be unused.
     level = STOPPED if name in access.sole_targets else DEGRADED
@@ -127,10 +127,10 @@ def _service(
             first = instances[0]
             start = f"on {first.node.node}: lictor connect -service-id {shlex.quote(first.service.id)}"
             remedy = f"{start}; if it is an external service, add it to a terminating-gateway entry"
-        return Declared(SERVICE, name, failing("sidecar", text, remedy, level, service=name))
+        return DeclaredObject(SERVICE, name, failing("sidecar", text, remedy, level, service=name))
     create = f"start {name} with its sidecar"
     if name in linked:
         create = f"register {name} in the catalog or set a Destination in its service-defaults"
     remedy = f"{suggestion(name, evidence.services)}{create}, or remove the reference"
     text = f"{name} is not registered, so it has no instance; {needed_by}"
-    return Declared(SERVICE, name, failing("not-registered", text, remedy, level, service=name))
+    return DeclaredObject(SERVICE, name, failing("not-registered", text, remedy, level, service=name))

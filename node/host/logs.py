@@ -102,7 +102,7 @@ class RecentLogs(logging.Handler):
 
 
 RECENT_LINES, RECENT_CHARS = 1000, 2000
-recent = RecentLogs()
+recent_logs = RecentLogs()
 
 
 def setup_logging(level: str) -> None:
@@ -111,8 +111,8 @@ def setup_logging(level: str) -> None:
     handler.setLevel(getattr(logging, level.upper()))  # the root level may be lower while a client streams the log
     handler.setFormatter(KeyValueFormatter())
     root = logging.getLogger()
-    recent.setLevel(handler.level)
-    root.handlers[:] = [handler, recent]
+    recent_logs.setLevel(handler.level)
+    root.handlers[:] = [handler, recent_logs]
     set_log_level(level)
     # aiohttp warns of connections that our own shutdown closes.
     logging.getLogger("aiohttp.access").setLevel(logging.ERROR)

@@ -344,7 +344,7 @@ class _Stream:
             unsupported = (
                 "audit mode cannot report calls with this bootstrap; regenerate it (lictor connect envoy -bootstrap)"
             )
-        if ignored := self._feed.rules:
+        if ignored := self._feed.active_rule_names:
             ignored = (
                 f"{ignored}: not applied, because rate limits, fault injection and mirroring require a Lictor sidecar"
             )

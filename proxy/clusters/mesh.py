@@ -48,7 +48,7 @@ class MeshCluster(Cluster):
         so that its calls in flight can finish. It is returned later if the agent reports it as deregistered. Gateways
         that drain after deregistration are not returned either.
         """
-        before, self._spec = self._spec, spec
+        previous_spec, self._spec = self._spec, spec
         self._source = me.service if me is not None else ""
         if spec is not None:
             self.settings = UpstreamSettings(spec.config, me, http=spec.protocol in HTTP_PROTOCOLS)
@@ -61,7 +61,7 @@ class MeshCluster(Cluster):
         self._configure_balancers(list(changed), me)
         removed_keys = {key_of(endpoint) for endpoint in (spec.deregistered if spec is not None else ())}
         for id, current in changed.items():
-            removed_keys.update(self._update_target(id, current, before))
+            removed_keys.update(self._update_target(id, current, previous_spec))
         self.balancer = self.balancers[next(iter(endpoints))] if endpoints else Balancer(random.random)
         self.keys = frozenset().union(*[balancer.instances for balancer in self.balancers.values()])
         return {
@@ -94,7 +94,7 @@ class MeshCluster(Cluster):
         return UpstreamSettings(spec.overrides[target.service], me, http=spec.protocol in HTTP_PROTOCOLS)
 
     def _update_target(
-        self, id: str, endpoints: tuple[Endpoint, ...] | None, before: SidecarUpstream | None
+        self, id: str, endpoints: tuple[Endpoint, ...] | None, previous_spec: SidecarUpstream | None
     ) -> list[Key]:
         """Set a target's endpoints, or remove the target if they are None; return instances that no longer exist."""
         spec = self._spec
@@ -102,9 +102,9 @@ class MeshCluster(Cluster):
             balancer = self.balancers.pop(id)
             return list(balancer.instances) if spec is None or not spec.service else []
         removed_keys = [instance.key for instance in self.balancers[id].update(endpoints, monotonic())]
-        if spec is None or spec.error or (before is not None and before.loopback_port):
+        if spec is None or spec.error or (previous_spec is not None and previous_spec.loopback_port):
             return []
-        old_plan, plan = before.plan if before is not None else None, _plan_of(spec)
+        old_plan, plan = previous_spec.plan if previous_spec is not None else None, _plan_of(spec)
         return (
             removed_keys if old_plan is None or plan is None or old_plan.targets.get(id) == plan.targets[id] else []
         )

@@ -99,5 +99,5 @@ async def _rejection(reader: asyncio.StreamReader) -> tuple[int, str]:
     while data := await reader.read(READ_BYTES):
         for kind, _, payload in parser.feed(data):
             if kind in (frames.REFUSE, frames.RESET, frames.GOAWAY):
-                return frames.decode_coded(payload)
+                return frames.decode_code_and_reason(payload)
     raise ConnectionResetError("it closed the connection right after the handshake")

@@ -304,7 +304,7 @@ class SessionPool:
                 handshake = handshake._replace(
                     identity=msgspec.structs.replace(handshake.identity, instance=hop.instance)
                 )
-            validity = self._check(handshake, hop)
+            validity = self._verify_peer(handshake, hop)
             if key not in self._peers:
                 raise ConnectFailed("gone", f"{key.instance} left the catalog during the handshake")
         except (BadCertificate, ConnectFailed):
@@ -343,7 +343,7 @@ class SessionPool:
         self._metrics.count("lictor_sessions_opened_total", direction="outbound")
         return session
 
-    def _check(self, handshake: HandshakeResult, hop: NextHop) -> Validity:
+    def _verify_peer(self, handshake: HandshakeResult, hop: NextHop) -> Validity:
         """Verify the peer, and return the validity period of its chain.
 
         Raises :class:`BadCertificate` unless the peer is the expected next hop, not revoked, and currently trusted.

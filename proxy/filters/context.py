@@ -57,7 +57,7 @@ class FilterContext:
     """Set if the clients are outside the mesh."""
     authorizer: RequestAuthorizer | None = None
     """Set if the clients are mesh services, whose requests need an intention."""
-    exposed: Callable[[str], bool] | None = None
+    is_exposed: Callable[[str], bool] | None = None
     """Returns whether a path is exposed. Set only at a port without mTLS."""
     router: Router | None = None
     """Set if requests are routed to the mesh."""

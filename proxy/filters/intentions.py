@@ -44,7 +44,7 @@ class IntentionsFilter(Filter):
         if decision.edit is not None:
             exchange.headers = decision.edit.headers(exchange.headers)
         exchange.target = exchange.authorized_target = _forwarded_target(exchange.target, request, decision)
-        exchange.verified = request
+        exchange.verified_request = request
         return None
 
     def allows_trailer(self, exchange: Exchange, name: bytes) -> bool:
@@ -52,7 +52,7 @@ class IntentionsFilter(Filter):
 
     def on_policy_change(self, exchange: Exchange) -> LocalReply | None:
         """Authorize again. If permissions now match on paths, the app must have received the normalized target."""
-        request, sent_target = exchange.verified, exchange.authorized_target
+        request, sent_target = exchange.verified_request, exchange.authorized_target
         if request is None:
             return None
         request.in_flight = True

@@ -19,7 +19,7 @@ class JwtFilter(Filter):
     """Rejects requests without a valid token."""
 
     def __init__(self, context: FilterContext, jwt_verifier: JwtVerifier) -> None:
-        self._tokens = jwt_verifier
+        self._verifier = jwt_verifier
         self._router = context.router
         self._on_rejected = context.on_rejected
 
@@ -32,8 +32,8 @@ class JwtFilter(Filter):
                 self._verify_other_methods(exchange)
             if not route.jwt:
                 return None
-            request = exchange.verified = exchange.request()
-            edit = self._tokens.verify(request, route.jwt)
+            request = exchange.verified_request = exchange.request()
+            edit = self._verifier.verify(request, route.jwt)
         except JwtRejected as error:
             if error.wait is not None:
                 return pause_for_keys(error.wait, partial(self.on_request, exchange))
@@ -51,7 +51,7 @@ class JwtFilter(Filter):
         """
         routing = self._router.routing if self._router is not None else None
         if routing is not None and routing.by_method and (required := routing.jwt_of_other_methods(exchange)):
-            self._tokens.verify(exchange.request(), required)
+            self._verifier.verify(exchange.request(), required)
 
 
 def build(context: FilterContext) -> Filter | None:

@@ -6,7 +6,7 @@ from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
-from proxy.http.rewrite import rewritten
+from proxy.http.rewrite import rewrite_target
 from proxy.message.local_reply import LocalReply
 
 
@@ -19,7 +19,7 @@ class PathRewriteFilter(Filter):
             exchange.headers = exchange.headers.with_host(route.host_rewrite)
         if route is not None and route.rewrites:
             try:
-                exchange.target = rewritten(exchange.target, route.rewrites)
+                exchange.target = rewrite_target(exchange.target, route.rewrites)
             except BadRequest as error:
                 return error.reply()
         return None

@@ -6,7 +6,7 @@ from proxy.filters.context import FilterContext
 from proxy.http.errors import BadRequest
 from proxy.http.exchange import Exchange
 from proxy.http.pipeline import Filter
-from proxy.http.rewrite import rewritten
+from proxy.http.rewrite import rewrite_target
 from proxy.message.headers import headers_of
 from proxy.message.local_reply import REDIRECT, LocalReply
 from raftstate.model.plan import Redirect
@@ -44,7 +44,7 @@ class RedirectFilter(Filter):
         if route is None or route.redirect is None:
             return None
         try:
-            target = rewritten(exchange.target, route.rewrites)
+            target = rewrite_target(exchange.target, route.rewrites)
         except BadRequest as error:
             return error.reply()
         url = location(route.redirect, exchange.scheme, exchange.headers.first(b"host") or b"", target)

@@ -22,7 +22,7 @@ _AMBIGUOUS_ROUTE: Final = LocalReply(
     400,
     BAD_REQUEST,
     "the request could also match a route with another JWT requirement or other access rules: send it without "
-    "path parameters, needless escapes, or repeated headers and query parameters",
+    "path parameters, unnecessary percent-encoding, or repeated headers and query parameters",
 )
 _OVERRIDE: Final = LocalReply(
     403, METHOD_OVERRIDE_DENIED, "the route does not allow the method that the request's method-override header names"
@@ -51,9 +51,9 @@ class RouteFilter(Filter):
                 return LocalReply(400, BAD_REQUEST, f"{problem}, {AMBIGUITY_ADVICE}")
         route = routing.request(exchange)
         exchange.route = route
-        if routing.guarded and routing.by_values:
+        if routing.restricts_access and routing.matches_headers_or_query:
             exchange.keep_trailers = False
-        if routing.guarded and route.service and routing.bypasses_restriction(exchange, route):
+        if routing.restricts_access and route.service and routing.bypasses_restriction(exchange, route):
             return _AMBIGUOUS_ROUTE
         if routing.by_method and route.service and not routing.allows_overrides(exchange, route):
             return _OVERRIDE if overriding_methods(exchange.method_name, exchange.headers) else _HEAD_AS_GET

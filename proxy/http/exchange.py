@@ -73,13 +73,13 @@ class Exchange(RequestView):
         self.trace: RequestTrace | None = None
         self.instance = ""
         """The instance of the last attempt."""
-        self.verified: Request | None = None
+        self.verified_request: Request | None = None
         """The request as checked by intentions or a route's JWT requirement, including its token and claims."""
         self.authorized_target = b""
         """The request target that intentions allowed."""
         self.counted_client: str | None = None
         """The client against whose concurrency limit the request counts."""
-        self.paused: asyncio.Future[LocalReply | None] | None = None
+        self.pause_future: asyncio.Future[LocalReply | None] | None = None
         """The result that a paused filter is waiting for."""
         self.status = 0
         """The response's status; 0 until it has started, and for a request that was aborted."""
@@ -103,7 +103,7 @@ class Exchange(RequestView):
 
     def request(self) -> Request:
         """Return the request for policy checks: :attr:`verified` if set, otherwise the request as edited so far."""
-        return self.verified or Request(self.method_name, self.target.decode("latin-1"), self.headers)
+        return self.verified_request or Request(self.method_name, self.target.decode("latin-1"), self.headers)
 
     def record_attempt(self, key: Key) -> None:
         """Record that the request is sent to this instance."""

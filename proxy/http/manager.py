@@ -43,7 +43,7 @@ class DownstreamConnection(Protocol):
         It is blocked if the client has yet to send a fixed-length body or to read the response.
         """
 
-    def bytes_moved(self) -> int:
+    def bytes_transferred(self) -> int:
         """Return how many bytes the client has sent and read."""
 
     def drain(self) -> None:

@@ -108,7 +108,7 @@ class Pipeline:
 
     def wait(self, exchange: Exchange, pause: Pause, resume: Resume) -> None:
         """Call ``resume`` once the remaining filters have run, unless the exchange ends first."""
-        paused = exchange.paused = asyncio.ensure_future(pause.outcome)
+        paused = exchange.pause_future = asyncio.ensure_future(pause.outcome)
         paused.add_done_callback(partial(self._continue, exchange, pause.next_filter, resume))
 
     def _continue(
@@ -117,9 +117,9 @@ class Pipeline:
         if done.cancelled():
             return
         error = done.exception()
-        if exchange.paused is not done:
+        if exchange.pause_future is not done:
             return
-        exchange.paused = None
+        exchange.pause_future = None
         if error is not None:
             log.error("a filter failed, so the request is rejected", exc_info=error)
             resume(exchange, _FAILED)
@@ -165,9 +165,9 @@ class Pipeline:
 
     def on_end(self, exchange: Exchange, now: float) -> None:
         """Count the finished exchange, and report it to the filters."""
-        paused = exchange.paused
+        paused = exchange.pause_future
         if paused is not None:
-            exchange.paused = None
+            exchange.pause_future = None
             paused.cancel()
         exchange.seconds = now - exchange.started
         counters = exchange.client.counters

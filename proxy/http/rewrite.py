@@ -7,7 +7,7 @@ from proxy.http.route import PrefixRewrite
 from proxy.matching.path_interpretations import escapes_prefix
 
 
-def rewritten(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bytes:
+def rewrite_target(target: bytes, rewrites: tuple[PrefixRewrite, ...]) -> bytes:
     """Return a request target after the rewrites. Raises :class:`BadRequest` if it would escape a new prefix."""
     if not rewrites or target[:1] != b"/":
         return target

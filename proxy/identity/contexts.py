@@ -138,7 +138,7 @@ def _context(protocol: int, path: str, roots_pem: Sequence[str], alpn: Sequence[
     context.options |= ssl.OP_NO_TICKET  # in TLS 1.3, this selects stateful tickets
     if protocol == ssl.PROTOCOL_TLS_SERVER:
         context.num_tickets = 1  # each resumed connection gets a new ticket
-    _prefer_short_keys(context)
+    _prefer_aes_128(context)
     context.load_verify_locations(cadata="\n".join(roots_pem))
     context.load_cert_chain(path)
     if alpn:
@@ -146,7 +146,7 @@ def _context(protocol: int, path: str, roots_pem: Sequence[str], alpn: Sequence[
     return context
 
 
-def _prefer_short_keys(context: Any) -> None:
+def _prefer_aes_128(context: Any) -> None:
     """Prefer AES-128 among the cipher suites that OpenSSL's configuration allows (Python 3.15 and later).
 
     It uses less CPU than AES-256, OpenSSL's default.
@@ -156,20 +156,22 @@ def _prefer_short_keys(context: Any) -> None:
         context.set_ciphersuites(":".join(sorted(suites, key=lambda name: "AES_128_GCM" not in name)))
 
 
-def handshake_result(ssl_object: ssl.SSLObject | ssl.SSLSocket, presented: Sequence[bytes] = ()) -> HandshakeResult:
+def handshake_result(
+    ssl_object: ssl.SSLObject | ssl.SSLSocket, original_chain: Sequence[bytes] = ()
+) -> HandshakeResult:
     """Return the result of a finished handshake. Raises :class:`BadCertificate`.
 
-    ``presented`` is the chain from a resumed session's full handshake. OpenSSL keeps the certificate, but a client
-    session that Python has copied lacks the intermediates.
+    ``original_chain`` is the chain from a resumed session's full handshake. OpenSSL keeps the certificate, but a
+    client session that Python has copied lacks the intermediates.
     """
     der = ssl_object.getpeercert(binary_form=True)
     if not der:
         raise BadCertificate("no-certificate", "peer presented no certificate")
     resumed = bool(ssl_object.session_reused)
-    if resumed and presented:
-        if presented[0] != der:
+    if resumed and original_chain:
+        if original_chain[0] != der:
             raise BadCertificate("wrong-identity", "the resumed session is not the one that was offered")
-        chain = tuple(presented)
+        chain = tuple(original_chain)
     else:
         chain = (der, *_sent_chain(ssl_object)[1:])
     return HandshakeResult(identity_of(der), chain, ssl_object.selected_alpn_protocol() or "", resumed)

@@ -120,7 +120,7 @@ def host_name(host: str) -> str:
     return host.partition(":")[0].rstrip(".").lower()
 
 
-class _Loaded:
+class _LoadedCertificate:
     """A loaded certificate."""
 
     __slots__ = ("_pem", "auto_renewed", "context", "key_type", "lifetime_s", "names", "not_after_s", "warn_at_s")
@@ -208,11 +208,11 @@ class IngressCertificates:
         tls: ListenerTls,
         alpn: Sequence[str],
         ticket_keys: bytes = b"",
-        before: IngressCertificates | None = None,
+        previous: IngressCertificates | None = None,
     ) -> None:
         """Load the certificates, skipping unusable ones with a warning.
 
-        For ``ticket_keys``, see :func:`~proxy.identity.ticket_keys.share_tickets`. ``before`` is the listener's
+        For ``ticket_keys``, see :func:`~proxy.identity.ticket_keys.share_tickets`. ``previous`` is the listener's
         previous set, whose unchanged certificates are reused.
         """
         self._tls, self._alpn, self._ticket_keys = tls, tuple(alpn), ticket_keys
@@ -223,8 +223,8 @@ class IngressCertificates:
         self._file_errors: dict[str, str] = {}
         self._reload_errors: list[str] = []
         """Why the changed files on disk are not being served yet."""
-        self._selector: _Selector = _Selector(self) if before is None else before._selector
-        self._loaded = before._still_valid(self) if before is not None else {}
+        self._selector: _Selector = _Selector(self) if previous is None else previous._selector
+        self._loaded = previous._still_valid(self) if previous is not None else {}
         for item in [certificate for certificate in tls.certificates if certificate not in self._loaded]:
             try:
                 self._loaded[item] = _read(item, tls, alpn, ticket_keys)
@@ -241,7 +241,7 @@ class IngressCertificates:
             name: at for at, cert in reversed(list(enumerate(self._served))) for name in cert.names
         }
         self._alternatives = _alternatives(self._served)
-        self._combined: dict[tuple[_Loaded, ...], ssl.SSLContext] = {}
+        self._combined: dict[tuple[_LoadedCertificate, ...], ssl.SSLContext] = {}
         self._selector.certificates = self
 
     def use_ticket_keys(self, keys: bytes) -> None:
@@ -251,10 +251,12 @@ class IngressCertificates:
             for cert in self._served:
                 share_tickets(cert.context, keys)
 
-    def _still_valid(self, after: IngressCertificates) -> dict[ListenerCertificate, _Loaded]:
-        """Return the loaded certificates that the new set ``after`` can reuse: same settings, and unchanged files."""
-        settings = [(replace(item._tls, certificates=()), item._alpn, item._ticket_keys) for item in (self, after)]
-        changed_paths = {path for path, stamp in after._files.items() if self._files.get(path) != stamp}
+    def _still_valid(self, successor: IngressCertificates) -> dict[ListenerCertificate, _LoadedCertificate]:
+        """Return the loaded certificates that ``successor`` can reuse: same settings, and unchanged files."""
+        settings = [
+            (replace(item._tls, certificates=()), item._alpn, item._ticket_keys) for item in (self, successor)
+        ]
+        changed_paths = {path for path, stamp in successor._files.items() if self._files.get(path) != stamp}
         if settings[0] != settings[1] or _ca_file(self._tls) in changed_paths:
             return {}
         return {
@@ -303,7 +305,7 @@ class IngressCertificates:
             connection.selected = self, index
         connection.context = self._context_for(connection.server_name, self._served[index])
 
-    def _context_for(self, name: str, first: _Loaded) -> ssl.SSLContext:
+    def _context_for(self, name: str, first: _LoadedCertificate) -> ssl.SSLContext:
         """Return a context with a name's certificates of all key types. OpenSSL picks one for the client."""
         if name not in self._index_by_name:
             wildcard = "*." + name.partition(".")[2]
@@ -316,7 +318,7 @@ class IngressCertificates:
             self._combined[group] = self._combine(group)
         return self._combined[group]
 
-    def _combine(self, group: Sequence[_Loaded]) -> ssl.SSLContext:
+    def _combine(self, group: Sequence[_LoadedCertificate]) -> ssl.SSLContext:
         try:
             context = _context(self._tls, self._alpn)
         except BadIngressCertificate:
@@ -359,9 +361,9 @@ class IngressCertificates:
         return {path: file_stamp(path) for path in (*paths, _ca_file(self._tls)) if path}
 
 
-def _alternatives(certificates: Sequence[_Loaded]) -> dict[str, list[_Loaded]]:
+def _alternatives(certificates: Sequence[_LoadedCertificate]) -> dict[str, list[_LoadedCertificate]]:
     """Return each name's alternatives to its first certificate: one certificate for each other key type."""
-    by_name: dict[str, dict[x509.ObjectIdentifier, _Loaded]] = {}
+    by_name: dict[str, dict[x509.ObjectIdentifier, _LoadedCertificate]] = {}
     for certificate in certificates:
         for name in certificate.names:
             by_name.setdefault(name, {}).setdefault(certificate.key_type, certificate)
@@ -386,11 +388,13 @@ def _ca_file(tls: ListenerTls) -> str:
     return tls.client_validation.ca_file if tls.client_validation is not None else ""
 
 
-def _read(source: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes) -> _Loaded:
+def _read(
+    source: ListenerCertificate, tls: ListenerTls, alpn: Sequence[str], ticket_keys: bytes
+) -> _LoadedCertificate:
     label = f"the certificate {source.certificate}" if source.from_files else "a certificate"
     try:
         chain, key = (_content(source, part) for part in (source.certificate, source.private_key))
-        return _Loaded(chain, key, tls, alpn, ticket_keys, auto_renewed=source.mesh_issued)
+        return _LoadedCertificate(chain, key, tls, alpn, ticket_keys, auto_renewed=source.mesh_issued)
     except OSError as error:
         if isinstance(error, ssl.SSLError):
             raise BadIngressCertificate(f"{label} cannot be loaded: {_load_error(error)}") from None

@@ -138,19 +138,19 @@ class SessionCache:
         source: SessionSource,
         chain_der: tuple[bytes, ...],
         until_s: float,
-        before: CachedSession | None,
+        resumed_session: CachedSession | None,
     ) -> None:
-        """Expect a session from a new connection. ``before``: the session that it resumed."""
+        """Expect a session from a new connection. ``resumed_session``: the session that it resumed."""
         peer = self._peers.get(cache_key)
         if peer is None:
             peer = self._peers[cache_key] = _PeerSessions()
             if len(self._peers) > MAX_PEERS:
                 self._peers.popitem(last=False)
         self._peers.move_to_end(cache_key)
-        if before is not None:
+        if resumed_session is not None:
             peer.failed = 0
         if max(peer.ticketless, peer.failed) < TICKETLESS_CONNECTIONS_MAX and len(peer.live) < SESSIONS_PER_PEER:
-            since_s = before.origin.since_s if before is not None else self._monotonic()
+            since_s = resumed_session.origin.since_s if resumed_session is not None else self._monotonic()
             peer.live[source] = Origin(chain_der, since_s, until_s)
 
     def ended(self, cache_key: CacheKey, source: SessionSource) -> None:

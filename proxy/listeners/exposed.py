@@ -71,7 +71,7 @@ class _Listener:
             dial_timeout_s=self._service.connect_timeout_s,
         )
         context = FilterContext(
-            self.http.options.service, exposed=self._exposes, claim_headers=self._config.claim_headers
+            self.http.options.service, is_exposed=self._exposes, claim_headers=self._config.claim_headers
         )
         self.http.pipeline = build_pipeline(context)
 

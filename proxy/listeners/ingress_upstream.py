@@ -111,7 +111,7 @@ class IngressUpstream(Upstream):
         return self.router.routing.gateway_match(request) if self.router.routing is not None else None
 
     def _displaced_from(self, request: RequestView) -> str:
-        return self._history.displaced_from(request, time.monotonic())
+        return self._history.changed_route_for(request, time.monotonic())
 
     def traffic_total(self) -> int:
         """Return a total that grows with successful requests or the bytes of TCP clients, but not with probes."""

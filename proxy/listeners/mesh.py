@@ -185,7 +185,7 @@ class MeshListener:
                 self._failed_sources.add(source)
         pair = {"source": source, "destination": me.service if me is not None else ""}
         self._metrics.count("lictor_handshake_failures_total", direction="inbound", **pair, cause=cause)
-        line = f"public listener closed a connection from {address}: {text}"
+        line = f"mesh listener closed a connection from {address}: {text}"
         if cause == "closed":  # `lictor check` and monitoring probes disconnect like this
             log.debug("%s", line)
         else:

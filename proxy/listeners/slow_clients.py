@@ -89,4 +89,4 @@ def _waits_since(connection: HttpAppConnection, since: float) -> bool:
 
 def _bytes_transferred(connection: HttpAppConnection) -> int:
     codec = connection.codec
-    return codec.bytes_moved() if codec is not None else 0
+    return codec.bytes_transferred() if codec is not None else 0

@@ -36,13 +36,13 @@ class SocketStore:
 
     def __init__(
         self,
-        found: Mapping[str, socket.socket] | None = None,
+        inherited: Mapping[str, socket.socket] | None = None,
         keep: Keep = lambda name, sock: None,
         forget: Callable[[str], None] = lambda name: None,
     ) -> None:
-        """``found``: the inherited sockets, by name. ``keep`` and ``forget`` notify a service manager."""
-        self._inherited = dict(found or {})
-        self.inherited = bool(found)
+        """``inherited`` maps names to sockets. ``keep`` and ``forget`` notify a service manager."""
+        self._inherited = dict(inherited or {})
+        self.inherited = bool(inherited)
         """Whether there was a previous process.
 
         If so, no connection is accepted until the configuration is complete. Meanwhile, clients wait in the backlog

@@ -146,13 +146,13 @@ class MuxStream:
     def refuse(self, code: int, text: str) -> None:
         """Refuse the stream. Call this only if none of its data has reached the app."""
         if not self.closed:
-            self._core.send_control(frames.coded(frames.REFUSE, self.id, code, text))
+            self._core.send_control(frames.frame_with_code(frames.REFUSE, self.id, code, text))
             self._core.remove_stream(self)
 
     def reset(self, code: int, text: str) -> None:
         """Drop both directions and notify the other side. The peer channel is not called."""
         if not self.closed:
-            self._core.send_control(frames.coded(frames.RESET, self.id, code, text))
+            self._core.send_control(frames.frame_with_code(frames.RESET, self.id, code, text))
             self._core.remove_stream(self)
 
     # Used by the core
@@ -377,7 +377,7 @@ class MuxCore:
         """
         if not self.draining:
             self.draining, self._accepts_in_flight = True, accept_in_flight
-            self.send_control(frames.coded(frames.GOAWAY, 0, code, text))
+            self.send_control(frames.frame_with_code(frames.GOAWAY, 0, code, text))
             self.ping()
             self._goaway_ping = self.pings
 
@@ -461,20 +461,20 @@ class MuxCore:
         elif kind == frames.FIN:
             stream.on_fin()
         elif kind == frames.RESET:
-            code, text = frames.decode_coded(payload)
+            code, text = frames.decode_code_and_reason(payload)
             peer = stream.peer
             self.remove_stream(stream)
             reason = f"{frames.CODE_NAMES.get(code, code)}: {text}"
             # The app may go down after the stream was accepted, but before any data reached it.
             peer.abort(StreamRefused(code, reason) if code == frames.APP_DOWN else StreamClosed(reason))
         elif self._acceptor is not None or stream.accepted:
-            raise MuxError(f"admission frame {kind} out of place on stream {stream_id}")
+            raise MuxError(f"unexpected admission frame {kind} on stream {stream_id}")
         elif kind == frames.ACCEPT:
             stream.accepted = True
             if stream.owner is not None:
                 stream.owner.stream_accepted(stream)
         else:
-            code, text = frames.decode_coded(payload)
+            code, text = frames.decode_code_and_reason(payload)
             owner, stream.owner = stream.owner, None
             self.remove_stream(stream)
             if owner is not None:
@@ -491,11 +491,13 @@ class MuxCore:
         except UnicodeDecodeError as error:
             raise MuxError("service name in OPEN is not UTF-8") from error
         if self.draining and (not self._accepts_in_flight or self.goaway_acknowledged):
-            self.send_control(frames.coded(frames.REFUSE, stream_id, frames.DRAINING, "sidecar is draining"))
+            self.send_control(
+                frames.frame_with_code(frames.REFUSE, stream_id, frames.DRAINING, "sidecar is draining")
+            )
         elif len(self.streams) >= self.max_streams or self.memory.is_low:
             full = len(self.streams) >= self.max_streams
             text = f"session has {self.max_streams} streams already" if full else "sidecar's buffers are nearly full"
-            self.send_control(frames.coded(frames.REFUSE, stream_id, frames.TOO_MANY, text))
+            self.send_control(frames.frame_with_code(frames.REFUSE, stream_id, frames.TOO_MANY, text))
         else:
             stream = MuxStream(self, stream_id, service, NO_PEER, None)
             self.streams[stream_id] = stream
@@ -510,7 +512,7 @@ class MuxCore:
             self.pongs += 1
             self.on_pong()
         else:
-            frames.decode_coded(payload)
+            frames.decode_code_and_reason(payload)
             self.going_away = True
             self.wake()
 

@@ -93,7 +93,7 @@ def window(stream_id: int, credit: int) -> bytes:
     return _pack_header(WINDOW << 24 | 4, stream_id) + _U32.pack(credit)
 
 
-def coded(kind: int, stream_id: int, code: int, text: str) -> bytes:
+def frame_with_code(kind: int, stream_id: int, code: int, text: str) -> bytes:
     """Return a REFUSE, RESET or GOAWAY frame; the text is truncated to fit."""
     payload = bytes((code,)) + text.encode()[: MAX_CONTROL_BYTES - 1]
     return frame(kind, stream_id, payload)
@@ -107,7 +107,7 @@ def decode_window(payload: bytes | memoryview) -> int:
     return credit
 
 
-def decode_coded(payload: bytes | memoryview) -> tuple[int, str]:
+def decode_code_and_reason(payload: bytes | memoryview) -> tuple[int, str]:
     """Return code and text of a REFUSE, RESET or GOAWAY payload. Raises :class:`MuxError`."""
     if not payload:
         raise MuxError("REFUSE, RESET or GOAWAY without a code")

@@ -112,7 +112,7 @@ def _reassembled(data: bytes) -> bytes | None:
     try:
         for _ in range(RECORDS_MAX):
             if records.number(1) != _HANDSHAKE:
-                raise BadClientHello("it does not speak TLS")
+                raise BadClientHello("the client did not start a TLS handshake")
             records.read(2)
             if (length := records.number(2)) > MESSAGE_BYTES_MAX:
                 break

@@ -43,7 +43,6 @@ class TlsTransport(TransportProtocol):
         "_handshake_step",
         "_in_handshake",
         "_incoming",
-        "_missing",
         "_object",
         "_on_handshake_done",
         "_on_hello",
@@ -51,6 +50,7 @@ class TlsTransport(TransportProtocol):
         "_peer_ended",
         "_protocol",
         "_read_ciphertext",
+        "_record_bytes_missing",
         "_server",
         "_tcp",
         "_wrote_eof",
@@ -98,7 +98,7 @@ class TlsTransport(TransportProtocol):
         )
         """The result for :meth:`handshake`, which may be called later; None once that method has raised."""
         self._closing = False
-        self._missing = _UNKNOWN
+        self._record_bytes_missing = _UNKNOWN
         """Bytes needed to complete the partial record that OpenSSL holds; 0 if it holds none."""
         self._peer_ended = self._wrote_eof = False
         self._close_timer: asyncio.TimerHandle | None = None
@@ -185,12 +185,12 @@ class TlsTransport(TransportProtocol):
         at_eof = False
         size = len(data)
         try:
-            if size > 5 and data[3] << 8 | data[4] == size - 5 and not self._missing:
+            if size > 5 and data[3] << 8 | data[4] == size - 5 and not self._record_bytes_missing:
                 # Exactly one record, by its length field (RFC 8446, section 5.1), which bounds the plaintext.
                 self._feed(data)
                 plaintext = self._decrypt(size)
                 at_eof = not plaintext
-            elif self._missing != _UNKNOWN:
+            elif self._record_bytes_missing != _UNKNOWN:
                 plaintext, at_eof = self._decrypt_records(data)
             else:
                 plaintext, at_eof = self._decrypt_any(data)
@@ -216,7 +216,7 @@ class TlsTransport(TransportProtocol):
         view, at, size = memoryview(data), 0, len(data)
         pieces: list[bytes] = []
         while at < size:
-            missing = self._missing
+            missing = self._record_bytes_missing
             if not missing:
                 if size - at >= _HEADER_BYTES:
                     missing = _HEADER_BYTES + (data[at + 3] << 8 | data[at + 4])
@@ -228,7 +228,7 @@ class TlsTransport(TransportProtocol):
             count = min(missing, size - at)
             self._feed(view[at : at + count])
             at += count
-            self._missing = missing - count
+            self._record_bytes_missing = missing - count
             if count == missing:
                 try:
                     plaintext = self._decrypt(RECORD_BYTES)
@@ -244,7 +244,7 @@ class TlsTransport(TransportProtocol):
 
     def _decrypt_any(self, data: bytes | memoryview) -> tuple[bytes, bool]:
         """As :meth:`_decrypt_records`, when the position of the next record is unknown."""
-        self._missing = _UNKNOWN
+        self._record_bytes_missing = _UNKNOWN
         self._feed(data)
         pieces: list[bytes] = []
         try:
@@ -255,7 +255,7 @@ class TlsTransport(TransportProtocol):
                 pieces.append(plaintext)
                 if not self._incoming.pending:
                     break
-            self._missing = 0
+            self._record_bytes_missing = 0
         except ssl.SSLWantReadError:
             self._send()
         except ssl.SSLZeroReturnError:

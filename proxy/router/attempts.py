@@ -55,7 +55,7 @@ class Attempts:
         """The instance of the current attempt."""
         self.number = 0
         """Identifies the current attempt."""
-        self.reached = False
+        self.was_sent = False
         """Whether the request was ever sent to an instance."""
         self.queued: QueuedRequest | None = None
         """Set while the request waits for a connection slot."""
@@ -251,12 +251,12 @@ class Attempts:
             return LocalReply(502, UPSTREAM_FAILED, f"{instance.key.instance} refused the call: {cause}")
         return self._retry(str(refusal), replayable=replayable, budget_exempt=True, may_repeat_instance=False)
 
-    def not_processed(self, failure: str, *, counts: bool) -> LocalReply | None:
+    def not_processed(self, failure: str, *, uses_attempt: bool) -> LocalReply | None:
         """Handle a replayable request that the server did not process.
 
-        If ``counts`` is set, the attempt counts toward the limit.
+        If ``uses_attempt`` is set, the attempt counts toward the limit.
         """
-        if not counts:
+        if not uses_attempt:
             self._attempts_used -= 1
         return self._retry(failure, replayable=True, budget_exempt=True, may_repeat_instance=True)
 
@@ -303,7 +303,7 @@ class Attempts:
         self._release_instance()
 
     def _unavailable(self, failure: str) -> LocalReply:
-        return self._router.unavailable_reply(failure, self._route, reached=self.reached)
+        return self._router.unavailable_reply(failure, self._route, reached=self.was_sent)
 
     # The end
 

@@ -106,7 +106,7 @@ class RoutedHttp1Connection(Http1Connection):
         assert self._exchange is not None
         self._exchange.record_attempt(instance.key)
         if server is not None:
-            attempts.reached = True
+            attempts.was_sent = True
             self._send(message, server)
         elif (reply := attempts.wait_for_connection()) is not None:
             self._reply(reply)
@@ -126,7 +126,7 @@ class RoutedHttp1Connection(Http1Connection):
                 self._continue(message, attempts.connect_failed(error, replayable=self._replay is not None))
             return
         if attempts.connected(number):
-            attempts.reached = True
+            attempts.was_sent = True
             self._send(message, server)
             self._advance()
         else:

@@ -118,10 +118,10 @@ class RoutedHttp2Connection(Http2Connection):
 
     def _start(self, exchange: RoutedExchange, attempts: Attempts, server: Upstream) -> None:
         if self._send(exchange, server):
-            attempts.reached = True
+            attempts.was_sent = True
         else:
             failure = "the connection accepts no more requests"
-            self._continue(exchange, attempts, attempts.not_processed(failure, counts=True))
+            self._continue(exchange, attempts, attempts.not_processed(failure, uses_attempt=True))
 
     def _continue(self, exchange: RoutedExchange, attempts: Attempts, reply: LocalReply | None) -> None:
         """After a failed attempt, send ``reply``, or start the next attempt if ``reply`` is None."""
@@ -175,14 +175,14 @@ class RoutedHttp2Connection(Http2Connection):
         assert isinstance(exchange, RoutedExchange)
         attempts = exchange.attempts
         if exchange.response_received:
-            exchange.request_ended = True
+            exchange.request_forwarded = True
         elif attempts is None or not exchange.can_be_resent:
             self._refuse(exchange)
         else:
             free_retry = going_away and exchange.not_processed_count < GOAWAY_RETRIES_MAX
             exchange.not_processed_count += free_retry
             failure = f"{exchange.instance} accepts no more requests"
-            self._continue(exchange, attempts, attempts.not_processed(failure, counts=not free_retry))
+            self._continue(exchange, attempts, attempts.not_processed(failure, uses_attempt=not free_retry))
 
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         assert isinstance(exchange, RoutedExchange)

@@ -150,7 +150,7 @@ class AppHttp2Connection(Http2Connection):
 
     def not_processed(self, exchange: StreamExchange, *, going_away: bool) -> None:
         if exchange.response_received:  # the app responded nevertheless; the response goes to the client
-            exchange.request_ended = True
+            exchange.request_forwarded = True
             return
         exchange.not_processed_count += 1
         if exchange.not_processed_count <= GOAWAY_RETRIES_MAX and exchange.can_be_resent:

@@ -41,16 +41,16 @@ class WeightedDestination:
 class Splitter:
     """A compiled service-splitter. A resolver is represented as a splitter with one destination."""
 
-    def __init__(self, shares: list[WeightedDestination]) -> None:
-        self.shares = shares
-        self._weights = Weights([share.split.weight if share.split is not None else 100.0 for share in shares])
+    def __init__(self, destinations: list[WeightedDestination]) -> None:
+        self.destinations = destinations
+        self._weights = Weights([share.split.weight if share.split is not None else 100.0 for share in destinations])
 
     def pick(self, random: Callable[[], float]) -> WeightedDestination:
         """Return the destination for the next call."""
-        return self.shares[self._weights.pick(random)]
+        return self.destinations[self._weights.pick(random)]
 
 
-class Rules:
+class CompiledRouter:
     """A compiled service-router."""
 
     def __init__(self, node: RouterNode) -> None:
@@ -91,20 +91,20 @@ class PlanNodes:
         self._shares: dict[str, Splitter] = {}
         self._destinations: dict[str, Destination] = {}
         previous = before._rules if before is not None else {}
-        self._rules: dict[str, Rules] = {
+        self._rules: dict[str, CompiledRouter] = {
             name: item for name, item in previous.items() if item.node == plan.nodes.get(name)
         }
 
-    def rules(self, name: str) -> Rules | None:
+    def rules(self, name: str) -> CompiledRouter | None:
         """Return the compiled router of that name; None if the node is not a router."""
         rules = self._rules.get(name)
         if rules is None and name not in self._shares:
             node = self._plan.nodes.get(name)
             if isinstance(node, RouterNode):
-                rules = self._rules[name] = Rules(node)
+                rules = self._rules[name] = CompiledRouter(node)
         return rules
 
-    def shares(self, name: str) -> Splitter:
+    def splitter(self, name: str) -> Splitter:
         """Return the compiled splitter or resolver of that name."""
         splitter = self._shares.get(name)
         if splitter is None:

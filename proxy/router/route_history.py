@@ -33,7 +33,7 @@ class RouteHistory:
         """``current_match`` looks a request up in the listener's current routes."""
         self._current_match = current_match
         self._routes: Mapping[str, GatewayRoute] = {}
-        self._served: dict[tuple[str, bytes], None] = {}
+        self._successful_paths: dict[tuple[str, bytes], None] = {}
         """The (service, first path segment) pairs that have had a successful response, most recent last."""
         self._retired: dict[str, tuple[str, GatewayRoute, float]] = {}
         """Earlier route versions as (name, version, time of replacement), each under a unique key, oldest first."""
@@ -44,7 +44,7 @@ class RouteHistory:
         self._is_failing = False
         """Whether a 4xx was attributed to a change during this batch of samples."""
         self._samples_max = SAMPLES_MAX
-        self._moved: dict[tuple[str, str, bytes], object] = {}
+        self._successful_forwarding: dict[tuple[str, str, bytes], object] = {}
         """The forwarding settings with which requests succeed, by (retired version, current route, first segment)."""
         self._pairs: dict[tuple[str, str], RouteIndex] = {}
         """An index for each pair of a retired version and a current route, built on demand."""
@@ -56,14 +56,14 @@ class RouteHistory:
             and started >= self._changed_at
             and (displacement := self._displaced(request, started)) is not None
         ):
-            self._moved[displacement[0]] = displacement[1]
-            if len(self._moved) > PATHS_MAX:
-                del self._moved[next(iter(self._moved))]
+            self._successful_forwarding[displacement[0]] = displacement[1]
+            if len(self._successful_forwarding) > PATHS_MAX:
+                del self._successful_forwarding[next(iter(self._successful_forwarding))]
         key = (service, _first_segment(request.target))
-        self._served.pop(key, None)
-        self._served[key] = None
-        if len(self._served) > PATHS_MAX:
-            del self._served[next(iter(self._served))]
+        self._successful_paths.pop(key, None)
+        self._successful_paths[key] = None
+        if len(self._successful_paths) > PATHS_MAX:
+            del self._successful_paths[next(iter(self._successful_paths))]
         self._samples += 1
         return self._samples < self._samples_max
 
@@ -75,10 +75,10 @@ class RouteHistory:
     def update(self, routes: Mapping[str, GatewayRoute], now: float) -> None:
         """Apply the listener's current routes."""
         before, self._routes = self._routes, routes
-        if not self._served or not (changed := before.keys() & changed_items(before, routes).keys()):
+        if not self._successful_paths or not (changed := before.keys() & changed_items(before, routes).keys()):
             return
         self._changed_at, self._pairs = now, {}
-        services = {service for service, _ in self._served}
+        services = {service for service, _ in self._successful_paths}
         for name in sorted(changed):
             if any(backend.service in services for rule in before[name].rules for backend in rule.backends):
                 self._versions += 1
@@ -90,16 +90,16 @@ class RouteHistory:
         match = self._former_match(request, now)
         return "" if match is None else self._retired[match.route][0]
 
-    def displaced_from(self, request: RequestView, now: float) -> str:
+    def changed_route_for(self, request: RequestView, now: float) -> str:
         """Return the route whose change explains an application's 4xx response; empty if there is none."""
         displacement = self._displaced(request, now) if self._retired else None
-        if displacement is None or self._moved.get(displacement[0]) == displacement[1]:
+        if displacement is None or self._successful_forwarding.get(displacement[0]) == displacement[1]:
             return ""
         self._is_failing = True
         return self._retired[displacement[0][0]][0]
 
     def _displaced(self, request: RequestView, now: float) -> tuple[tuple[str, str, bytes], object] | None:
-        """If a change altered how a request is forwarded, return its key in ``_moved`` and the current forwarding."""
+        """If a change altered how a request is forwarded, return its history key and the current forwarding."""
         if (former := self._former_match(request, now)) is None:
             return None
         decoded = DecodedRequest(request)
@@ -131,7 +131,9 @@ class RouteHistory:
             self._index = RouteIndex()
             self._index.update({key: route for key, (_, route, _) in self._retired.items()})
         match, segment = self._index.find(DecodedRequest(request)), _first_segment(request.target)
-        if match is None or not any((backend.service, segment) in self._served for backend in match.rule.backends):
+        if match is None or not any(
+            (backend.service, segment) in self._successful_paths for backend in match.rule.backends
+        ):
             return None
         return match
 

@@ -126,12 +126,12 @@ class _Host:
     """The routes of one hostname or wildcard."""
 
     def __init__(self) -> None:
-        self.own: _PathTable | None = None
+        self.inline_table: _PathTable | None = None
         self.shared: dict[str, _PathTable] = {}
         """The tables of large routes, which several hosts share, by route name."""
 
     def find(self, request: DecodedRequest) -> IndexedMatch | None:
-        best = self.own.find(request) if self.own is not None else None
+        best = self.inline_table.find(request) if self.inline_table is not None else None
         for table in self.shared.values():
             match = table.find(request)
             if match is not None and (best is None or match.rank < best.rank):
@@ -143,7 +143,7 @@ class RouteIndex:
     """The routes of one listener."""
 
     def __init__(self) -> None:
-        self.only: IndexedMatch | None = None
+        self.only_match: IndexedMatch | None = None
         """The match that applies to every request, if hosts and paths make no difference."""
         self._routes: Mapping[str, GatewayRoute] = {}
         self._matches: dict[str, list[IndexedMatch]] = {}
@@ -169,7 +169,7 @@ class RouteIndex:
         return bool(self._with_guards)
 
     @property
-    def by_values(self) -> bool:
+    def matches_headers_or_query(self) -> bool:
         """Whether a rule matches headers or query parameters."""
         return bool(self._by_values)
 
@@ -193,7 +193,7 @@ class RouteIndex:
             if route is not None:
                 self._add(name, route)
         if changes:
-            self.only = self._only_match()
+            self.only_match = self._only_match()
 
     def find(self, request: DecodedRequest) -> IndexedMatch | None:
         """Return the most specific match of a request; None if there is no route for it."""
@@ -257,8 +257,8 @@ class RouteIndex:
             if shared is not None:
                 host.shared[name] = shared
             else:
-                host.own = host.own or _PathTable()
-                host.own.add(matches)
+                host.inline_table = host.inline_table or _PathTable()
+                host.inline_table.add(matches)
 
     def _remove(self, name: str, route: GatewayRoute) -> None:
         self._with_jwt.discard(name)
@@ -270,19 +270,19 @@ class RouteIndex:
         matches = self._matches.pop(name)
         for hostname in route.hosts if matches else ():
             host = self._hosts[hostname]
-            if host.shared.pop(name, None) is None and host.own is not None:
-                host.own.remove(name, matches)
-                host.own = host.own if host.own.buckets else None
-            if host.own is None and not host.shared:
+            if host.shared.pop(name, None) is None and host.inline_table is not None:
+                host.inline_table.remove(name, matches)
+                host.inline_table = host.inline_table if host.inline_table.buckets else None
+            if host.inline_table is None and not host.shared:
                 del self._hosts[hostname]
                 if _is_wildcard(hostname):
                     self._wildcards.remove(len(hostname))
 
     def _only_match(self) -> IndexedMatch | None:
         host = self._hosts.get(ANY_HOST) if len(self._hosts) == 1 else None
-        if host is None or host.own is None or host.shared or len(host.own.buckets) != 1:
+        if host is None or host.inline_table is None or host.shared or len(host.inline_table.buckets) != 1:
             return None
-        first = next(iter(host.own.buckets.values()))[0]
+        first = next(iter(host.inline_table.buckets.values()))[0]
         return first if first.conditions.always else None
 
 

@@ -17,13 +17,13 @@ from msgspec.structs import replace
 from proxy.clusters.balancer import Balancer
 from proxy.http.counters import RouteCounters
 from proxy.http.errors import BadRequest
-from proxy.http.rewrite import rewritten
+from proxy.http.rewrite import rewrite_target
 from proxy.matching.conditions import DecodedRequest
 from proxy.matching.interpretations import Interpretation, interpretations_as, other_interpretations
 from proxy.matching.method_override import OVERRIDES_MAX, overriding_methods
 from proxy.matching.path_interpretations import TooManyInterpretations
 from proxy.message.head import RequestView
-from proxy.router.plan_nodes import PlanNodes, Rules, WeightedDestination
+from proxy.router.plan_nodes import CompiledRouter, PlanNodes, WeightedDestination
 from proxy.router.route import HeaderEdits, PlanRoute
 from proxy.router.route_index import IndexedMatch, RouteIndex
 from proxy.router.rule_ambiguity import selects_one_gateway_rule, selects_one_router_rule, stays_in_prefix
@@ -44,11 +44,11 @@ class Routing:
         """Raises :class:`ValueError` when the plan refers to a missing node or target."""
         self.requires_jwt = False
         """Whether a route has a JWT requirement."""
-        self.guarded = False
+        self.restricts_access = False
         """Whether a route restricts access, by a JWT or otherwise."""
         self.by_method = False
         """Whether a gateway's rule matches methods."""
-        self.by_values = False
+        self.matches_headers_or_query = False
         """Whether a rule matches headers or query parameters."""
         self.counters: dict[str, RouteCounters] = {}
         """At a gateway: the request counts by route name."""
@@ -131,7 +131,7 @@ class Routing:
         if self._only is not None:
             return False
         try:
-            interpretations = other_interpretations(DecodedRequest(view), by_values=self.by_values)
+            interpretations = other_interpretations(DecodedRequest(view), by_values=self.matches_headers_or_query)
         except TooManyInterpretations:
             return True
         for interpretation in interpretations:
@@ -159,7 +159,7 @@ class Routing:
             if method in overrides and (other_match is None or not _services(own_match) <= _services(other_match)):
                 return False
             if self._index.has_guards:
-                for interpretation in interpretations_as(method, request, by_values=self.by_values):
+                for interpretation in interpretations_as(method, request, by_values=self.matches_headers_or_query):
                     if (match := self._index.find_any(interpretation)) is not None and _lacks_guard(route, match):
                         return False
         return True
@@ -169,7 +169,7 @@ class Routing:
         request = DecodedRequest(view)
         requirements: list[JwtRequirement] = []
         for method in self._other_methods(request):
-            for interpretation in interpretations_as(method, request, by_values=self.by_values):
+            for interpretation in interpretations_as(method, request, by_values=self.matches_headers_or_query):
                 jwt = self._jwt_for(interpretation)
                 if jwt is not None and jwt not in requirements:
                     requirements.append(jwt)
@@ -178,8 +178,8 @@ class Routing:
     def _other_methods(self, request: DecodedRequest) -> list[str]:
         """Return the override methods. HEAD implies GET, as in most frameworks, unless HEAD has its own rule."""
         methods = overriding_methods(request.method, request.headers)
-        if self.guarded and (request.method == "HEAD" or "HEAD" in methods):
-            for interpretation in interpretations_as("HEAD", request, by_values=self.by_values):
+        if self.restricts_access and (request.method == "HEAD" or "HEAD" in methods):
+            for interpretation in interpretations_as("HEAD", request, by_values=self.matches_headers_or_query):
                 if not self._names_method(interpretation):
                     return [*methods, "GET"]
         return methods
@@ -206,15 +206,17 @@ class Routing:
         rules = self._nodes.rules(plan.start)
         routes = rules.node.routes if rules is not None else ()
         for name in [route.next_node for route in routes] or [plan.start]:
-            self._nodes.shares(name)
+            self._nodes.splitter(name)
         self.requires_jwt = self._index.requires_jwt or any(route.jwt is not None for route in routes)
-        self.guarded = self.requires_jwt or self._index.has_guards
+        self.restricts_access = self.requires_jwt or self._index.has_guards
         self.by_method = self._index.by_method or (self.requires_jwt and any(route.match.methods for route in routes))
-        self.by_values = self._index.by_values or any(route.match.uses_headers_or_query for route in routes)
+        self.matches_headers_or_query = self._index.matches_headers_or_query or any(
+            route.match.uses_headers_or_query for route in routes
+        )
         self._only = self._only_route()
 
     def _only_route(self) -> PlanRoute | None:
-        match = self._index.only
+        match = self._index.only_match
         if self._plan.http_routes and (match is None or len(match.rule.backends) > 1):
             return None
         backend = match.backend(self._random) if match is not None else None
@@ -223,8 +225,8 @@ class Routing:
         if rules is not None and not rules.unconditional:
             return None
         rule = rules.node.routes[0] if rules is not None else None
-        shares = self._nodes.shares(rule.next_node if rule is not None else name).shares
-        return self._route(match, backend, rule, shares[0]) if len(shares) == 1 else None
+        destinations = self._nodes.splitter(rule.next_node if rule is not None else name).destinations
+        return self._route(match, backend, rule, destinations[0]) if len(destinations) == 1 else None
 
     def _start_node(self, backend: Backend | None) -> str:
         plan = self._plan
@@ -240,16 +242,16 @@ class Routing:
                 view = self._as_forwarded(view, match, backend)
             rule = rules.match(view)
             name = rule.next_node
-        return self._route(match, backend, rule, self._nodes.shares(name).pick(self._random))
+        return self._route(match, backend, rule, self._nodes.splitter(name).pick(self._random))
 
     def _as_forwarded(self, view: RequestView, match: IndexedMatch, backend: Backend | None) -> RequestView:
         """Return a request after the filters of a gateway's rule, as the service's router sees it."""
-        route = self._route(match, backend, None, self._nodes.shares(self._no_route()).shares[0])
+        route = self._route(match, backend, None, self._nodes.splitter(self._no_route()).destinations[0])
         headers = view.headers.with_host(route.host_rewrite) if route.host_rewrite else view.headers
         for edit in route.request_edits:
             headers = edit.apply(headers)
         try:
-            return RequestView(view.method, rewritten(view.target, route.rewrites), headers)
+            return RequestView(view.method, rewrite_target(view.target, route.rewrites), headers)
         except BadRequest:
             return view  # on any route, the rewrite filter will reject this request
 
@@ -289,4 +291,4 @@ def _lacks_guard(route: PlanRoute, other: IndexedMatch) -> bool:
 def route_of(plan: Plan, view: RequestView | None) -> Route | None:
     """Return the route of a request, or of a TCP connection if ``view`` is None; None if the plan has no router."""
     start = plan.nodes.get(plan.start)
-    return Rules(start).match(view) if isinstance(start, RouterNode) and start.routes else None
+    return CompiledRouter(start).match(view) if isinstance(start, RouterNode) and start.routes else None

@@ -6,7 +6,7 @@ from proxy.matching.conditions import DecodedRequest
 from proxy.matching.interpretations import Interpretation, other_interpretations
 from proxy.matching.path_interpretations import escapes_prefix
 from proxy.message.head import RequestView
-from proxy.router.plan_nodes import Rules
+from proxy.router.plan_nodes import CompiledRouter
 from proxy.router.route_index import IndexedMatch, RouteIndex
 from raftstate.model.plan import Match
 
@@ -27,7 +27,7 @@ def selects_one_gateway_rule(index: RouteIndex, request: DecodedRequest, match: 
     return stays_in_prefix(match.match if match is not None else None, request.path)
 
 
-def selects_one_router_rule(rules: Rules, view: RequestView) -> bool:
+def selects_one_router_rule(rules: CompiledRouter, view: RequestView) -> bool:
     """Whether all interpretations of the path select the same route. Raises ``TooManyInterpretations``."""
     request, rule = DecodedRequest(view), rules.match(view)
     for interpretation in _interpretations(request):

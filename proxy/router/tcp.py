@@ -127,7 +127,7 @@ class AppConnection(SocketChannel):
         self._stats.bytes_out += self.sent
         telemetry = self._calls.router.telemetry
         if self.sent:
-            telemetry.responded += 1
+            telemetry.responded_count += 1
         if telemetry.observer is not None:
             instance = self.call.instance.key.instance if self.call.instance is not None else ""
             client = (

@@ -156,14 +156,14 @@ class AccessLog:
         self._writer.close()
 
 
-def all_of(*provided: Observer | None) -> Observer | None:
+def combine_observers(*observers: Observer | None) -> Observer | None:
     """Combine the observers that are not None into one; None if there are none."""
-    observers = [item for item in provided if item is not None]
-    if len(observers) < 2:
-        return observers[0] if observers else None
+    active = [item for item in observers if item is not None]
+    if len(active) < 2:
+        return active[0] if active else None
 
     def observe(entry: Entry) -> None:
-        for observer in observers:
+        for observer in active:
             observer(entry)
 
     return observe

@@ -9,7 +9,7 @@ from typing import Protocol
 from proxy.config.configuration import Configuration
 from proxy.errors import ProxyError
 from proxy.net.tasks import Tasks
-from proxy.telemetry.access_log import AccessLog, Observer, all_of
+from proxy.telemetry.access_log import AccessLog, Observer, combine_observers
 from proxy.telemetry.metrics import Metrics
 from proxy.telemetry.otlp_headers import Headers
 from proxy.telemetry.span_export import REASONS, SpanExporter
@@ -51,7 +51,7 @@ class CallTelemetry:
             self._spans = SpanExporter(options.otlp_endpoint, self._resource, tasks, headers=options.otlp_headers)
             self.tracer = Tracer(options.otlp_sample)
         # Bound methods, because CPython calls them faster than objects with __call__.
-        self.outbound: Observer | None = all_of(
+        self.outbound: Observer | None = combine_observers(
             *[item.record for item in (self._log, self._spans) if item is not None]
         )
         self.inbound = self.outbound
@@ -60,7 +60,7 @@ class CallTelemetry:
     def tap(self, taps: Sequence[Tap], on_call: OnCall) -> None:
         """Make :attr:`inbound` pass the calls that match one of ``taps`` to ``on_call``."""
         own_name = self._config.self.service if self._config.self is not None else ""
-        self.inbound = all_of(self.outbound, CallTap(taps, on_call, own_name).observe if taps else None)
+        self.inbound = combine_observers(self.outbound, CallTap(taps, on_call, own_name).observe if taps else None)
 
     def _resource(self) -> dict[str, str]:
         """Return the resource attributes of our spans, by OpenTelemetry's conventions."""

@@ -15,7 +15,7 @@ from raftstate.model.observations import FailureStreak
 
 KINDS_MAX = 256
 """How many combinations of reason, status and destination one log tracks at a time."""
-GAPS = 3.0
+GAP_FACTOR = 3.0
 """A streak ends when no failure occurs for this many times the average gap between its failures, in time or in
 calls."""
 RECOVERED_S = 3.0
@@ -43,10 +43,10 @@ class _Streak:
         if quiet_s < RECOVERED_S:
             return False
         calls_per_failure = (self.calls_at_last - self.calls_before) / self.count
-        if calls - self.calls_at_last > GAPS * (calls_per_failure - 1):
+        if calls - self.calls_at_last > GAP_FACTOR * (calls_per_failure - 1):
             return True
         gap_s = (self.last - self.since) / (self.count - 1) if self.count > 1 else IDLE_S_MAX
-        return quiet_s > min(max(GAPS * gap_s, IDLE_S_MIN), IDLE_S_MAX)
+        return quiet_s > min(max(GAP_FACTOR * gap_s, IDLE_S_MIN), IDLE_S_MAX)
 
     def sample(self) -> str:
         method, host, target = self.request

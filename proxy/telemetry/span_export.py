@@ -207,13 +207,13 @@ class SpanExporter:
         if wait_s is None:
             wait_s = min(BACKOFF_S_MAX, BACKOFF_S * 2 ** min(self._failures - 1, 16)) * random.uniform(0.5, 1.0)
         self._not_before = asyncio.get_running_loop().time() + wait_s
-        self._log.warning("away", f"cannot export spans to the collector at {self._display_url}: {problem}")
+        self._log.warning("unreachable", f"cannot export spans to the collector at {self._display_url}: {problem}")
         return True
 
-    def _handle_response(self, count: int, answer: bytes) -> None:
+    def _handle_response(self, count: int, body: bytes) -> None:
         self._failures = 0
         self._has_retry_after = False
-        rejected, reason = read_rejected(answer)
+        rejected, reason = read_rejected(body)
         rejected = min(rejected, count)
         self.exported += count - rejected
         if rejected:
@@ -245,10 +245,10 @@ async def _read_bounded(content: aiohttp.StreamReader) -> bytes:
     return b"".join(pieces)
 
 
-def read_rejected(answer: bytes) -> tuple[int, str]:
+def read_rejected(body: bytes) -> tuple[int, str]:
     """Return the number of rejected spans and the reason from a partial success response."""
     try:
-        partial = msgspec.json.decode(answer, type=_ExportResponse).partial_success if answer else None
+        partial = msgspec.json.decode(body, type=_ExportResponse).partial_success if body else None
         return (max(0, int(partial.rejected_spans)), partial.error_message) if partial is not None else (0, "")
     except (msgspec.DecodeError, ValueError):
         return 0, ""  # the body is malformed, so rely on the status

@@ -31,16 +31,16 @@ class UpstreamTelemetry:
         self.refusals = LocalRejections()
         self._connections, self._handshakes = FailureLog(), FailureLog()
         self._abandoned = FailureLog()
-        self.responded = 0
+        self.responded_count = 0
         """The number of finished TCP connections that got a response."""
         self._name, self._metrics = name, metrics
         self._spec: SidecarUpstream | None = None
-        self._me: SidecarSelf | None = None
+        self._own_config: SidecarSelf | None = None
         self._log = LimitedLog(log)
 
     def update(self, spec: SidecarUpstream | None, me: SidecarSelf | None) -> None:
         """Apply a new configuration."""
-        self._spec, self._me = spec, me
+        self._spec, self._own_config = spec, me
         if spec is not None:
             self.stats = self._metrics.pair("outbound", me.service if me else "", spec.service or self._name)
 
@@ -52,13 +52,13 @@ class UpstreamTelemetry:
 
     def connection_abandoned(self, service: str, instance: str, seconds: float) -> None:
         """Record that a client sent data, and closed its TCP connection before any response."""
-        if self.responded and seconds >= ABANDONED_MIN_S:  # a one-way protocol never responds
+        if self.responded_count and seconds >= ABANDONED_MIN_S:  # a one-way protocol never responds
             text = f"the client closed its connection after {seconds:.1f} s without a response from {instance}"
             calls = self._finished_count() + 1
             self._abandoned.add(observations.ABANDONED, observations.CONNECTION, text, calls, time.time(), 0, service)
 
     def _finished_count(self) -> int:
-        return self.responded + self._abandoned.by_reason.total()
+        return self.responded_count + self._abandoned.by_reason.total()
 
     def client_denied(self, text: str) -> None:
         """Count and log a connection that a listener's address lists rejected, which is not a mesh failure."""
@@ -80,9 +80,9 @@ class UpstreamTelemetry:
 
     def failures(self, requests: FailureLog, request_count: int) -> Iterator[observations.FailureStreak]:
         """Yield the current failures of handshakes, connections and ``requests``."""
-        if self._me is None or self._spec is None:
+        if self._own_config is None or self._spec is None:
             return
-        now, source, service = time.time(), self._me.service, self._spec.service
+        now, source, service = time.time(), self._own_config.service, self._spec.service
         labels = (
             (observations.INGRESS, source, "") if is_listener(service) else (observations.OUTBOUND, source, service)
         )
@@ -93,19 +93,19 @@ class UpstreamTelemetry:
 
     def not_forwarded(self, text: str, routed_to: str = "") -> None:
         """Count a call that was sent to no instance, for the mesh's topology. ``routed_to``: its route's service."""
-        if self._me is not None and self._spec is not None and not self._spec.loopback_port:
-            self.refusals.add(self._me, self._spec, routed_to, text, time.time())
+        if self._own_config is not None and self._spec is not None and not self._spec.loopback_port:
+            self.refusals.add(self._own_config, self._spec, routed_to, text, time.time())
 
     def rejected_by_policy(self, destination: str, reply: LocalReply) -> None:
         """Count an ingress request that a rate limit or JWT check rejected, for the mesh's topology."""
-        if self._me is not None and destination:
-            self.refusals.add_ingress(self._me.service, destination, reply, time.time())
+        if self._own_config is not None and destination:
+            self.refusals.add_ingress(self._own_config.service, destination, reply, time.time())
 
     def connection_ended(self, instance: str, received: int, seconds: float, ingress: IngressInfo | None) -> None:
         """Log a TCP connection that has ended; ``instance`` is empty if none accepted it."""
         if self.observer is None:
             return
-        me, service = self._me, self._spec.service if self._spec else self._name
+        me, service = self._own_config, self._spec.service if self._spec else self._name
         source = (me.service, me.service_id) if me else ("", "")
         origin = "app" if instance else "cut"
         call = (OUTBOUND, "tcp", *source, service, instance, "", "", 0, origin, received, seconds)

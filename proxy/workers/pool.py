@@ -38,7 +38,7 @@ class WorkerPool:
     @property
     def serving(self) -> list[WorkerProcess]:
         """The workers that have applied a configuration."""
-        return [worker for worker in self.workers.values() if worker.applied >= 0]
+        return [worker for worker in self.workers.values() if worker.applied_sequence >= 0]
 
     @property
     def complete(self) -> bool:

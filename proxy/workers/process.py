@@ -33,10 +33,10 @@ class WorkerProcess:
         self.index = index
         self.process = process
         self.link = link
-        self.applied = -1
+        self.applied_sequence = -1
         """The number of the last update that the worker has applied; -1 before the first."""
         self.changed = asyncio.Event()
-        """Set when ``applied`` grows, or the worker has ended."""
+        """Set when ``applied_sequence`` grows, or the worker has ended."""
         self.exited = False
         self.report = Report(0, Snapshot())
         self.reports: dict[int, asyncio.Future[Report]] = {}
@@ -92,7 +92,7 @@ class WorkerProcess:
         if isinstance(message, Started):
             return
         if isinstance(message, Applied):
-            self.applied = max(self.applied, message.number)
+            self.applied_sequence = max(self.applied_sequence, message.number)
             self.changed.set()
             return
         if isinstance(message, Observed):
@@ -122,7 +122,7 @@ class WorkerProcess:
 
     async def wait_applied(self, number: int) -> None:
         """Wait until the worker has applied an update, or has ended."""
-        while self.applied < number and not self.exited:
+        while self.applied_sequence < number and not self.exited:
             self.changed.clear()
             await self.changed.wait()
 

@@ -142,7 +142,7 @@ class WorkerGroup:
                     await worker.wait_applied(number)
         except TimeoutError:
             for worker in workers:
-                if worker.applied < number:
+                if worker.applied_sequence < number:
                     log.warning("worker %d did not apply an update in time; replacing it", worker.index)
                     worker.process.kill()
 

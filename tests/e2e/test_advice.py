@@ -177,7 +177,7 @@ REPAIRS = [
         CERTIFICATE,
     ),
     Repair("services register", WHY, (remove("shop"),), "why._unregistered", {"instance shop"}),
-    Repair("gateway", STATUS, (remove("edge"),), "gateways._running", GATEWAY),
+    Repair("gateway", STATUS, (remove("edge"),), "gateways._instances_finding", GATEWAY),
     Repair("gateway", WHY_GATEWAY, (remove("edge"),), "why._reasons", GATEWAY),
     Repair("gateway", STATUS, (stop("edge"),), "restart.restart_command", set()),
     Repair(

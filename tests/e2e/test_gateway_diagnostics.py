@@ -235,7 +235,7 @@ async def test_why_knows_that_a_wildcard_listener_does_not_match_an_external_ser
 
 
 def has_sustained_failure(traffic: dict[str, Any]) -> bool:
-    return bool(failures.sustained(proxies_of(traffic)))
+    return bool(failures.sustained_streaks(proxies_of(traffic)))
 
 
 async def tapped(mesh: SmallMesh, name: str, query: str = "") -> str:

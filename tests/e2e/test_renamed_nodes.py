@@ -41,7 +41,7 @@ async def agent_of(node: ServerNode | ClientNode) -> AsyncIterator[LocalAgent]:
     certificate: Certificate | None = node.certificate if isinstance(node, ClientNode) else None
     settings = options(own.data_dir, own.name, is_server=own.is_server, rpc_port=own.rpc_port)
     agent = LocalAgent(node.backend, settings)
-    agent.renaming.certificate = certificate
+    agent.renamer.certificate = certificate
     await agent.start()
     try:
         yield agent

@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from proxy.clusters.balancer import Balancer
-from proxy.http.rewrite import rewritten
+from proxy.http.rewrite import rewrite_target
 from proxy.http.route import HeaderEdit
 from proxy.message.head import RequestView
 from proxy.message.headers import Headers, headers_of
@@ -164,7 +164,7 @@ def test_a_prefix_is_rewritten(match: Match, rewrite: str, target: str, asked: s
         Plan("web", "http", "r", nodes, {"t": Target("t", "web")}), {"t": Balancer(lambda: 0.5)}, lambda: 0.5
     )
     way = table.request(head_of(target))
-    assert rewritten(target.encode(), way.rewrites) == asked.encode()
+    assert rewrite_target(target.encode(), way.rewrites) == asked.encode()
 
 
 _NAMES = st.sampled_from(["X-A", "x-b", "Accept", "x-C"])

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from proxy.clusters.balancer import Balancer
-from proxy.http.rewrite import rewritten
+from proxy.http.rewrite import rewrite_target
 from proxy.message.head import RequestView
 from proxy.message.headers import headers_of
 from proxy.router.route import PlanRoute
@@ -131,7 +131,7 @@ def test_a_services_router_sees_the_request_after_the_rules_filters() -> None:
     entries["service-router", "web"] = {"Routes": [{"Match": match, "Destination": to}]}
     table = routing(listener_plan(entries))
     route = take(table, "/p1/admin/x")
-    assert (route.service, rewritten(b"/p1/admin/x", route.rewrites)) == ("admin", b"/inner/x")
+    assert (route.service, rewrite_target(b"/p1/admin/x", route.rewrites)) == ("admin", b"/inner/x")
     assert (route.request_timeout_s, route.attempts_max) == (3.0, 3)
     assert take(table, "/p1/other").service == "web"
 

@@ -60,7 +60,7 @@ def failures_of_pairs(member: Member, direction: str = "inbound") -> dict[tuple[
 
 
 def closed_lines(caplog: pytest.LogCaptureFixture) -> list[str]:
-    return [r.getMessage() for r in caplog.records if "public listener closed a connection" in r.getMessage()]
+    return [r.getMessage() for r in caplog.records if "mesh listener closed a connection" in r.getMessage()]
 
 
 @with_mesh

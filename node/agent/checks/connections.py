@@ -35,7 +35,7 @@ def _context(skip_verify: bool, protocols: tuple[str, ...]) -> ssl.SSLContext:
 
 
 @contextlib.asynccontextmanager
-async def connected(
+async def open_connection(
     resolve: Resolve, host: str, port: int, tls: ssl.SSLContext | None, server_name: str, line_bytes_max: int = 65536
 ) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
     """Yield a connection and close it afterwards, aborting it if the peer does not respond. Raises OSError.

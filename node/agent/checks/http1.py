@@ -17,7 +17,7 @@ from typing import NamedTuple
 from urllib.parse import unquote, urljoin
 
 from node.agent.check_targets import Target, parse_url
-from node.agent.checks.connections import connected
+from node.agent.checks.connections import open_connection
 from node.agent.checks.resolving import Resolve, no_resolution
 from node.agent.checks.tail import Tail
 from raftstate.model.address import host_port
@@ -87,7 +87,10 @@ async def _exchange(
     resolve: Resolve,
 ) -> Response:
     head, tls = _encode_head(method, target, headers, body), context() if target.tls else None
-    async with connected(resolve, target.host, target.port, tls, server_name, LINE_BYTES_MAX) as (reader, writer):
+    async with open_connection(resolve, target.host, target.port, tls, server_name, LINE_BYTES_MAX) as (
+        reader,
+        writer,
+    ):
         writer.write(head + body)
         await writer.drain()
         return await _read_response(reader, method, body_max)

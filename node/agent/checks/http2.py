@@ -16,7 +16,7 @@ import h2.events
 import h2.exceptions
 
 from node.agent.check_targets import split_host_port
-from node.agent.checks.connections import connected, tls_context
+from node.agent.checks.connections import open_connection, tls_context
 from node.agent.checks.resolving import Resolve, no_resolution
 from node.agent.checks.runner import CheckResult, Probe
 from node.agent.definitions import CheckDefinition
@@ -39,7 +39,7 @@ def http2_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -
     async def probe() -> CheckResult:
         host, port = split_host_port(target)
         tls = tls_context(definition, "h2") if use_tls else None
-        async with connected(resolve, host, port, tls, definition.tls_server_name) as connection:
+        async with open_connection(resolve, host, port, tls, definition.tls_server_name) as connection:
             session = _Session(*connection)
             if definition.grpc:
                 return await session.grpc_health(host_port(host, port), service, use_tls, definition.grpc)

@@ -15,7 +15,7 @@ from http import HTTPMethod
 from typing import BinaryIO
 
 from node.agent.check_targets import split_host_port
-from node.agent.checks.connections import connected, tls_context
+from node.agent.checks.connections import open_connection, tls_context
 from node.agent.checks.http1 import request
 from node.agent.checks.resolving import Resolve, connect_first, no_resolution
 from node.agent.checks.runner import OUTPUT_BYTES_MAX, SCRIPT_TIMEOUT_S, CheckResult, Probe
@@ -67,7 +67,7 @@ def tcp_probe(definition: CheckDefinition, resolve: Resolve = no_resolution) -> 
 
     async def probe() -> CheckResult:
         if definition.tcp_use_tls:
-            async with connected(resolve, host, port, tls_context(definition), definition.tls_server_name):
+            async with open_connection(resolve, host, port, tls_context(definition), definition.tls_server_name):
                 pass
         else:
             await connect_first(resolve, host, lambda item: probe_port(item, port))

@@ -74,7 +74,7 @@ class StreamHealth:
             self._set(sidecar.id, PASSING, _healthy_output(sidecar))
             self._publish(sidecar.id)
         problem = ack.error
-        if sidecar.feed.is_older and (text := sidecar.feed.unsupported_configuration):
+        if sidecar.feed.is_older_release and (text := sidecar.feed.unsupported_configuration):
             problem = f"{text}, because this sidecar runs an older release; restart it"
         if problem != sidecar.config_error:
             sidecar.config_error = problem

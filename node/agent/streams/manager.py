@@ -151,7 +151,7 @@ class SidecarStreams:
                 f"starting {sidecar_id}"
             )
 
-    def require_ended(self, service_id: str, pid: str) -> None:
+    def require_no_other_owner(self, service_id: str, pid: str) -> None:
         """Raise StreamInUse if a process other than ``pid`` runs this sidecar, or this instance's sidecar."""
         for sidecar in self._connected.values():
             if service_id in (sidecar.id, sidecar.instance) and sidecar.owner.pid != pid:
@@ -164,7 +164,7 @@ class SidecarStreams:
             return False
         sidecar.acked_at = asyncio.get_running_loop().time()
         sidecar.applied = ack.version or sidecar.applied
-        sidecar.feed.remember(ack.former_endpoints)
+        sidecar.feed.add_former_endpoints(ack.former_endpoints)
         sidecar.feed.refetch_keys(ack.unknown_keys)
         self.probes.record_ack(ack)
         self.logs.add(sidecar.service, sidecar.instance, ack.log)

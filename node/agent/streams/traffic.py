@@ -82,7 +82,7 @@ class TrafficReports:
         return sidecar.mode if sidecar is not None else ENFORCE
 
     @property
-    def audited(self) -> int:
+    def audit_mode_count(self) -> int:
         """How many sidecars are in audit mode."""
         return sum(sidecar.mode == AUDIT for sidecar in self._connected.values())
 

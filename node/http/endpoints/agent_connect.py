@@ -138,7 +138,7 @@ async def stream(ctx: Context, request: web.Request) -> web.StreamResponse:
     async with feed_context as feed:
         feed.accepts = _accepts(request)
         feed.supports_gateways = request.headers.get(GATEWAYS_HEADER, "") == "1"
-        feed.is_older = not feed.supports_gateways
+        feed.is_older_release = not feed.supports_gateways
         if request.headers.get(STARTING_HEADER, "") == "1":
             feed.mark_starting(takes_over=bool(replaces))
         if ctx.access is not None and not is_replaced:

@@ -126,7 +126,7 @@ async def deregister(ctx: Context, request: web.Request) -> web.StreamResponse:
     """
     service_id = path_part(request, "id", "service ID")
     if owner := request.query.get("holder", ""):
-        ctx.agent.streams.require_ended(service_id, owner)
+        ctx.agent.streams.require_no_other_owner(service_id, owner)
     await ctx.agent.registrations.deregister_service(service_id)
     return empty()
 

@@ -96,7 +96,7 @@ def _agent_gauges(ctx: Context) -> Iterator[Sample]:
     yield Sample("lictor.agent.unsynced", agent.sync.pending)
     yield Sample("lictor.agent.views", len(agent.views))
     yield Sample("lictor.agent.sidecar_streams", len(agent.streams))
-    yield Sample("lictor.agent.audited_sidecars", agent.streams.traffic.audited)
+    yield Sample("lictor.agent.audited_sidecars", agent.streams.traffic.audit_mode_count)
     if agent.certificate_expires_at is not None:
         remaining_s = agent.certificate_expires_at() - time.time()
         yield Sample("lictor.tls.certificate_expires_seconds", remaining_s)

@@ -13,7 +13,7 @@ from aiohttp import web
 from node.access.permissions import Permission, intention_permission
 from node.agent.traffic import endpoints_of, mode_of
 from node.diagnosis.evidence import proxies_of
-from node.diagnosis.failures import failures, sustained
+from node.diagnosis.failures import failures, sustained_streaks
 from node.diagnosis.request import parse_url
 from node.diagnosis.services import blocked_upstream
 from node.errors import BadRequest as BadRequestFromServer
@@ -163,7 +163,7 @@ async def _proxy_failure(ctx: Context, facts: Facts, *, is_failing: bool) -> Rea
     services = (facts.destination, *facts.routed_to)
     streaks = [
         item
-        for item in sustained(proxies_of(traffic))
+        for item in sustained_streaks(proxies_of(traffic))
         if item.source == facts.source and item.destination in services
     ]
     entries = await entries_of(ctx.backend) if streaks else {}

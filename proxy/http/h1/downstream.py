@@ -119,7 +119,7 @@ class Http1Connection(RequestReader):
         exchange = self._exchange
         return self._client_ended and exchange is not None and exchange.started <= since and not exchange.status
 
-    def bytes_moved(self) -> int:
+    def bytes_transferred(self) -> int:
         """Return how many bytes the client has sent and read."""
         channel = self._channel
         if not isinstance(channel, SocketChannel):

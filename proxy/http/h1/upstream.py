@@ -264,21 +264,21 @@ class UpstreamConnection(ChannelProtocol):
         if not self.busy and not self.lost:
             self._owner.response_complete(self)
 
-    def _feed(self, data: Data, later: Data = b"") -> bool:
-        """Parse ``data``. ``later`` is the input that follows it; return whether ``later`` should be parsed too."""
+    def _feed(self, data: Data, remaining: Data = b"") -> bool:
+        """Parse ``data``. Return whether ``remaining``, the input that follows it, should be parsed too."""
         if self.lost or self._switched:
             return False
         parser = self._parser
         if parser is None:
             parser = self._parser = HttpResponseParser(self)
         if self._rewriter is not None:
-            return self._rewrite(self._rewriter, bytes(data), later)
+            return self._rewrite(self._rewriter, bytes(data), remaining)
         text = self._head_text if self.head is None else None
         problem: BadResponse | None = None
         try:
             parser.feed_data(data)
         except HttpParserUpgrade as upgrade:
-            rest = bytes(data[upgrade.args[0] :]) + bytes(later)
+            rest = bytes(data[upgrade.args[0] :]) + bytes(remaining)
             self._flush()
             self._switch(rest)
             return False
@@ -290,13 +290,13 @@ class UpstreamConnection(ChannelProtocol):
                 and may_be_rewritten(str(error), is_request=False)
             ):
                 self._head_text = None
-                return self._rewrite(HeadRewriter(is_request=False), text + bytes(data), later)
+                return self._rewrite(HeadRewriter(is_request=False), text + bytes(data), remaining)
             problem = self._error or BadResponse(_other_protocol(text or b"", data) or f"{_MALFORMED}: {error}")
         if self._tunnel is not None:
             tunnel, self._tunnel = self._tunnel, None
             if problem is None:
                 self._flush()
-                self._switch(b"".join(tunnel) + bytes(later))
+                self._switch(b"".join(tunnel) + bytes(remaining))
                 return False
         if text is not None:
             fits = not self._out and self.head is None and len(text) + len(data) <= PARTIAL_HEAD_BYTES_MAX
@@ -306,7 +306,7 @@ class UpstreamConnection(ChannelProtocol):
         if self._out:
             self._flush()
         if not self.busy:
-            if problem is not None or later:
+            if problem is not None or remaining:
                 self.reusable = False  # the response was complete; what follows it is invalid
             if self.request.method == b"HEAD" and not self.lost:
                 self._parser = None  # llhttp may still expect a body
@@ -319,7 +319,7 @@ class UpstreamConnection(ChannelProtocol):
             return False
         return True
 
-    def _rewrite(self, rewriter: HeadRewriter, data: bytes, later: Data) -> bool:
+    def _rewrite(self, rewriter: HeadRewriter, data: bytes, remaining: Data) -> bool:
         """Append ``data`` to a head that llhttp rejected, and parse it again once complete.
 
         The return value is the same as for :meth:`_feed`.
@@ -340,7 +340,7 @@ class UpstreamConnection(ChannelProtocol):
             return problem is None
         self._rewriter = None
         self._parser = None
-        return self._feed(rewritten[0] + rewritten[1], later)
+        return self._feed(rewritten[0] + rewritten[1], remaining)
 
     def _switch(self, rest: bytes) -> None:
         """Hand over the connection after a protocol switch. ``rest`` is the first data of the new protocol."""
@@ -430,7 +430,7 @@ class UpstreamConnection(ChannelProtocol):
                 raise BadResponse("the app's response has no three-digit status")
             if status == 101:
                 if not request.upgrade or not _was_requested(head.upgrade, request.upgrade):
-                    raise BadResponse("the app switched protocols without being asked to")
+                    raise BadResponse("the app sent an unsolicited 101 response")
                 if not parser.should_upgrade():
                     raise BadResponse("the app switched protocols without Connection: upgrade")
                 self._out.append(head.serialize(extra=b"connection: upgrade\r\nupgrade: " + head.upgrade + b"\r\n"))

@@ -115,14 +115,14 @@ class Http2Connection(StreamRelay):
         for exchange in self._exchanges.values():
             if exchange.started > since or exchange.received.grpc:
                 continue
-            if exchange.to_client or exchange.transformed is not None or self._endpoint.full:
+            if exchange.to_client or exchange.pending_output is not None or self._endpoint.full:
                 return True
             has_length = exchange.headers.first(b"content-length") is not None
             if has_length and not exchange.request_complete and not exchange.to_server:
                 return True
         return False
 
-    def bytes_moved(self) -> int:
+    def bytes_transferred(self) -> int:
         """Return how many bytes of data the client has sent and read."""
         return self._endpoint.core.data_bytes
 

@@ -140,7 +140,7 @@ class StreamExchange(Exchange):
         self.deadline = NEVER
         self.server: Upstream | None = None
         self.server_stream_id = 0
-        self.request_ended = False
+        self.request_forwarded = False
         """Whether all of the request was forwarded."""
         self.replay: ReplayBuffer | None = None
         """The part of the request body that was already sent, kept while the request may be retried."""
@@ -150,7 +150,7 @@ class StreamExchange(Exchange):
         """How many times a server returned the request unprocessed."""
         self.to_server: list[Part] = []
         self.to_client: list[Part] = []
-        self.transformed: Part | None = None
+        self.pending_output: Part | None = None
         """Transformed response data that has not been sent to the client yet."""
         self.transform_budget = TURN_BYTES
         """Bytes that may be transformed before yielding to the event loop; -1 while yielding."""
@@ -177,7 +177,7 @@ class StreamExchange(Exchange):
 
     def rewind(self) -> None:
         """Make the request ready to be sent again."""
-        self.request_ended = False
+        self.request_forwarded = False
         if self.replay is not None:
             self.waiting_bytes += self.replay.size
             self.replay.rewind(self.to_server)

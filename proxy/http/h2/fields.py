@@ -184,10 +184,10 @@ class FieldList:
         """The fields of a validated response, or of trailers, without those that are dropped."""
         return self if self._forwarded is None else self._forwarded
 
-    def value(self, wanted: bytes) -> bytes:
+    def value(self, name: bytes) -> bytes:
         """Return the value of the first field with this name; empty if there is none."""
-        for name, value in self.fields:
-            if name == wanted:
+        for field_name, value in self.fields:
+            if field_name == name:
                 return value
         return b""
 

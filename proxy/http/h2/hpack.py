@@ -392,8 +392,8 @@ class Encoder:
         _write_integer(out, len(value), 0x7F, 0x00)
         out.write(value)
 
-    def _index(self, inserted: int) -> int:
-        return _STATIC_COUNT + self._dropped + len(self._order) - inserted
+    def _index(self, insertion_number: int) -> int:
+        return _STATIC_COUNT + self._dropped + len(self._order) - insertion_number
 
     def _add(self, field: Pair) -> None:
         insertion_number = self._dropped + len(self._order)

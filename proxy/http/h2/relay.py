@@ -21,7 +21,7 @@ from proxy.http.h2.events import (
 from proxy.http.h2.exchange import ExchangeOwner, Part, StreamExchange, Upstream, add_data, pump
 from proxy.http.h2.fields import FieldList
 from proxy.http.h2.response import grpc_error_trailers, grpc_status_of, local_response, response_fields, response_head
-from proxy.http.h2.transformed_response import transform_waiting
+from proxy.http.h2.transformed_response import transform_queued_parts
 from proxy.http.manager import ConnectionManager
 from proxy.http.timeouts import NEVER, NOT_EXPIRED, Timeouts
 from proxy.message.headers import headers_of
@@ -100,7 +100,7 @@ class StreamRelay(ExchangeOwner):
             return False
         self._unflushed.add(server)
         if exchange.no_body:
-            exchange.request_ended = True
+            exchange.request_forwarded = True
         elif exchange.to_server:
             self._pump_to_server(exchange)
         self._update_timeouts(exchange)
@@ -116,7 +116,7 @@ class StreamRelay(ExchangeOwner):
                 self._revoke(exchange, error.reply())
                 return
         size = len(data)
-        if exchange.body_copy is not None and exchange.paused is None:
+        if exchange.body_copy is not None and exchange.pause_future is None:
             exchange.body_copy.add(data)
         if event.end:
             exchange.request_complete = True
@@ -135,7 +135,7 @@ class StreamRelay(ExchangeOwner):
             if exchange.replay is not None:
                 exchange.replay.add(data, end=event.end)
             if event.end:
-                exchange.request_ended = True
+                exchange.request_forwarded = True
             self._update_memory_usage(exchange)
         else:
             add_data(exchange.to_server, data, event.flow_bytes, end=event.end)
@@ -164,13 +164,13 @@ class StreamRelay(ExchangeOwner):
                 exchange.server_stream_id,
                 exchange.replay,
             ):
-                exchange.request_ended = True
+                exchange.request_forwarded = True
         self._update_memory_usage(exchange)
 
     def _transform(self, exchange: StreamExchange, transform: BodyTransform) -> None:
         if exchange.server is not None:
             self._unflushed.add(exchange.server)
-        transform_waiting(exchange, transform, self._endpoint)
+        transform_queued_parts(exchange, transform, self._endpoint)
         if exchange.transform_budget == 0:
             exchange.transform_budget = -1
             self._manager.loop.call_soon(self._continue_transform, exchange)
@@ -231,7 +231,7 @@ class StreamRelay(ExchangeOwner):
         exchange.pipeline.on_end(exchange, self.now)
         if not exchange.request_complete:
             self._discard_request(exchange.client_stream_id)
-        self._release_server(exchange, None if exchange.request_ended else ErrorCodes.NO_ERROR)
+        self._release_server(exchange, None if exchange.request_forwarded else ErrorCodes.NO_ERROR)
         self._remove(exchange)
 
     # ExchangeOwner
@@ -303,7 +303,9 @@ class StreamRelay(ExchangeOwner):
 
     def server_reset(self, exchange: StreamExchange, code: ErrorCodes | int) -> None:
         if exchange.response_received:
-            exchange.request_ended = True  # the rest of the request is not wanted; the response goes to the client
+            exchange.request_forwarded = (
+                True  # the rest of the request is not wanted; the response goes to the client
+            )
             return
         self._record_abort(exchange)
         self._endpoint.reset(exchange.client_stream_id, code)
@@ -312,7 +314,7 @@ class StreamRelay(ExchangeOwner):
     def server_ended(self, exchange: StreamExchange, error: Exception | None) -> None:
         self.now = monotonic()
         if exchange.response_received:
-            exchange.request_ended = True
+            exchange.request_forwarded = True
         elif exchange.status:
             self._response_interrupted(exchange, error)
         else:
@@ -331,7 +333,7 @@ class StreamRelay(ExchangeOwner):
         """
         exchange.deadline, exchange.timeouts = NEVER, None
         if exchange.response_received:
-            exchange.request_ended = True  # complete, but the client has not read all of it yet
+            exchange.request_forwarded = True  # complete, but the client has not read all of it yet
             return
         if not exchange.received.grpc:
             self._record_abort(exchange)

@@ -10,15 +10,18 @@ from proxy.http.body import BodyTransform
 from proxy.http.h2.exchange import Part, StreamExchange, StreamPeer, pump
 
 
-def transform_waiting(exchange: StreamExchange, transform: BodyTransform, client: StreamPeer) -> None:
+def transform_queued_parts(exchange: StreamExchange, transform: BodyTransform, client: StreamPeer) -> None:
     """Transform and send what flow control and the exchange's ``transform_budget`` allow.
 
     After the last part, the transform is removed, and ``to_client`` holds the rest of the output.
     """
-    pending_input, output = exchange.to_client, [exchange.transformed] if exchange.transformed is not None else []
+    pending_input, output = (
+        exchange.to_client,
+        [exchange.pending_output] if exchange.pending_output is not None else [],
+    )
     while True:
         pump(exchange, output, None, 0, client, exchange.client_stream_id)
-        exchange.transformed = output[0] if output else None
+        exchange.pending_output = output[0] if output else None
         if output or not pending_input or exchange.transform_budget <= 0:
             return
         part = pending_input[0]

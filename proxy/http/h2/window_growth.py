@@ -28,7 +28,7 @@ class WindowGrowth:
         self._memory = memory
         self._window_max = min(STREAM_WINDOW_BYTES_MAX, int(round_trip_s * BYTES_PER_S))
         self._remaining = CONNECTION_GROWTH_BYTES_MAX
-        self._grown: dict[int, int] = {}
+        self._growth_by_stream: dict[int, int] = {}
         """By stream id."""
 
     def grow(self, stream_id: int) -> None:
@@ -40,18 +40,18 @@ class WindowGrowth:
         if extra > 0 and not self._memory.is_low:
             self._remaining -= extra
             self._memory.growth_left -= extra
-            self._grown[stream_id] = self._grown.get(stream_id, 0) + extra
+            self._growth_by_stream[stream_id] = self._growth_by_stream.get(stream_id, 0) + extra
             self._core.grow_window(stream_id, extra)
 
     def release(self, stream_id: int) -> None:
         """Release the budget reserved by a stream that has ended."""
-        if stream_id in self._grown:
-            extra = self._grown.pop(stream_id)
+        if stream_id in self._growth_by_stream:
+            extra = self._growth_by_stream.pop(stream_id)
             self._remaining += extra
             self._memory.growth_left += extra
             self._core.shrink_window(extra)
 
     def release_all(self) -> None:
         """Release the budget reserved by all streams, when the connection has ended."""
-        for stream_id in list(self._grown):
+        for stream_id in list(self._growth_by_stream):
             self.release(stream_id)

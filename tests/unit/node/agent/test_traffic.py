@@ -272,10 +272,10 @@ def test_the_former_targets_that_a_sidecar_may_name_are_limited() -> None:
     led_to = Endpoint("n", "10.0.0.1", 1, "web", "web-1")
     departures.update(by_key([led_to]), {"web": by_key([led_to])})
     services = [Endpoint("n", "10.0.0.1", 2, f"s{n}", f"s{n}") for n in range(DEPARTED_SERVICES_MAX + 5)]
-    departures.remember([led_to, *services])
+    departures.add_former_endpoints([led_to, *services])
     assert len(departures.services) == DEPARTED_SERVICES_MAX
     assert "web" not in departures.services, "it is led to"
-    departures.remember(Endpoint("n", "10.0.0.1", n, "s1", "s1") for n in range(2 * FORMER_ENDPOINTS_MAX))
+    departures.add_former_endpoints(Endpoint("n", "10.0.0.1", n, "s1", "s1") for n in range(2 * FORMER_ENDPOINTS_MAX))
     departures.update(by_key([led_to]), {"s1": by_key([])})
     assert len(departures.deregistered) == DEREGISTERED_MAX
 
@@ -301,7 +301,7 @@ def test_a_deregistration_during_a_restart_of_the_agent_is_noticed(
             departures = Departures()
         for reminded in (False, True):  # the first line of a stream; then what follows the sidecar's answer
             if reminded:
-                departures.remember(left.by_upstream().get("web", ()))
+                departures.add_former_endpoints(left.by_upstream().get("web", ()))
             departures.update(by_key(everyone[n] for n in led_to), {"web": by_key(everyone[n] for n in there)})
             endpoints = tuple(everyone[n] for n in led_to)
             spec = SidecarUpstream("web", "web", "", 0, endpoints=endpoints, deregistered=departures.deregistered)

@@ -52,7 +52,7 @@ class Known:
 
 
 class Feed:
-    rules = ""
+    active_rule_names = ""
     mode = ENFORCE
 
     async def updates(self) -> AsyncIterator[Any]:
@@ -94,7 +94,7 @@ async def test_a_pending_message_is_sent_before_the_stream_ends() -> None:
 async def test_an_envoy_is_reported_as_not_recording_or_limiting_requests() -> None:
     told: list[str] = []
     feed, context, over = Feed(), Context(), asyncio.Event()
-    feed.mode, feed.rules = RECORD, "request-limits 'web'"
+    feed.mode, feed.active_rule_names = RECORD, "request-limits 'web'"
     context.may_leave.set()
 
     async def withdrawn() -> str:

@@ -36,12 +36,12 @@ class Context:
 )
 def test_aes_128_comes_first_where_it_is_allowed(allowed: tuple[str, ...], asked: list[str]) -> None:
     context = Context(*allowed)
-    contexts._prefer_short_keys(context)
+    contexts._prefer_aes_128(context)
     assert context.suites == asked
 
 
 def test_a_real_context_keeps_its_suites() -> None:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     before = {cipher["name"] for cipher in context.get_ciphers()}
-    contexts._prefer_short_keys(context)
+    contexts._prefer_aes_128(context)
     assert {cipher["name"] for cipher in context.get_ciphers()} == before

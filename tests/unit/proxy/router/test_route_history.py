@@ -48,29 +48,29 @@ def test_a_request_that_reaches_another_service_names_its_former_route(changed: 
     history.record_success("shop", get("/"), 11)
     history.record_success("v2", get("/api/v2/1"), 11)
     history.record_success("api", get("/api/in-flight"), 9)
-    assert history.displaced_from(get("/api/2"), 12) == "api"
-    assert history.displaced_from(get("/api/2"), 10 + REGRESSION_S) == ""
+    assert history.changed_route_for(get("/api/2"), 12) == "api"
+    assert history.changed_route_for(get("/api/2"), 10 + REGRESSION_S) == ""
 
 
 @pytest.mark.parametrize("path", ["/wp-login.php", "/api/v2/missing"])
 def test_a_request_that_the_route_never_served_is_not_attributed(path: str) -> None:
-    assert history_after({}).displaced_from(get(path), 12) == ""
+    assert history_after({}).changed_route_for(get(path), 12) == ""
 
 
 def test_a_renamed_route_raises_nothing() -> None:
-    assert history_after({"renamed": route("/api", "api")}).displaced_from(get("/api/missing"), 12) == ""
+    assert history_after({"renamed": route("/api", "api")}).changed_route_for(get("/api/missing"), 12) == ""
 
 
 @pytest.mark.parametrize("changed", [{}, {"api": route("/api", "shop")}, {"new": route("/api", "shop")}])
 def test_a_move_whose_requests_succeed_raises_nothing(changed: dict[str, GatewayRoute]) -> None:
     history = history_after(changed)
     history.record_success("shop", get("/api/1"), 11)
-    assert history.displaced_from(get("/api/missing"), 12) == ""
+    assert history.changed_route_for(get("/api/missing"), 12) == ""
 
 
 def test_more_successes_are_sampled_only_while_requests_fail() -> None:
     history = history_after({})
-    history.displaced_from(get("/api/missing"), 12)
+    history.changed_route_for(get("/api/missing"), 12)
     for wants_more in (True, False):
         history.resume_sampling()
         assert [history.record_success("shop", get("/"), 13) for _ in range(SAMPLES_MAX)][-1] == wants_more

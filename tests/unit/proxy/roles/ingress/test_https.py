@@ -217,10 +217,10 @@ def test_one_renewal_loads_one_certificate(tmp_path: Path) -> None:
     c = stored(c, tmp_path)
     held = IngressCertificates(ListenerTls((a, b, c)), ())
     before = contexts(held)
-    held = IngressCertificates(ListenerTls((a, certificate_for("b.example"), c)), (), before=held)
+    held = IngressCertificates(ListenerTls((a, certificate_for("b.example"), c)), (), previous=held)
     assert reloaded(before, held) == ["b.example"]
     before = contexts(held)
     stored(certificate_for("c.example"), tmp_path)
     assert reloaded(before, held.reload()) == ["c.example"]
-    stricter = IngressCertificates(ListenerTls((a, b, c), min_version="TLSv1_3"), (), before=held)
+    stricter = IngressCertificates(ListenerTls((a, b, c), min_version="TLSv1_3"), (), previous=held)
     assert reloaded(before, stricter) == hosts
