@@ -45,6 +45,8 @@ def edge(lictor: Mesh) -> Iterator[str]:
         "Rules": [{"Matches": [{"Path": {"Match": "prefix", "Value": "/shop"}}], "Services": [{"Name": "site"}]}],
     }
     api = lictor.api()
+    for earlier in api.get("/v1/config/http-route").json():
+        api.write("DELETE", f"/v1/config/http-route/{earlier['Name']}")
     for each in (entry, route):
         api.put("/v1/config", each)
     with running([sys.executable, app("echo_server")], env=lictor.environment({"PORT": str(port)})):
