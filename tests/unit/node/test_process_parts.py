@@ -115,13 +115,13 @@ def test_a_server_that_does_not_respond_to_the_leader_is_unhealthy() -> None:
         )
 
     for dead in (
-        seen(silent_s={"s2": 0.05, "s3": 5.1}),
+        seen(last_contact_s={"s2": 0.05, "s3": 5.1}),
         seen(cut_off=frozenset({"s3"})),
         seen(lag={"s2": 0, "s3": 100}),  # the old leader after an election: the new one knows of no entry it has
     ):
         assert (dead["Healthy"], dead["FailureTolerance"]) == (False, 0)
         assert [server["Healthy"] for server in dead["Servers"]] == [True, True, False]
-    assert [row["LastContact"] for row in seen(silent_s={"s2": 0.05, "s3": 0.9})["Servers"]] == [
+    assert [row["LastContact"] for row in seen(last_contact_s={"s2": 0.05, "s3": 0.9})["Servers"]] == [
         "0s",
         "50ms",
         "900ms",
