@@ -1,4 +1,4 @@
-"""Reads a cluster's current state as mesh file rows."""
+"""Reads a cluster's current state for ``lictor apply`` and ``lictor export``, as one `Row` for each object."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from raftstate.chain import INTENTIONS, stored_kinds
 
 
 def current_rows(api: Api, desired: DesiredState, *, prune: bool) -> list[Row]:
-    """Return the cluster's rows that the files may change."""
+    """Return the rows in the cluster that applying the files may change."""
     rows: list[Row] = []
     if INTENTION in desired.kinds:
         rows += intentions(api)

@@ -15,7 +15,8 @@ WAIT_S = 3.0
 def print_warnings(api: Api, changes: list[dict[str, Any]]) -> bool:
     """Print the warnings about ``changes``, a ``/v1/batch`` request body. Return whether the agent checked them.
 
-    A failure is not an error: warnings never change a command's outcome, and older agents have none.
+    If the request fails, the error is ignored: warnings never change a command's outcome, and older agents do not
+    have this endpoint.
     """
     try:
         warnings = replace(api, wait_s=min(api.wait_s, WAIT_S)).put("/v1/batch/warnings", changes).json()

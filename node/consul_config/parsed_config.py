@@ -17,7 +17,7 @@ class ParsedConfig:
     """A configuration's values, by full key name."""
 
     values: dict[str, Any] = field(default_factory=dict)
-    """The values of the keys that are copied or read."""
+    """The values of the supported keys: those that are copied to ``cluster.toml`` as they are, or translated."""
     notes: dict[str, list[str]] = field(default_factory=dict)
     """The keys that Lictor does not need, grouped by reason."""
     problems: list[str] = field(default_factory=list)

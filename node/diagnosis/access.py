@@ -30,7 +30,7 @@ class Access:
         self._targets: dict[str, list[str]] = {}
 
     def chain_entries(self, service: str) -> dict[str, list[str]]:
-        """Return, by kind, the other services to which a service's own entries send its calls."""
+        """Return the other services that a service's router, splitter and resolver send calls to, by entry kind."""
         entries = self._evidence.entries
         services_by_kind = {
             kind: services_of(kind, entries[kind, service]) for kind in CHAIN_KINDS if (kind, service) in entries

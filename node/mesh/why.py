@@ -62,10 +62,10 @@ class Verdict(Wire, frozen=True):
     intention: str = ""
     """The matching intention, such as ``web => api``; empty if there is none."""
     by_request: bool = False
-    """Whether permissions decide each request."""
+    """Whether the intention has L7 permissions, which are evaluated for each request."""
     reason: str = ""
     needs_token: bool = False
-    """Whether it requires a JWT. Sidecars of an older release reject such requests."""
+    """Whether the intention requires a JWT. Sidecars of an older release reject such requests."""
     audited: bool = False
     """Whether the service is in audit mode, which allows calls that the intentions deny."""
 
@@ -119,7 +119,7 @@ class Facts(Wire, frozen=True):
     verdict: Verdict = Verdict()
     recent: tuple[RecentCalls, ...] = ()
     tested: str = ""
-    """A description of the fault injection and mirroring at the callee's sidecars."""
+    """A description of the fault injection and mirroring that a ``request-tests`` entry enables for the callee."""
     request: str = ""
     """The request, such as ``GET /x``; empty for a TCP connection."""
     uses_envoy: bool = False
@@ -133,12 +133,12 @@ def explain(facts: Facts) -> Reason:
 
 def _success_text(facts: Facts) -> str:
     probed = sum(callee.probe is not None for callee in facts.callees)
-    proof = (
+    probe_summary = (
         f"{probed} of {len(facts.callees)} instances were probed"
         if probed
         else "no instance could be probed from here"
     )
-    text = f"nothing is blocking calls from {facts.source} to {facts.destination}: {proof}"
+    text = f"nothing is blocking calls from {facts.source} to {facts.destination}: {probe_summary}"
     if facts.tested:
         text += f". But {facts.tested}"
     if not facts.verdict.audited:
@@ -251,20 +251,20 @@ def _errors(facts: Facts) -> Iterator[Reason]:
             )
             yield Reason("token", text, f"{remedy}; see docs/tasks/jwt.md")
         if recent.errors >= ERRORS_MIN * recent.calls > 0:
-            share = f"{100 * recent.errors / recent.calls:.0f} %"
+            error_rate = f"{100 * recent.errors / recent.calls:.0f} %"
             command = f"lictor tap {shlex.quote(recent.service)} -status 5xx"
             remedy = f"check the application's log, and watch the failing requests: {command}"
             when = "failed in the last few minutes" if recent.is_past else "are failing"
             yield Reason(
                 "errors",
-                f"{share} of the calls from {facts.source} to {recent.service} "
+                f"{error_rate} of the calls from {facts.source} to {recent.service} "
                 f"{when}; last error: {recent.last_error}",
                 tests_remedy(recent.service) if recent.failure_reason == INJECTED_FAULT else remedy,
             )
 
 
 def tests_remedy(service: str) -> str:
-    """Return how to stop fault injection and mirroring for a service."""
+    """Return how to stop a service's fault injection and mirroring, by deleting its ``request-tests`` entry."""
     return f"to stop the test early: lictor config delete -kind request-tests -name {shlex.quote(service)}"
 
 
@@ -362,9 +362,9 @@ _PORT_CAUSES = frozenset(
 
 
 def _probe_reason(facts: Facts, callee: Party, probe: ProbeResult) -> Reason:
-    clocks = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
-    if probe.cause in _CERTIFICATE_CAUSES and clocks:
-        return Reason("clock", f"{clocks} ({probe.text})", CLOCK_REMEDY)
+    clock_skew = next((side.clock for side in (*facts.callers, callee) if side.clock), "")
+    if probe.cause in _CERTIFICATE_CAUSES and clock_skew:
+        return Reason("clock", f"{clock_skew} ({probe.text})", CLOCK_REMEDY)
     if probe.cause in _CERTIFICATE_CAUSES:
         return Reason(
             "certificate",

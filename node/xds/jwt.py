@@ -48,8 +48,8 @@ def authn_config(providers: Iterable[SidecarJwtProvider]) -> Rule:
 def filter_config(providers: dict[str, Rule]) -> Rule:
     """Return the filter's configuration for providers in Envoy's form, by name.
 
-    Providers that may accept the same JWT leave it in the request, or only the first would see it.
-    :mod:`node.xds.jwt_forwarding` removes it afterwards.
+    If several providers may accept the same JWT, they all set ``forward``. Otherwise the first one would strip the
+    JWT from the request before the others see it. :mod:`node.xds.jwt_forwarding` strips it afterwards.
     """
     shared = overlapping_providers({name: config.get("issuer", "") for name, config in providers.items()})
     providers = {name: config | {"forward": True} if name in shared else config for name, config in providers.items()}
@@ -99,9 +99,10 @@ def _provider(provider: SidecarJwtProvider) -> Rule:
 
 
 def _spellings(prefix: str) -> Iterable[str]:
-    """Return the usual spellings of a prefix. Schemes ignore case (RFC 9110, 11.1), but Envoy does not.
+    """Return the common case variants of a header value prefix, such as ``Bearer`` and ``bearer``.
 
-    Envoy searches the whole value for each one, so a prefix that may occur inside a JWT gets no variants.
+    Authentication schemes are case-insensitive (RFC 9110, 11.1), but Envoy's prefix match is case-sensitive. Envoy
+    also looks for the prefix anywhere in the value, so a prefix that could occur inside a JWT gets no variants.
     """
     if re.fullmatch(r"[\w.-]*", prefix):
         return (prefix,)
@@ -126,9 +127,9 @@ def header_key(provider: str) -> str:
 
 def has_valid_jwt(required: JwtRequirement) -> Rule:
     """Return the permission for requests whose JWT meets the requirement."""
-    verified = [_metadata_is([header_key(use.name), "alg"], PRESENT) for use in required.providers]
+    verified = [_metadata_is([header_key(ref.name), "alg"], PRESENT) for ref in required.providers]
     alternatives = [
-        all_of([item, *_claim_rules(use)]) for item, use in zip(verified, required.providers, strict=True)
+        all_of([item, *_claim_rules(ref)]) for item, ref in zip(verified, required.providers, strict=True)
     ]
     if required.allow_missing:
         invalid = all_of([_metadata_is(FAILURE, PRESENT), negated(_metadata_is(FAILURE, MISSING))])

@@ -29,7 +29,10 @@ class Timeouts:
         self._respond_by = NEVER
 
     def await_response(self, now: float, *, sent: bool) -> None:
-        """Start the timers that run once the request is complete. ``sent``: an attempt is in flight. Idempotent."""
+        """Start the timers that run once the request is complete. Idempotent.
+
+        The per-attempt timer starts only if the request has been ``sent`` upstream.
+        """
         if self._request_s and self.finish_by == NEVER:
             self.finish_by = now + self._request_s
         if sent and self._attempt_s and self._respond_by == NEVER:

@@ -1,9 +1,11 @@
 """TLS transports on a :class:`~proxy.net.tcp.TcpTransport`, with the same interface as asyncio's.
 
-They differ from asyncio's in cost and in how they close. A small record costs one read and one decryption, without a
-second attempt that ends in an exception. Written data is encrypted and sent immediately. Closing does not discard
-data in transit to the peer. Each direction closes independently, since in TLS 1.3 a close_notify applies to one
-direction only (RFC 8446, section 6.1).
+They differ from asyncio's in performance and in how they close:
+
+- A small record takes one read and one decryption. asyncio keeps decrypting until OpenSSL raises an exception.
+- Written data is encrypted and sent immediately.
+- Closing does not discard data in transit to the peer.
+- Half-close is supported, since in TLS 1.3 a close_notify applies to one direction only (RFC 8446, section 6.1).
 """
 
 from __future__ import annotations
@@ -146,7 +148,7 @@ class TlsTransport(TransportProtocol):
         on_handshake_done, self._on_handshake_done = self._on_handshake_done, None
         if on_handshake_done is not None:
             if self._object.version() != "TLSv1.3":
-                self._send()  # otherwise there are only tickets, which are sent with the first write
+                self._send()  # in TLS 1.3 only session tickets are pending, and they go out with the first write
             on_handshake_done(self, None)
         else:
             self._send()
@@ -208,10 +210,10 @@ class TlsTransport(TransportProtocol):
             self._handle_eof(notified=True)
 
     def _decrypt_records(self, data: bytes) -> tuple[bytes, bool]:
-        """Return the content of the records that ``data`` completes, and whether the peer has ended its direction.
+        """Return the content of the records that ``data`` completes, and whether the peer has closed its side.
         Raises ssl.SSLError.
 
-        OpenSSL gets one record at a time, so that it stays in the processor's cache between the copies.
+        Records are fed to OpenSSL one at a time, so that each is still in the CPU cache when it is decrypted.
         """
         view, at, size = memoryview(data), 0, len(data)
         pieces: list[bytes] = []
@@ -328,12 +330,13 @@ class TlsTransport(TransportProtocol):
     def write_pieces(self, pieces: Sequence[bytes | bytearray | memoryview]) -> None:
         """Write the pieces as if they were joined, with one system call.
 
-        Only short pieces are copied. Records are filled, so that a header needs no record of its own.
+        Pieces are packed into full TLS records, so that a short one, such as a frame header, does not get a record of
+        its own. Only short pieces are copied.
         """
         if self._closing or self._in_handshake:
             return
         head: list[bytes | bytearray | memoryview] = []
-        room = RECORD_BYTES  # left in the record that begins with the head
+        room = RECORD_BYTES  # bytes left in the record that is being assembled in `head`
         try:
             for piece in pieces:
                 size = len(piece)
@@ -365,7 +368,7 @@ class TlsTransport(TransportProtocol):
             self._tcp.write(self._outgoing.read())
 
     def write_eof(self) -> None:
-        """End our direction with a close_notify. The connection ends once the peer has ended its own."""
+        """Half-close with a close_notify. The connection ends once the peer has closed its side too."""
         if not self._closing and not self._wrote_eof:
             self._send_close_notify()
 
@@ -382,7 +385,7 @@ class TlsTransport(TransportProtocol):
             self._shut_down(CLOSE_WAIT_S)
 
     def reset(self) -> None:
-        """Close without a close_notify, which tells the peer that the data is truncated.
+        """Close without sending a close_notify, so that the peer can tell that the data is truncated.
 
         Pending data is sent first, if the peer receives it within :data:`~proxy.net.tcp.RESET_FLUSH_TIMEOUT_S`.
         """

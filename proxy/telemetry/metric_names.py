@@ -1,6 +1,6 @@
 """Descriptions of a sidecar's metrics: the text of their ``HELP`` lines.
 
-Names and units follow Prometheus: counters end in ``_total``, times are in seconds, sizes in bytes. Pairs of services
+Names and units follow Prometheus: counters end in ``_total``, times are in seconds, sizes in bytes. Traffic metrics
 have the labels ``direction``, ``source`` and ``destination``; ``direction`` is ``inbound`` at the destination's
 sidecar and ``outbound`` at the caller's.
 """

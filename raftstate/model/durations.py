@@ -15,6 +15,7 @@ _PART = re.compile(r"(\d+\.?\d*|\.\d+)(ns|us|µs|μs|ms|s|m|h)", re.ASCII)
 _NUMBER = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)", re.ASCII)
 _MAX_TEXT = 64
 _SECONDS_BELOW, _NANOSECONDS_FROM = 1000, 100_000_000
+"""A number without a unit is seconds below the first limit, nanoseconds from the second, and ambiguous in between."""
 _NANOSECONDS_PER_MS = 1_000_000
 
 
@@ -44,14 +45,17 @@ def parse_duration_s(value: str | int | float) -> float:
 
 
 def stored_duration_s(value: str | int | float) -> float:
-    """Like `parse_duration_s`, except that a number below 1000 is seconds, as in Consul's LockDelay."""
+    """Parse a duration that is already stored, and so needs no warnings.
+
+    Like `parse_duration_s`, except that a number below 1000 is seconds, as in Consul's LockDelay.
+    """
     if isinstance(value, str | bool) or not abs(value) < _SECONDS_BELOW:
         return parse_duration_s(value)
     return float(value)
 
 
 def input_duration_s(value: str | int | float) -> float:
-    """Return the seconds of a duration in a user's input; see `stored_duration_s`.
+    """Parse a duration from user input like `stored_duration_s`, and check for a forgotten unit.
 
     A number between 1000 and 100,000,000 (0.1 s in nanoseconds) is ambiguous. If it is a whole number of
     milliseconds, as Go clients send, it is accepted with a warning. Any other number in that range is rejected,

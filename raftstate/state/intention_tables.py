@@ -9,7 +9,10 @@ from raftstate.state.changes import WatchKey
 from raftstate.state.table import Group, Table, UndoLog
 
 IntentionKey = tuple[str, str, str, str]
-"""(source service, source name, destination service, destination name); the services are set only for instances."""
+"""(source service, source name, destination service, destination name).
+
+If a name refers to a single instance, the service field holds that instance's service. Otherwise it is empty.
+"""
 
 
 def intention_key(row: Intention) -> IntentionKey:
@@ -43,7 +46,7 @@ class Intentions(Table[IntentionKey, Intention]):
         self.by_id: dict[str, Intention] = {}
         self.by_watch: dict[WatchKey, dict[IntentionKey, Intention]] = {}
         self.by_names: dict[tuple[str, str], dict[IntentionKey, Intention]] = {}
-        """By (source name, destination name), whatever their services."""
+        """Intentions by (source name, destination name), ignoring the two service fields."""
 
     def groups(self, row: Intention) -> Iterable[Group[IntentionKey, Intention]]:
         for watch in intention_watch_keys(intention_key(row)):

@@ -1,6 +1,6 @@
 """Renames a node, along with its instances, checks and sessions.
 
-Rows keep their indexes; only the node name in them changes.
+Only the node name in each row changes; the rows keep their ``CreateIndex`` and ``ModifyIndex``.
 """
 
 from __future__ import annotations
