@@ -25,7 +25,7 @@ class SavedService(msgspec.Struct, frozen=True):
     token: str = ""
     """See `LocalService.token`."""
     origin: SidecarOrigin = msgspec.field(default=NO_ORIGIN, name="brought")
-    """Who registered it, if it is a sidecar."""
+    """Who registered it, if it is a sidecar. Existing files store this under the key ``brought``."""
 
 
 class SavedCheck(msgspec.Struct, frozen=True):

@@ -69,7 +69,7 @@ class View(Observable):
         return next(iter(self.rows.values()), None)
 
     async def ready(self, timeout_s: float) -> bool:
-        """Wait until the view is known; return whether it is."""
+        """Wait for the first rows; return whether they arrived in time."""
         return await self.until(lambda: self.known, timeout_s)
 
     async def wait(self, min_index: int, timeout_s: float) -> None:
@@ -145,7 +145,7 @@ class Views:
         return len(self._views)
 
     async def call_verb(self, verb: Verb[A]) -> A:
-        """Send a request to the servers, for data that is in no view. Raises the errors of :mod:`node.errors`."""
+        """Make an RPC to the servers, for data that no view has. Raises the errors of :mod:`node.errors`."""
         return await call_verb(self._backend, verb)
 
     def acquire(self, name: str, params: Mapping[str, Any] | None = None) -> View:

@@ -1,6 +1,7 @@
 """Counts the calls that one Envoy rejected, or allowed in audit mode.
 
-They come from its access log (:mod:`node.xds.denied_calls`), and are reported to the agent like a Lictor sidecar's.
+The counts come from its access log (:mod:`node.xds.denied_calls`). They are reported to the agent in the same format
+as those of the built-in sidecar.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ If the certificate is invalid, the caller is unknown.
 
 
 class EnvoyCalls:
-    """Counts of one Envoy. ``snapshot`` returns its current configuration, ``clock`` seconds since the epoch."""
+    """The call counts of one Envoy.
+
+    ``snapshot`` returns its current configuration, and ``clock`` returns the Unix time.
+    """
 
     def __init__(self, snapshot: Callable[[], Snapshot | None], clock: Callable[[], float]) -> None:
         self._snapshot, self._clock = snapshot, clock
@@ -51,7 +55,10 @@ class EnvoyCalls:
         return SidecarTraffic(self._since, tuple(self._counts.values()), mode, whole=False)
 
     def unknown_keys(self) -> tuple[str, ...]:
-        """Return the JWT providers that may have new keys, because an unknown key was seen since the last call."""
+        """Return the names of the JWT providers whose JWKS may be out of date.
+
+        This is every provider if Envoy has seen a JWT with an unknown key since the last call, and none otherwise.
+        """
         snapshot, saw_unknown_key = self._snapshot(), self._unknown_keys
         self._unknown_keys = False
         return (

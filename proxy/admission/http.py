@@ -72,7 +72,7 @@ class AppHttp:
         ProtocolDetector(channel, handle_detected, end)
 
     def abandoned(self, since: float) -> Iterator[str]:
-        """Yield the calling service of each request from before ``since`` whose caller has given up on it."""
+        """Yield the calling service of each request that started before ``since`` whose caller has given up on it."""
         for connection in self.manager.connections:
             if isinstance(connection, Http1Connection) and connection.abandoned(since):
                 yield connection.client.identity.service

@@ -68,7 +68,7 @@ class AppChannel(SocketChannel):
         super().write(data)
 
     def unanswered(self, since: float) -> int:
-        """Count the requests from before ``since`` that have no response; 0 unless the caller has half-closed."""
+        """Count the requests that started before ``since`` and have no response; 0 unless the caller half-closed."""
         http_counter = self.http_counter
         return http_counter.waiting(since) if http_counter is not None and self._eof_out else 0
 

@@ -109,7 +109,7 @@ class PassiveHttpCounter:
                 return True
 
     def waiting(self, since: float) -> int:
-        """Return the number of requests from before ``since`` (monotonic time) that have no response yet."""
+        """Count the requests that started before ``since`` (monotonic time) and have no response yet."""
         if self._frames is not None:
             return self._frames.waiting(since)
         return 1 if self._waiting and self._started_at <= since else 0

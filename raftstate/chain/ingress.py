@@ -40,13 +40,13 @@ def default_host(service: str) -> str:
 
 
 def listeners_of(gateway: str, entry: Entry) -> dict[str, Any]:
-    """Return the ``api-gateway`` equivalent of an ``ingress-gateway``.
+    """Return the ``api-gateway`` entry that has the same listeners as an ``ingress-gateway``.
 
     TLS listeners refer to the entry itself as their certificate. This reference stands for the certificate that the
     mesh CA issues to the gateway.
     """
-    form = msgspec.convert(entry, IngressEntry)
-    return {"Listeners": [_listener(gateway, form, listener) for listener in form.listeners]}
+    ingress = msgspec.convert(entry, IngressEntry)
+    return {"Listeners": [_listener(gateway, ingress, listener) for listener in ingress.listeners]}
 
 
 def _listener(gateway: str, form: IngressEntry, listener: IngressListener) -> dict[str, Any]:
@@ -68,8 +68,8 @@ def _listener(gateway: str, form: IngressEntry, listener: IngressListener) -> di
 
 def certificate_hosts(entry: Entry) -> tuple[str, ...] | None:
     """Return the ``Hosts`` for which an ``ingress-gateway`` needs a certificate; None if it has no TLS listener."""
-    form = msgspec.convert(entry, IngressEntry)
-    tls_listeners = [listener for listener in form.listeners if tls_of(form, listener) is not None]
+    ingress = msgspec.convert(entry, IngressEntry)
+    tls_listeners = [listener for listener in ingress.listeners if tls_of(ingress, listener) is not None]
     if not tls_listeners:
         return None
     return tuple(
@@ -142,8 +142,10 @@ def services_behind_ingress(
 
 def wildcard_ports(entry: Entry) -> list[int]:
     """Return the ports of the ``ingress-gateway`` listeners that route to ``*``."""
-    form = msgspec.convert(entry, IngressEntry)
-    return [listener.port for listener in form.listeners if any(service.name == ALL for service in listener.services)]
+    ingress = msgspec.convert(entry, IngressEntry)
+    return [
+        listener.port for listener in ingress.listeners if any(service.name == ALL for service in listener.services)
+    ]
 
 
 INGRESS = INGRESS_GATEWAY.name

@@ -51,8 +51,8 @@ class RaftCore(SnapshotTransfer):
     `log` is the journal, and `snapshots` is the snapshot store. The state machine must already have been restored
     from the newest snapshot. `apply(index, data)` is the state machine. `bootstrap` is the first membership of a new
     cluster; it is ignored once there is a log, and empty for a server that joins an existing cluster. `silent_since`
-    is the time on `clock` at which this process locked the data directory; no earlier process can have promised
-    anything after that.
+    is the time on `clock` at which this process locked the data directory; a previous process of this server cannot
+    have promised a leader to withhold its vote after that time.
     """
 
     def __init__(

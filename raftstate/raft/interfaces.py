@@ -15,14 +15,17 @@ Entry = tuple[bytes, int, int]
 
 
 class Log(Protocol):
-    """pysyncobj's journal interface, with positions counted from the first record, and durability."""
+    """pysyncobj's journal interface, extended to track which entries are durable.
+
+    Subscripts are offsets from the first record, not Raft indexes.
+    """
 
     @property
     def durable_index(self) -> int:
         """Greatest index up to which every entry is synced."""
 
     def getRaftCommitIndex(self) -> int:
-        """The highest index that is known to be committed, and whose current entry has been synced.
+        """The highest index that is known to be committed and is also synced to disk.
 
         It is at least 1, as pysyncobj expects.
         """
@@ -106,7 +109,8 @@ class Dependencies:
     base: Base
     recovery: Recovery | None = None
     silent_since: float | None = None
-    """The time, by `clock`, after which no earlier process of this server can have promised anything.
+    """The time, on `clock`, by which any previous process of this server had stopped sending Raft messages.
 
-    None means the time at which the core is created.
+    Any promise that it made to a leader not to vote is counted from then. None means the time at which the core is
+    created.
     """

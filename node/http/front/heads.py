@@ -151,8 +151,10 @@ def _body_size(length: str | None) -> int | None:
 class HeadCache:
     """An LRU cache of parsed heads, keyed by their bytes: clients often send the same head repeatedly.
 
-    Writes repeat their header lines but not the request line, so header lines have a cache of their own. Their
-    parsing does not depend on a plain request line.
+    Write requests usually have the same headers but different targets, so the header lines are also cached on their
+    own. This is safe because they parse the same way after any plain request line.
+
+    ``streams`` lists the path prefixes of the streaming endpoints, which are left to aiohttp.
     """
 
     def __init__(self, streams: tuple[str, ...], entries_max: int = 256) -> None:

@@ -1,4 +1,4 @@
-"""An external service as the cluster behind an HTTP router."""
+"""The upstream cluster to which the HTTP router sends requests for an external service."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SPARE_TTL_S = 5.0
 
 
 class ExternalCluster(Cluster):
-    """Provides the pools with connections to an external service's endpoints.
+    """Opens connections to an external service's endpoints, on behalf of the connection pools.
 
     The connector tries endpoints in parallel, so the endpoint that accepts may not be the requested one. In that
     case, the connection is kept as a *spare*, and the balancer picks its endpoint next.

@@ -1,6 +1,6 @@
 """Downstream HTTP/1.1 connections: runs each request through the pipeline, and relays it and its response.
 
-:mod:`proxy.http.h1.request_reader` reads the requests. Subclasses in :mod:`proxy.router` provide the server.
+:mod:`proxy.http.h1.request_reader` reads the requests. Subclasses in :mod:`proxy.router` choose the upstream.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class Http1Connection(RequestReader):
         return 1
 
     def waiting_for_client(self, since: float) -> bool:
-        """Whether a request from before ``since`` is waiting for its client."""
+        """Whether a request that started before ``since`` is waiting for its client."""
         message, exchange = self._active, self._exchange
         if self._tunnelled or (exchange is not None and exchange.started > since):
             return False
@@ -115,7 +115,7 @@ class Http1Connection(RequestReader):
         return message is not None and message.head is not None and bool(message.head.length) and not message.complete
 
     def abandoned(self, since: float) -> bool:
-        """Whether a request from before ``since`` has no response although the client has half-closed."""
+        """Whether the client has half-closed, and a request that started before ``since`` still has no response."""
         exchange = self._exchange
         return self._client_ended and exchange is not None and exchange.started <= since and not exchange.status
 
@@ -412,7 +412,7 @@ class Http1Connection(RequestReader):
         if not (server.reusable and self._request_sent):
             server.close()
             self._server = None
-        keep_client = server.keep_client  # another request may use the connection in a moment
+        keep_client = server.keep_client  # read it now: once released, the connection may serve another request
         connection_auth, status = message.head is not None and message.head.connection_auth, head.status
         if self._connection_auth or connection_auth or status == 401 or status == 407:
             self._connection_auth = self._connection_auth or connection_auth or requests_connection_auth(head)

@@ -111,7 +111,7 @@ class Http2Connection(StreamRelay):
         return ended_count
 
     def waiting_for_client(self, since: float) -> bool:
-        """Whether a request from before ``since`` is waiting for its client. gRPC calls are exempt."""
+        """Whether a request that started before ``since`` is waiting for its client. gRPC calls are exempt."""
         for exchange in self._exchanges.values():
             if exchange.started > since or exchange.received.grpc:
                 continue
