@@ -12,8 +12,9 @@ from collections.abc import Iterator
 from raftstate.model.sidecar import SidecarUpdate
 
 CONFIGURATION_TIMEOUT_S = 20.0
-"""How long the new process waits for its configuration once it has the stream. The old process gets no updates
-meanwhile.
+"""How long the new process waits for its configuration after it has taken over the stream from the agent.
+
+The old process gets no updates during that time.
 """
 
 

@@ -180,7 +180,8 @@ class LeafManager:
 
     async def _usable_leaf(self, entry: LeafEntry) -> Leaf | None:
         """Return the leaf, renewing it first if that is due; None while there is no usable one."""
-        if entry.leaf is None:  # retried while signing fails: the file may have been unreadable earlier
+        # Try the saved leaf on every attempt until there is one, since the file may be only temporarily unreadable.
+        if entry.leaf is None:
             saved = await asyncio.to_thread(self._load, (entry.service, entry.instance))
             if saved is not None and self._is_current(saved):
                 entry.leaf, entry.leaf_hosts = saved, _leaf_keys().hosts_of(saved.cert_pem)

@@ -1,4 +1,4 @@
-"""Reports on nodes that have not picked up a cluster-wide change yet. Servers collect them; the leader merges them.
+"""Tracks the nodes that have not picked up a cluster-wide change yet. Each server reports them to the leader.
 
 Two kinds of change wait for all nodes: requiring tokens on RPC calls, and each step of a node CA rotation.
 """
@@ -14,7 +14,10 @@ REPORT_INTERVAL_S = 1.0
 
 
 class LaggingNodes:
-    """The nodes that lag behind one change, according to all servers. Pure: times are arguments."""
+    """The nodes that lag behind one change, according to all servers. Pure: the time is passed in.
+
+    A node counts as lagging until it has not been reported for ``quiet_s``, the quiet period.
+    """
 
     def __init__(self, quiet_s: float) -> None:
         self._quiet_period_s = quiet_s
@@ -53,7 +56,9 @@ class AgentReports:
         self._without_trust: set[str] = set()
         self._due_at = float("-inf")
         self.without_tokens = LaggingNodes(quiet_s)
+        """The nodes that do not send ACL tokens with their RPC calls yet."""
         self.without_trust = LaggingNodes(quiet_s)
+        """The nodes that do not have the current version of the trusted node CAs yet."""
         self._trust = ""
 
     def record_heartbeat(self, node: str, heartbeat: Heartbeat) -> None:

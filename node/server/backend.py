@@ -41,7 +41,7 @@ CATCH_UP_TIMEOUT_S = 2.0
 
 
 class ServerBackend:
-    """Backend of a server. No read on this node is older than what the node has written or read before."""
+    """Backend of a server. Reads on this node are monotonic, and reflect its own earlier writes."""
 
     def __init__(self, replica: Replica, route: LeaderRoute, *, node: str) -> None:
         self.replica, self.route, self.node = replica, route, node
@@ -54,7 +54,7 @@ class ServerBackend:
 
     @property
     def applied_index(self) -> int:
-        """This server's applied index, in the form stored in rows."""
+        """This server's applied index, comparable with the ``ModifyIndex`` of rows."""
         return self.replica.applied_index
 
     def _min_read_index(self, query: str) -> int:
@@ -96,7 +96,7 @@ class ServerBackend:
             await self.reads.park(name, params, min_index, remaining_s)
 
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
-        """See Backend.newer."""
+        """Wait until the query's index exceeds ``min_index``, or for ``wait_s``. See Backend.newer."""
         await self.reads.park(name, params, min_index, wait_s)
 
     async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:

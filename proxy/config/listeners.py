@@ -18,7 +18,7 @@ from raftstate.model.sidecar import ListenerTls, SidecarUpstream
 
 @dataclass(frozen=True)
 class LocalListenerSpec:
-    """A loopback port on which the local app calls the upstream of the same name."""
+    """A loopback listener through which the local app calls an upstream. It has the name of that upstream."""
 
     name: str
     host: str
@@ -64,7 +64,7 @@ ListenerSpec = LocalListenerSpec | IngressListenerSpec | Ipv6SocketSpec
 
 @dataclass(frozen=True)
 class ListenerSpecs:
-    """How traffic enters each upstream."""
+    """A proxy's local and ingress listeners, and its mirror targets."""
 
     local: list[LocalListenerSpec] = field(default_factory=list)
     ingress: list[IngressListenerSpec] = field(default_factory=list)

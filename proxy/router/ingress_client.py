@@ -26,7 +26,7 @@ class IngressClient(Client):
         self.certificate_fields: list[Field] = self._tls.client_cert_headers() if self._tls is not None else []
         """Headers that describe the client's certificate."""
         self.forwarded_for: tuple[bytes, str, bytes] = (b"", "", b"")
-        """The authority, address and scheme for which the forwarded-headers filter has cached its results."""
+        """The cache key of the forwarded-headers filter: (authority, client address, scheme)."""
         self.host = b""
         self.forwarding_headers: Headers = NO_HEADERS
 
@@ -49,5 +49,5 @@ class IngressClient(Client):
         return address, schemes[-1] if schemes else self._origin[1]
 
     def serves(self, host: bytes) -> bool:
-        """Whether the certificate that this connection was made with is the one for ``host``."""
+        """Whether requests for ``host`` may use this connection, given the server certificate it was opened with."""
         return self._tls is None or self._trusted is not None or self._tls.serves_host(host.decode("latin-1"))

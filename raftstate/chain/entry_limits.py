@@ -1,9 +1,10 @@
 """Limits on the size of one configuration entry. Pure.
 
-They apply where a write is admitted, never in the state machine: the log and backups may hold larger entries. An
-entry that already exceeds a limit may be written again as long as it does not grow.
+They are checked before a write is proposed, never in the state machine, because the log and backups may hold larger
+entries. An entry that already exceeds a limit may be written again as long as it does not grow.
 
-Limits on the product of two counts exist where data must be duplicated, such as in Envoy or OpenSSL.
+Some limits apply to the product of two counts. They cover settings that are duplicated, for example by Envoy or
+OpenSSL, once for each item of another list.
 """
 
 from __future__ import annotations
@@ -133,9 +134,8 @@ def _regex_instructions(entry: Entry) -> int:
     for pattern in _patterns(entry):
         try:
             size = compile_regex(pattern).programsize if total <= REGEX_INSTRUCTIONS_MAX else len(pattern)
-        except (
-            ValueError
-        ) as error:  # validation reports it; compiling it may have cost as much as the largest valid one
+        except ValueError as error:
+            # Validation reports the error. A pattern that is too large was still expensive to compile, so count it.
             size = REGEX_INSTRUCTIONS_MAX // 10 if "too large" in str(error) else len(pattern)
         total += size + REGEX_OVERHEAD
     return total

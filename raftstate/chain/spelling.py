@@ -11,11 +11,14 @@ import msgspec.inspect as shape
 from raftstate.chain.form import BadEntry
 
 Unknown = dict[str, list[str]]
-"""Unknown fields, grouped by the list of fields that are valid at their position."""
+"""The paths of unknown fields, keyed by the comma-separated names of the fields that are valid there."""
 
 
 def normalize_keys(entry: Mapping[str, Any], form: shape.Type, kind: str, name: str) -> dict[str, Any]:
-    """Return an entry with normalized keys. Raises :class:`BadEntry`, which lists all unknown keys."""
+    """Return an entry with normalized keys. ``form`` is the msgspec type of its schema.
+
+    Raises :class:`BadEntry`, which lists all unknown keys.
+    """
     unknown: Unknown = {}
     normalized = _normalize(entry, form, kind, name, "", unknown)
     assert isinstance(normalized, dict)
@@ -32,12 +35,14 @@ def normalize_keys(entry: Mapping[str, Any], form: shape.Type, kind: str, name: 
 def _normalize(value: Any, form: shape.Type, kind: str, name: str, path: str, unknown: Unknown) -> Any:
     """Return ``value`` with the keys of structs in their wire spelling."""
     if isinstance(form, shape.UnionType):
-        forms = [
+        containers = [
             item for item in form.types if isinstance(item, shape.StructType | shape.VarTupleType | shape.DictType)
         ]
-        return _normalize(value, forms[0], kind, name, path, unknown) if forms and value is not None else value
+        return (
+            _normalize(value, containers[0], kind, name, path, unknown) if containers and value is not None else value
+        )
     if isinstance(form, shape.VarTupleType) and isinstance(form.item_type, shape.StructType):
-        value = [value] if isinstance(value, Mapping) else value  # HCL makes a list only of repeated blocks
+        value = [value] if isinstance(value, Mapping) else value  # in HCL, a single block is not a list
     if isinstance(form, shape.VarTupleType) and isinstance(value, list | tuple):
         return [_normalize(item, form.item_type, kind, name, f"{path}[{n}]", unknown) for n, item in enumerate(value)]
     if isinstance(form, shape.DictType) and isinstance(value, Mapping):
@@ -70,6 +75,6 @@ def _normalize(value: Any, form: shape.Type, kind: str, name: str, path: str, un
 @cache
 def _fields_of(struct: Any) -> dict[str, shape.Field]:
     """Return the fields of a struct by their names in lower case."""
-    form = shape.type_info(struct)
-    assert isinstance(form, shape.StructType)
-    return {field.encode_name.lower(): field for field in form.fields}
+    schema = shape.type_info(struct)
+    assert isinstance(schema, shape.StructType)
+    return {field.encode_name.lower(): field for field in schema.fields}

@@ -12,7 +12,7 @@ from raftstate.model.address import host_port, is_ip
 
 DEFAULT_PORT = 80
 ALWAYS_DIRECT = "localhost,127.0.0.0/8,::1"
-"""These hosts always bypass the forward proxy, because there they would mean the proxy's own host."""
+"""These hosts always bypass the forward proxy, which would otherwise connect to its own loopback interface."""
 
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 

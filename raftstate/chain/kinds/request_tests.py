@@ -1,6 +1,6 @@
 """``request-tests``: time-limited fault injection and mirroring for a service's requests. A Lictor extension.
 
-``Until`` is stored as a time. A duration in user input counts from the time of the write.
+``Until`` is stored as a timestamp. If the user gives a duration, it is added to the time of the write.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _UNTIL_FORMAT = "a time such as 2030-01-31T18:00:00Z, or a duration such as 30m 
 
 
 class FaultPart(RequestSelector, frozen=True):
-    """One of ``Faults``."""
+    """One fault injection rule: an item of ``Faults``."""
 
     percent: float = 100.0
     delay: Duration = 0
@@ -39,7 +39,7 @@ class FaultPart(RequestSelector, frozen=True):
 
 
 class MirrorPart(RequestSelector, frozen=True):
-    """One of ``Mirrors``."""
+    """One request mirroring rule: an item of ``Mirrors``."""
 
     service: str = ""
     percent: float = 100.0
@@ -51,7 +51,7 @@ class MirrorPart(RequestSelector, frozen=True):
 
 
 class TestsEntry(Entry, frozen=True):
-    """``request-tests``"""
+    """The schema of a ``request-tests`` entry, which configures fault injection and mirroring."""
 
     until: str = ""
     faults: tuple[FaultPart, ...] = ()
