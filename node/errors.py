@@ -1,4 +1,5 @@
-"""Errors of the `node` package. Each has a code that survives RPC, and the HTTP status that Consul clients expect.
+"""Errors of the `node` package. Each has a code that identifies it over RPC, and the HTTP status that Consul
+clients expect.
 
 Messages include what to do next. The codes are part of the RPC protocol: never reuse one.
 """
@@ -109,7 +110,7 @@ class PkiError(NodeError):
 
 
 class OlderRelease(PkiError):
-    """A server's release cannot apply what the cluster stores."""
+    """A server runs a release that is too old for the cluster's stored state, so its connection is rejected."""
 
 
 class ConfigErrors(NodeError):

@@ -1,4 +1,4 @@
-"""The states of upstreams, and of the services that upstreams and entries need."""
+"""Diagnoses upstreams, and the services that upstreams and configuration entries depend on."""
 
 from __future__ import annotations
 
@@ -62,6 +62,7 @@ def blocked_upstream(key: ListenerKey, probe: ProbeResult) -> Reason:
 
 
 def _unusable(evidence: Evidence, proxy: ProxyState, upstream: UpstreamState) -> Finding | None:
+    """Return why an upstream is unusable: it is not listening, has no destination, or failed a probe."""
     subject = f"the upstream {upstream.name} of {proxy.display_name}"
     if proxy.observations is not None and (error := proxy.observations.unbound.get(upstream.name)):
         remedy = "free the port, or give the upstream another one"

@@ -90,7 +90,8 @@ def _log(request: web.Request, response: web.StreamResponse, warnings: list[str]
 async def _handle(request: web.Request, handler: Next) -> web.StreamResponse:
     ctx = request.app[CONTEXT]
     try:
-        # With access control on, a forged request has no token; the other middleware checks requests without one.
+        # With ACLs enabled, the ACL middleware makes this check, and only for requests without a token, since a
+        # forged request cannot have one.
         rejection = (
             ""
             if ctx.access is not None

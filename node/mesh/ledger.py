@@ -1,6 +1,7 @@
-"""An agent's record of calls between services, built from its sidecars' reports. Pure: times are arguments.
+"""An agent's record of calls between services, built from its sidecars' reports. Pure: the time is passed in.
 
-Pairs are kept for a week, even after their sidecar has stopped, so that intentions can be learned from them.
+Each pair of source and destination is kept for a week, even after its sidecar has stopped, so that intentions can be
+learned from observed traffic.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from raftstate.model.wire import from_fields_of
 WINDOW_S = 10.0
 """The window over which rates and latencies are computed."""
 RECENT_PERIOD_S = 150.0
-"""Recent calls are counted over one to two periods of this length."""
+"""Recent calls are those in the current period of this length and in the previous one."""
 KEEP_S = 7 * 24 * 3600.0
 """How long a pair is remembered after its last call."""
 DISCONNECTED_SIDECARS_MAX = 1000
@@ -59,12 +60,13 @@ class _Part:
         (first_at, first), (next_at, after) = self.samples[0], self.samples[1]
         last_at, last = self.samples[-1]
         begin = max(first_at, last_at - WINDOW_S)
-        share = (begin - first_at) / (next_at - first_at) if next_at > first_at else 0.0
+        # Interpolate the counts at the start of the window between the two oldest samples.
+        fraction = (begin - first_at) / (next_at - first_at) if next_at > first_at else 0.0
         elapsed_s = max(last_at - begin, 1e-3)
 
         def rate(name: str) -> float:
             low, high = getattr(first, name), getattr(after, name)
-            return max(0.0, float(getattr(last, name) - (low + (high - low) * share)) / elapsed_s)
+            return max(0.0, float(getattr(last, name) - (low + (high - low) * fraction)) / elapsed_s)
 
         return rate("calls"), rate("errors"), rate("refusals")
 
@@ -127,6 +129,7 @@ class _Pair(msgspec.Struct):
     audited_by: Refusal = Refusal()
     requests: tuple[ObservedRequest, ...] = ()
     minutes: _RecentCounts = msgspec.field(default_factory=_RecentCounts)
+    """The calls and errors in the last few minutes."""
     last_error: float = 0.0
     failed_by: str = ""
     failure_reason: str = ""
@@ -228,12 +231,12 @@ class Ledger:
                 for key, part in sidecar.parts.items():
                     live.setdefault(key, []).append(part)
         rows = []
-        room = REQUESTS_MAX
+        request_budget = REQUESTS_MAX
         for key, pair in self._pairs.items():
             requests = pair.requests
-            if len(requests) > max(room, 1):
+            if len(requests) > max(request_budget, 1):
                 requests = (ObservedRequest(*UNRECORDED, max(request.last for request in requests)),)
-            room -= len(requests)
+            request_budget -= len(requests)
             rows.append(_row(key, pair, live.get(key, ()), requests, pair.minutes.total(self._now)))
         return tuple(rows)
 

@@ -50,6 +50,7 @@ class Party(Wire, frozen=True):
     clock: str = ""
     """The node's clock skew warning."""
     revoked: str = ""
+    """A description of the revocation that applies to its identity."""
     service_revoked: bool = False
     """Whether ``revoked`` applies to the whole service."""
     ejected: str = ""
@@ -66,7 +67,7 @@ class Party(Wire, frozen=True):
 
     @property
     def named(self) -> str:
-        """The instance and its node."""
+        """The display name in messages: ``INSTANCE on NODE``."""
         return f"{self.id} on {self.node}"
 
 

@@ -96,7 +96,7 @@ class ServerBackend:
             await self.reads.park(name, params, min_index, remaining_s)
 
     async def newer(self, name: str, params: Mapping[str, Any], min_index: int, wait_s: float) -> None:
-        """Wait until the query's index exceeds ``min_index``, or for ``wait_s``. See Backend.newer."""
+        """Wait until the query's index may exceed ``min_index``, or for ``wait_s``. See Backend.newer."""
         await self.reads.park(name, params, min_index, wait_s)
 
     async def _read(self, name: str, params: Mapping[str, Any], mode: ReadMode) -> QueryResult:

@@ -35,7 +35,7 @@ class Caller(NamedTuple):
     """The caller whose connections a filter chain matches."""
 
     service: str
-    """Empty for the common chain."""
+    """Empty for the default chain, which serves all other callers."""
     instance: str
     """Empty for all instances of the service without a chain of their own."""
 

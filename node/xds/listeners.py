@@ -23,7 +23,7 @@ from raftstate.model.sidecar import HANDSHAKE_TIMEOUT_S, SidecarSelf, SidecarUps
 
 HTTP2_PROTOCOLS = frozenset({"http2", "grpc"})
 SHARED_CONNECTION_LIFETIME = "5s"
-"""Lifetime of a connection in the common filter chain."""
+"""Maximum duration of an HTTP connection on a filter chain that several instances share."""
 DELAYED_CLOSE_TIMEOUT = "0.1s"
 """How long Envoy waits for the peer to close a connection after a truncated response. Its default is 1 s."""
 CONNECT_ATTEMPTS_MAX = 5
@@ -260,8 +260,8 @@ def upstream_routes(upstream: SidecarUpstream) -> Rule:
 def rbac_filters(snapshot: Snapshot, access: rbac.Access, services: Iterable[str]) -> dict[str, Rule]:
     """Return the RBAC filter configurations, which can change without affecting connections.
 
-    Each service, and the common chain, gets one of each kind, with only the policies for its callers. Envoy
-    instantiates them per chain, which would be slow for hundreds of chains with hundreds of policies each.
+    Each calling service, and the default chain, gets its own set of filters, with only the policies that apply to it.
+    Envoy instantiates filters per chain, which would be slow for hundreds of chains with hundreds of policies each.
     """
     network, http = types.NETWORK_RBAC_TYPE, types.HTTP_RBAC_TYPE
     suffix = variant(snapshot, access)
@@ -301,7 +301,7 @@ def _for_service(name: str, service: str) -> str:
 
 
 def variant(snapshot: Snapshot, access: rbac.Access) -> str:
-    """Return the suffix of the HTTP filters' names, which identifies what their filter chain provides.
+    """Return the suffix for the names of the HTTP filters. It lists the features that their filter chain must have.
 
     Envoy applies a filter's configuration before the listener that was sent with it. Under an unchanged name, new
     policies would run in the previous chain, which might not verify JWTs or reject ``_`` in header names.
@@ -363,8 +363,8 @@ def _inbound_manager(snapshot: Snapshot, access: rbac.Access, service: str, *, s
     routes = {"route_config": _route_table("inbound", types.LOCAL_APP, timeout)}
     denial = json.dumps({"error": f"destination {snapshot.self.service!r} denies this request"}) + "\n"
     extra: Rule = {
-        # Always on, because a path policy reaches the old listener before its replacement is active. Escaped slashes
-        # are left to the policies, which never allow them.
+        # Normalize even without a path-based policy: a new one would take effect before an updated listener does.
+        # Escaped slashes are left to the policies, which never allow them.
         "normalize_path": True,
         "merge_slashes": True,
         "request_headers_timeout": REQUEST_HEADERS_TIMEOUT,

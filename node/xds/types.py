@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 Rule = dict[str, Any]
+"""Any piece of Envoy configuration in its JSON form, such as a listener, a filter or an RBAC rule."""
 
 _PREFIX = "type.googleapis.com/"
 CLUSTER = _PREFIX + "envoy.config.cluster.v3.Cluster"

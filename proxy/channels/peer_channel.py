@@ -31,6 +31,7 @@ class PeerChannel(SocketChannel):
         self.early: list[bytes] = []
         self.early_eof = False
         self.joined = False
+        """Whether :meth:`start_forwarding` has been called. Until then, received data is buffered in ``early``."""
         self.lost = False
 
     def data_received(self, data: bytes) -> None:

@@ -16,7 +16,7 @@ class HeaderEdit:
     """A compiled :class:`~raftstate.model.plan.HeaderChange`."""
 
     def __init__(self, change: HeaderChange, repeated: tuple[tuple[str, str], ...] = ()) -> None:
-        """``repeated``: further values of the headers that ``change`` adds."""
+        """``repeated`` holds the extra name-value pairs of headers that are added with more than one value."""
         removed = [name.encode() for name in (*change.remove, *change.set)]
         pairs = [*change.set.items(), *repeated, *change.add.items()]
         added = [(name.encode(), value.encode()) for name, value in pairs]
@@ -35,7 +35,7 @@ class HeaderEdit:
 
 
 class PrefixRewrite:
-    """Replaces the matched prefix of a path; without ``prefix``, the whole path."""
+    """Replaces the matched prefix of a path, or the whole path if ``prefix`` is empty."""
 
     def __init__(self, prefix: str, replacement: str, whole_segments: bool = False) -> None:
         self.prefix = prefix.encode()

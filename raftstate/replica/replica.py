@@ -241,7 +241,7 @@ class Replica:
 
     @property
     def applied_index(self) -> int:
-        """The state's index, as rows and `Applied` carry it. The log's index is in `status()`."""
+        """The applied index, comparable with those in rows and `Applied`. `status()` has the Raft log index."""
         return 0 if self._core is None else self._core.applied + self.machine.offset
 
     # -- leadership and membership ---------------------------------------------------------------------------------

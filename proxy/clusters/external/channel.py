@@ -18,7 +18,7 @@ class ExternalChannel(NonMuxChannel):
         """Set once the connection is established."""
         self._open_channels = open_channels
         self._early_bytes = 0
-        """Bytes that the server sent before the connection was attached to a peer channel (``joined``)."""
+        """Bytes that the server sent before forwarding started (``joined``)."""
 
     def is_stale(self) -> bool:
         check = self.stale_check
