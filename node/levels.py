@@ -21,7 +21,7 @@ def _commands() -> msgspec.msgpack.Decoder[Command]:
 
 
 def needed_by_encoded(command: bytes | msgspec.Raw) -> RequiredLevel:
-    """Like `required_level`, for a MessagePack-encoded command."""
+    """Return the feature level that a MessagePack-encoded command requires; see `required_level`."""
     try:
         return required_level(_commands().decode(command))
     except (msgspec.MsgspecError, RecursionError, UnicodeDecodeError):
@@ -31,7 +31,8 @@ def needed_by_encoded(command: bytes | msgspec.Raw) -> RequiredLevel:
 def check_leader(needed: RequiredLevel, leader_level: int | None) -> None:
     """Raise Refused if the leader is too old. ``leader_level`` is its response to `node.verbs.RaiseFeatureLevel`.
 
-    A leader checks only the other servers. Release 0.3.0 supports level 1, and responds with None.
+    The leader checks the levels of the other servers but not its own, so that is done here. A 0.3.0 leader responds
+    with None, and supports level 1.
     """
     if needed.level > (leader_level or 1):
         raise level_error(needed.feature, ["the leader runs an older release"])

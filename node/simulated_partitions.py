@@ -1,7 +1,7 @@
 """Simulated partitions, for local clusters only (``fault_injection = true``).
 
-A node drops every raft and RPC message to and from the peers that it blocks; the cluster supervisor sets both sides.
-With `one_way` it drops only what they send.
+A node drops every raft and RPC message to and from the peers that it blocks. With `one_way` it drops only the
+messages from them. The cluster supervisor configures the nodes on both sides of a partition.
 """
 
 from __future__ import annotations

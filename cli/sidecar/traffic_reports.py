@@ -77,12 +77,12 @@ class TrafficReports:
 
     @property
     def accepts_details(self) -> bool:
-        """Whether the agent accepts the fields that older releases reject."""
+        """Whether the agent accepts error details, ejections and version acks. Older releases reject them."""
         return self._watch is not None and self._watch.details
 
     @property
     def _accepts_diagnostics(self) -> bool:
-        """Whether the agent accepts the fields that agents before 0.4.0 reject."""
+        """Whether the agent accepts reason codes, route counts and log lines, which were added in 0.4.0."""
         return self._watch is not None and self._watch.reason_codes
 
     @property
@@ -140,7 +140,10 @@ class TrafficReports:
         self._is_failing = self._failed > failed_before
 
     def next_ack(self, now: float, version: int) -> SidecarAck:
-        """Return the next acknowledgement. ``now`` is as for `report_if_due`; ``version`` was applied last."""
+        """Return the next acknowledgement.
+
+        ``now`` is as for `report_if_due`. ``version`` is the last configuration version that was applied.
+        """
         sidecar = self._sidecar
         ack = SidecarAck(
             traffic=self.report_if_due(now), calls=self.take_calls(), unknown_keys=sidecar.unknown_keys()

@@ -176,7 +176,7 @@ class Zone:
         if lookup_type == "ingress":
             return await self._directory.gateways(service)
         instances = await self._directory.instances(service, tag, connect=lookup_type == "connect")
-        if not instances and may_be_protocol:  # no instance has this tag
+        if not instances and may_be_protocol:  # no instance is tagged "udp", so treat _udp as the protocol
             instances = await self._directory.instances(service, "", connect=lookup_type == "connect")
         return instances
 
@@ -244,6 +244,7 @@ class Zone:
         return addresses_in(await self.answer(request, udp=False, cname_depth=question.cname_depth + 1))
 
     async def _services(self, question: _Question, instances: Instances, ttl_s: int) -> None:
+        """Answer with an SRV record for each instance."""
         suffix = wire_name(question.domain)
         if instances.all_have_ip:
 
@@ -315,6 +316,7 @@ class _Question:
         self, reply: Reply, kind: int, domain: str, limit_answers: bool, cname_depth: int, client: str
     ) -> None:
         self.reply, self.kind, self.domain, self.cname_depth, self.client = reply, kind, domain, cname_depth, client
+        """``kind`` is the query type (QTYPE)."""
         self.limit_answers = limit_answers
         """Whether to limit the number of addresses for this client."""
 

@@ -1,4 +1,4 @@
-"""The last hour of each service's traffic, built from consecutive agent reports. Pure: times are arguments.
+"""The last hour of each service's traffic, built from consecutive agent reports. Pure: the time is passed in.
 
 Each server records the agents that report to it, in memory. A service's history is the sum over all servers. The
 history of an ingress gateway counts the requests at its listeners.

@@ -1,4 +1,4 @@
-"""Divides a rate limit among the gateways or instances that enforce it. Pure: times are arguments.
+"""Divides a rate limit among the gateways or instances that enforce it. Pure: the time is passed in.
 
 Each proxy (a gateway or a sidecar) admits requests locally, from its share of the limit. It reports the clients,
 callers or header values with high demand, and the leader assigns shares in proportion to the demand at each proxy. A

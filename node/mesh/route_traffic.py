@@ -1,4 +1,4 @@
-"""Request rates and latencies of a gateway's routes, computed from its counters. Pure: times are arguments."""
+"""Request rates and latencies of a gateway's routes, computed from its counters. Pure: the time is passed in."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TLS handshake queue: first in, first out, servers before agents. Pure: times are arguments.
+"""TLS handshake queue: first in, first out, servers before agents. Pure: the time is passed in.
 
 A handshake takes about a millisecond of the server's only thread. If thousands of agents connect at once and all
 handshakes start together, all of them end after the agents' timeouts, and raft waits meanwhile. So each event loop

@@ -1,5 +1,5 @@
 """Detects mass disconnects. Many connections breaking within seconds indicate a problem with the network or a server,
-not with their agents. Pure: times are arguments."""
+not with their agents. Pure: the time is passed in."""
 
 from __future__ import annotations
 

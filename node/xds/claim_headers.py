@@ -4,7 +4,8 @@ This requires Lua: Envoy's header filters cannot both depend on the caller's ide
 ``jwt_authn`` filter removes its own providers' payload headers from every request. A gateway's claim headers are
 therefore saved before that filter and restored after it, unless they are set from a JWT.
 
-The same filter removes other spellings of the headers that intentions match on, because PHP reads ``.`` as ``-``.
+The first Lua filter also removes alternative spellings of the headers that intentions match on, such as ``x.role``
+for ``x-role``, because PHP treats them as the same header.
 """
 
 from __future__ import annotations
@@ -57,12 +58,12 @@ def protected(snapshot: Snapshot) -> set[str]:
 
 
 def removes_headers(snapshot: Snapshot) -> bool:
-    """Whether a filter has to precede ``jwt_authn`` and the intentions."""
+    """Whether the Lua filter that removes forged headers is needed. It runs before ``jwt_authn`` and RBAC."""
     return bool(protected(snapshot) or rbac.matched_headers(snapshot))
 
 
 def edits_after_verification(snapshot: Snapshot) -> bool:
-    """Whether a filter has to follow ``jwt_authn``."""
+    """Whether the Lua filter after ``jwt_authn`` is needed, to restore claim headers or to strip JWTs."""
     return bool(
         locally_verified_headers(snapshot) or jwt_forwarding.providers_with_deferred_removal(snapshot.jwt_providers)
     ) or any(map(jwt_forwarding.removed_cookies, snapshot.jwt_providers))

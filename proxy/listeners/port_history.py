@@ -1,4 +1,4 @@
-"""Tracks the ports that a gateway closed while they had steady traffic. Pure: times are arguments.
+"""Tracks the ports that a gateway closed while they had steady traffic. Pure: the time is passed in.
 
 The kernel refuses the clients of a closed port, so the gateway cannot count them.
 """

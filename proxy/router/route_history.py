@@ -2,8 +2,9 @@
 
 A 404 is attributed to a change if an earlier version of a route matches the request, and that route's service has
 responded successfully under the same first path segment. A 4xx from an application is attributed to a change only if,
-in addition, the request is forwarded differently than before and no such request has succeeded since. Pure: times are
-arguments.
+in addition, the request is forwarded differently than before and no such request has succeeded since.
+
+Pure: the time is passed in.
 """
 
 from __future__ import annotations
@@ -20,10 +21,10 @@ from raftstate.model.plan import GatewayRoute
 PATHS_MAX, VERSIONS_MAX = 2048, 256
 SEGMENT_BYTES = 64
 SAMPLES_MAX = 50
-"""How many successful requests are recorded at a time, so that a busy listener pays little for its history."""
+"""How many successful requests are sampled in each batch. This limits the overhead on a busy listener."""
 FAILING_SAMPLES_MAX = 2000
-"""The sample limit while 4xx responses are attributed to a change, when a missed success would cause a false
-alarm."""
+"""The batch size while 4xx responses are being attributed to a change. It is larger because missing a successful
+request would then cause a false alarm."""
 
 
 class RouteHistory:
@@ -54,9 +55,9 @@ class RouteHistory:
         if (
             self._retired
             and started >= self._changed_at
-            and (displacement := self._displaced(request, started)) is not None
+            and (rerouting := self._displaced(request, started)) is not None
         ):
-            self._successful_forwarding[displacement[0]] = displacement[1]
+            self._successful_forwarding[rerouting[0]] = rerouting[1]
             if len(self._successful_forwarding) > PATHS_MAX:
                 del self._successful_forwarding[next(iter(self._successful_forwarding))]
         key = (service, _first_segment(request.target))
@@ -92,11 +93,11 @@ class RouteHistory:
 
     def changed_route_for(self, request: RequestView, now: float) -> str:
         """Return the route whose change explains an application's 4xx response; empty if there is none."""
-        displacement = self._displaced(request, now) if self._retired else None
-        if displacement is None or self._successful_forwarding.get(displacement[0]) == displacement[1]:
+        rerouting = self._displaced(request, now) if self._retired else None
+        if rerouting is None or self._successful_forwarding.get(rerouting[0]) == rerouting[1]:
             return ""
         self._is_failing = True
-        return self._retired[displacement[0][0]][0]
+        return self._retired[rerouting[0][0]][0]
 
     def _displaced(self, request: RequestView, now: float) -> tuple[tuple[str, str, bytes], object] | None:
         """If a change altered how a request is forwarded, return its history key and the current forwarding."""

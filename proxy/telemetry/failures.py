@@ -1,4 +1,4 @@
-"""Counts failed calls by reason code, and tracks ongoing streaks of failures. Pure: times are arguments.
+"""Counts failed calls by reason code, and tracks ongoing streaks of failures. Pure: the time is passed in.
 
 A successful call costs nothing here. The caller passes the running total of its calls, from which the failure rate is
 derived.

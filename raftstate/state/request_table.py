@@ -19,7 +19,7 @@ class Request(msgspec.Struct, frozen=True, array_like=True):
     value: Any = None
     refusal: Refusal | None = None
     fingerprint: bytes = b""
-    """The command's fingerprint. It is empty in rows that an older release stored, which match any command."""
+    """The command's fingerprint. Older releases stored none; an empty fingerprint matches any command."""
 
 
 class Requests(Table[str, Request]):
@@ -39,7 +39,7 @@ class Requests(Table[str, Request]):
             self.weight += _weight(new)
 
     def rows_over_size(self, weight_max: int) -> int:
-        """Return how many of the oldest rows must be dropped to get down to ``weight_max``."""
+        """Return how many of the oldest rows must be dropped to bring the total size down to ``weight_max`` bytes."""
         weight, count = self.weight, 0
         for row in self.rows.values():
             if weight <= weight_max:
