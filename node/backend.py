@@ -1,7 +1,7 @@
 """The backend: how the HTTP API, DNS and the local agent read and write the cluster's state, on servers and clients.
 
-A value is either a model type or builtins in Consul's shape. :class:`QueryResult` gives either form, whether the
-value was read on this node or came over RPC.
+A value is either a model object, or plain dicts and lists with Consul's field names (*builtins*).
+:class:`QueryResult` provides both forms, whether the value was read on this node or came over RPC.
 
 The RPCs that `Backend.operator` runs are in `node.verbs`.
 """
@@ -111,7 +111,7 @@ class QueryResult:
 
 @dataclass(frozen=True, slots=True)
 class Contact:
-    """This node's contact with the cluster, for the headers of responses served from its local state."""
+    """The values of ``X-Consul-KnownLeader`` and ``X-Consul-LastContact`` for responses served from local state."""
 
     known_leader: bool
     last_contact_ms: int
@@ -188,7 +188,7 @@ class Backend(Reads, Protocol):
         """
 
     def submit(self, command: Command, on_applied: OnApplied) -> bool:
-        """Start a write on the leader, without an asyncio task. Returns False on any other node: use `apply`.
+        """Start a write without an asyncio task. Returns False if this fast path is not available: use `apply`.
 
         `on_applied` is called once, in a later event loop iteration, with what `apply` would return or raise. It must
         not raise.

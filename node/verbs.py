@@ -1,6 +1,6 @@
-"""Operator RPCs (*verbs*): the operations of servers other than reading and writing rows.
+"""Operator RPCs (*verbs*): every server operation other than reading and writing the state store.
 
-Each verb is a type whose fields are its parameters. It is sent as its name and its named fields
+Each verb is a type whose fields are its parameters. It is sent as a name and a map of those fields
 (`node.protocol.OperatorRequest`), because servers of other releases may know fewer or more fields. The RPCs for mesh
 traffic are in `node.mesh.reports`.
 """
@@ -89,7 +89,7 @@ class RemovePeer(Verb[None], frozen=True):
     id: str = ""
     address: str = ""
     asked: str = ""
-    """The leader that received the previous attempt, whose response was lost."""
+    """On a retry after a lost response: the leader that received the previous attempt."""
 
 
 class Leave(Verb[None], frozen=True):
@@ -400,7 +400,7 @@ class WriteBatch(Verb[Outcome], frozen=True):
 
 
 class OpenSecrets(Verb[dict[str, str]], frozen=True):
-    """Decrypt secrets, by name, if the caller's token may write tokens."""
+    """Decrypt the ``sealed`` secrets and return them under the same keys. Requires permission to write ACL tokens."""
 
     verb = "acl.secrets"
     token: str
@@ -449,7 +449,7 @@ class RenewAcmeCertificate(Verb[AcmeRenewal], frozen=True):
 
 
 class ProxyDemands(msgspec.Struct, frozen=True):
-    """The demand at one sidecar or gateway."""
+    """The demand for shared rate limits at one sidecar or gateway."""
 
     limits: tuple[str, ...]
     """The shared limits that apply there."""
@@ -457,7 +457,7 @@ class ProxyDemands(msgspec.Struct, frozen=True):
 
 
 class LimitAllocation(TypedDict):
-    """The shares of an agent's sidecars."""
+    """The part of each shared rate limit that each of an agent's sidecars may use."""
 
     shares: dict[str, tuple[LimitShare, ...]]
     every_s: float

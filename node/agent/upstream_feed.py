@@ -29,7 +29,7 @@ from raftstate.model.sidecar import Endpoint, GatewayListener, SidecarUpstream
 
 
 class UpstreamFeed:
-    """One upstream, with the views that resolve it to a service and the views of that service."""
+    """Keeps one upstream's configuration current: resolves it to a service, then watches that service."""
 
     def __init__(
         self, upstream: Upstream, source: Identity, app_port: int, options: AgentOptions, view_set: ViewSet
@@ -74,7 +74,7 @@ class UpstreamFeed:
         self._instances.add_former_endpoints(endpoints)
 
     def resolve(self, sources: View | None) -> bool:
-        """Resolve the upstream to a service. Return False until the necessary views are known.
+        """Resolve the upstream to a service. Return False until the necessary views have received their data.
 
         ``sources`` holds the intentions with this sidecar as their source, if an upstream is specified by port.
         """
@@ -97,7 +97,7 @@ class UpstreamFeed:
         """Return the configuration; None while the plan or the instances are not known.
 
         ``defaults``: the ``service-defaults`` of the sidecar's own service. ``flat``: the sidecar runs release 0.3.0
-        or older, and reads no ``Plan.http_routes``.
+        or older, and does not support ``Plan.http_routes``.
         """
         upstream = self._upstream
         resolution = self._resolution

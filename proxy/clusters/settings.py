@@ -1,4 +1,7 @@
-"""Settings for calls to one upstream: from its registration, else its routing plan, else the defaults. Pure."""
+"""Settings for calls to one upstream. Its registration overrides its routing plan, which overrides the defaults.
+
+Pure.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,10 @@ class UpstreamSettings:
     """
 
     def __init__(self, config: Mapping[str, object], me: SidecarSelf | None, *, http: bool = False) -> None:
-        """``http``: whether calls are HTTP requests, whose responses feed outlier detection."""
+        """``me`` describes the local sidecar, for locality-aware load balancing.
+
+        ``http`` is whether calls are HTTP requests, whose responses feed outlier detection.
+        """
         policy = str(config.get("load_balancer") or LEAST_REQUEST)
         self.connect_timeout_s = number(config.get("connect_timeout_ms"), CONNECT_TIMEOUT_S * 1000) / 1000
         locality = str(config.get("locality") or "")
@@ -154,8 +160,10 @@ def _seconds(value: object) -> float:
 
 
 def _share(value: object) -> float:
-    share = number(value, 0.0)
-    return share if share <= 1 else 0.0  # possibly a percentage; treating it as 1 would ignore all health checks
+    """Return a fraction from 0 to 1, or 0 if the value is out of range."""
+    fraction = number(value, 0.0)
+    # A larger value may be meant as a percentage. Clamping it to 1 would ignore all health checks.
+    return fraction if fraction <= 1 else 0.0
 
 
 def number(value: object, default: float) -> float:

@@ -22,8 +22,9 @@ class SidecarOptions:
     """Options that do not depend on the agent."""
 
     public_host: str = "127.0.0.1"
+    """The address of the mesh (mTLS) listener, which Consul calls the public listener."""
     public_port: int = 0
-    """0 selects the first free port from 20000."""
+    """The port of the mesh listener; 0 selects the first free port from 20000."""
     upstreams: tuple[tuple[str, str, int], ...] = ()
     """(name, host, port) to bind for each upstream; port 0 selects the first free one from 21000."""
     admin_port: int = OFF
@@ -45,7 +46,7 @@ class SidecarOptions:
     otlp_sample: float = 0.0
     """The fraction of untraced requests for which a trace is started, 0 to 1."""
     ticket_keys: bytes = field(default=b"", repr=False)
-    """The initial ticket secret. A parent of release 0.3.0 sets it when it starts a worker after an upgrade."""
+    """The initial ticket secret. Set only when a parent process still running 0.3.0 starts an upgraded worker."""
     buffer_bytes: int = BUFFER_BYTES
     """Limit of the data held for slow peers and apps, in each worker process."""
     forward_proxy: ForwardProxy | None = None

@@ -33,7 +33,7 @@ class Created(TypedDict):
 
 
 class FreshnessRow(TypedDict):
-    """Query metadata in the response body. The headers carry the same information."""
+    """Consul's ``QueryMeta``, in the response body. The headers carry the same information."""
 
     Index: int
     LastContact: int
