@@ -22,7 +22,9 @@ from node.host.files import sync_directory, write_private
 log = logging.getLogger("lictor.node")
 
 _CERTIFIED, _SECTION = "certified-name", "section"
-"""Files next to the node ID: the name in the certificate, and the node's section name if it differs."""
+"""Files stored next to the node ID. The first holds the name in the node's certificate. The second holds the name of
+its ``[nodes.NAME]`` section in ``cluster.toml``, if that differs from the node's name.
+"""
 _LOCK_FILES = ("lock", "agent.pid")
 """The files left by a node that has never started."""
 _CONSUL_FILES = ("serf", "raft/raft.db", "raft/wal", "raft/peers.info")
@@ -88,7 +90,7 @@ def open_data_dir(config: ClusterConfig, node: NodeConfig) -> DataDir:
         others = config.nodes.keys() - {node.name}
         for section in config.renamed:
             if _holds_state(folder := config.data_dir / section):
-                _store(folder, _SECTION, section)  # before the move: the file may keep using the old name
+                _store(folder, _SECTION, section)  # first, because cluster.toml may keep using the old name
         adopt_state(config.data_dir, node.name, server=node.is_server, others=others)
     if node.is_server and not _holds_state(node.data_dir):
         _reject_consul_directory(config.data_dir, node.name)

@@ -1,6 +1,7 @@
 """The terminating gateway role (egress).
 
-mesh listener -> admission for the external service that the caller names (intentions, filters) -> external cluster
+A call arrives at the mesh listener and names an external service. It passes that service's intentions and filters,
+and is then forwarded to its external cluster.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ class TerminatingGatewayRole(Role):
     """Forwards calls from the mesh to external services."""
 
     def __init__(self, context: ProxyContext, inbound: InboundCalls) -> None:
-        """``inbound``: the mesh listener's admission control, which hands over calls to external services."""
+        """``inbound`` is the mesh listener's admission control. It dispatches each call to its external service."""
         self._context, self._inbound = context, inbound
         self._services: dict[str, _ExternalService] = {}
         self._specs: dict[str, ExternalService] = {}
@@ -138,7 +139,7 @@ class TerminatingGatewayRole(Role):
         self._removed = [service for service in self._removed if service.calls.live.all]
 
     def _services_with(self, attribute: str) -> Iterator[_ExternalService]:
-        """Yield the services for which an attribute is true. The others are skipped without running any bytecode."""
+        """Yield the services for which an attribute is true. The filter runs in C, for speed."""
         return filter(attrgetter(attribute), self._services.values())
 
     def admissions(self) -> Iterable[InboundCalls]:

@@ -1,7 +1,7 @@
 """Sends mirrored requests, compares their responses with the original's, and discards them.
 
-A mirrored request enters its upstream as a client would, in the HTTP version of its target, so routes, retries and
-limits apply to it.
+A mirrored request is sent through the target's upstream like any client request, so routes, retries and limits apply
+to it. It uses the target's HTTP version.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class Mirrors:
         self.in_flight: set[_MirrorClient] = set()
 
     def configure(self, entries: Iterable[RequestTests], extra: Iterable[str] = ()) -> None:
-        """Keep counters for the mirror targets in ``entries`` and ``extra``, and drop all others."""
+        """Keep counters for the mirror targets in ``entries`` and the services in ``extra``; drop all others."""
         services = [*(mirror.service for entry in entries for mirror in entry.mirrors), *extra]
         self._counts = {service: self._counts.get(service, MirrorCounts(service)) for service in services}
 
@@ -65,7 +65,7 @@ class Mirrors:
         return tuple(self._counts.values())
 
     def count(self, extra: MirrorCounts) -> None:
-        """Add an outcome, unless the service is no longer mirrored to."""
+        """Add ``extra`` to its service's counters, unless that service is no longer a mirror target."""
         if (before := self._counts.get(extra.service)) is not None:
             self._counts[extra.service] = before + extra
 
@@ -176,7 +176,7 @@ class _Http1Client(_MirrorClient):
 
 
 class _Http2Client(_MirrorClient):
-    """Speaks HTTP/2 for one stream. It reads in a later turn of the loop, so that no codec is re-entered."""
+    """Speaks HTTP/2 for one stream. Reads are deferred to the next loop iteration, to avoid re-entering a codec."""
 
     def __init__(self, mirrors: Mirrors, service: str, original: str, original_s: float) -> None:
         super().__init__(mirrors, service, original, original_s)

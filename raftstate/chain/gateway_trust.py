@@ -1,8 +1,9 @@
 """Determines, from gateway entries and routes, the headers that a service may trust in a gateway's requests. Pure.
 
-A gateway removes the claim headers of the providers that its own routes require, on all of its HTTP listeners. Those
-are the only claim headers that it may send. A provider protects every service that such a route reaches, including
-through routers, splitters and resolvers.
+If any route of a gateway requires a JWT provider, the gateway strips that provider's claim headers from client
+requests on all of its HTTP listeners. Clients cannot forge those headers, so they are the only claim headers that
+services accept from the gateway. The provider protects every service that such a route reaches, including through
+routers, splitters and resolvers.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class _Requirement(NamedTuple):
 
 
 class TrustCompiler:
-    """Compiles the rows of ``gateway.trust``. Its cache never changes a result.
+    """Compiles the rows of ``gateway.trust`` incrementally, with the same result as a full recompilation.
 
     When an ``http-route`` changes, only that route is reread, and the rows are rebuilt only if a requirement changed.
     """
