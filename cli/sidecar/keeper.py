@@ -1,6 +1,7 @@
-"""Keeps the original process alive after a sidecar reload, if it started the app or a shell is waiting for it.
+"""Supervises the replacement sidecars after a reload.
 
-That process acts as the service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).
+The original process stays alive if it is the app's parent, or if a shell is waiting for it. It then acts as the
+service manager of the replacement sidecars, using systemd's protocol (sd_notify(3)).
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """ACL enforcement on a server's RPC port: what client agents may request.
 
 A call has the permissions of the agent's own identity, proven by its certificate, plus those of the token sent with
-the call. So a stolen host certificate can keep that host's services registered and discover others, but everything
-else needs a token. Calls from other servers are not checked, because those servers have already checked them.
+the call. So a stolen host certificate allows only service discovery and keeping that host's services registered.
+Everything else needs a token. Calls from other servers are not checked, because those servers have checked them.
 """
 
 from __future__ import annotations
@@ -123,7 +123,7 @@ class RpcAuthorizer:
         await self._require(node, token, [Permission("service", WRITE, service)])
 
     async def operate(self, node: str, token: str | None, verb: str) -> None:
-        """Authorize an RPC verb. Raises Refused (403)."""
+        """Authorize the operator RPC named ``verb``. Raises Refused (403)."""
         if self.is_checked(token) and verb not in _UNRESTRICTED_VERBS:
             await self._require(node, token, [Permission("operator", READ if verb in _READ_VERBS else WRITE)])
 
@@ -167,7 +167,7 @@ async def _required_permissions(command: Any, run_query: RunQuery) -> list[Permi
         case c.KVSet() if command.key.startswith(COORDINATES):
             node = command.key.removeprefix(COORDINATES)
             return [Permission("node", WRITE, node, alternative=Permission("key", WRITE, command.key))]
-        case c.RenameNode():  # the new name is unused
+        case c.RenameNode():  # no node has the new name yet, so only the old name is checked
             return [Permission("node", WRITE, command.node)]
         case c.DeregisterNode():  # `force-leave`
             return [Permission("node", WRITE, command.node, alternative=Permission("operator", WRITE))]

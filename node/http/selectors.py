@@ -33,7 +33,11 @@ def row_filter(expression: str, row: Any) -> Predicate:
 
 
 def _validate(comparison: Comparison, row: Any) -> tuple[tuple[str, ...], str] | None:
-    """Validate a comparison. Return its path and type if the field is omitted when zero. Raises BadFilter."""
+    """Validate a comparison. Raises BadFilter.
+
+    Rows may omit a numeric or boolean field whose value is zero. For such a field, return its path and type name, so
+    that the filter can supply the zero value.
+    """
     kind, is_struct_field = row, True
     for depth, part in enumerate(comparison.path):
         is_struct_field = is_struct_field and _has_fields(kind)

@@ -1,4 +1,4 @@
-"""Configuration entries from users: through the API, in an agent's configuration, or for validation.
+"""Validates and normalizes the configuration entries that users provide, through the API or in files.
 
 Pure, except that durations are relative to the current time.
 """

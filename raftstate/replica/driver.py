@@ -4,9 +4,10 @@ Every input calls `wake`, which schedules one processing pass (a *pump*) per loo
 inputs together, so many proposals share one append and one disk sync. Messages that promise durability (`after_sync`)
 wait here until the sync that covers them has returned.
 
-Work that nobody waits for comes last. A follower with a fast disk syncs inline, and acknowledges before it applies.
-With a slower disk it returns to the event loop immediately, because the kernel runs the sync on the requesting CPU,
-and only once that CPU is free. The journal writes its sync marker when idle (`Journal.on_idle`).
+Work that no other server waits for is done last. A follower with a fast disk syncs inline, and acknowledges entries
+before it applies them. With a slower disk it starts a background sync and returns to the event loop without applying:
+the kernel runs the sync on the CPU that requested it, so applying would delay the sync. The journal writes its sync
+marker when idle (`Journal.on_idle`).
 
 The driver does not import asyncio. `Loop` is the part of an event loop that it uses, which the simulation also
 implements.
@@ -53,8 +54,8 @@ class Loop(Protocol):
 class Driver:
     """Connects one core to its journal, the transport and the event loop.
 
-    `send` must not block. `after` runs in each pump. `on_failure` is called once, with the error, if the driver
-    fails.
+    `send` must not block. `after` is called in each pump, after entries are applied. `on_failure` is called once,
+    with the error, if the driver fails.
     """
 
     def __init__(

@@ -104,16 +104,16 @@ async def _wildcard_candidates(ctx: Context, entries: Entries) -> list[str]:
 
 
 async def ingress_routes_to(ctx: Context, service: str, entries: Entries) -> list[IngressPath]:
-    """Return the ingress routes to a service, including those that reach it through another service's entries."""
+    """Return the ingress routes to a service, including indirect ones through a router, splitter or resolver."""
     names = await _wildcard_candidates(ctx, entries)
     backends = {item for gateway in gateways(entries) for item, _, _ in services_behind(gateway, entries, names)}
-    entry_services = {service}
-    for name in backends - entry_services:
+    route_backends = {service}
+    for name in backends - route_backends:
         params = {"service": name, "datacenter": ctx.agent.options.datacenter}
         plan = (await ctx.unfiltered.query("discovery.chain", params)).decode(Plan)
         if any(target.service == service for target in plan.targets.values()):
-            entry_services.add(name)
-    return list(ingress_paths(entries, lambda: names, entry_services))
+            route_backends.add(name)
+    return list(ingress_paths(entries, lambda: names, route_backends))
 
 
 @routes.add(
