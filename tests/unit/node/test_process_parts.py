@@ -116,7 +116,7 @@ def test_a_server_that_does_not_respond_to_the_leader_is_unhealthy() -> None:
 
     for dead in (
         seen(last_contact_s={"s2": 0.05, "s3": 5.1}),
-        seen(cut_off=frozenset({"s3"})),
+        seen(disconnected=frozenset({"s3"})),
         seen(lag={"s2": 0, "s3": 100}),  # the old leader after an election: the new one knows of no entry it has
     ):
         assert (dead["Healthy"], dead["FailureTolerance"]) == (False, 0)
